@@ -40,7 +40,7 @@ class HttpEndpoint {
  public:
   struct Options {
     int listener_fd = -1;  // a listening socket; the endpoint closes it
-    HttpAccessRules access;
+    HttpAccessRules access_rules;
     HttpsCredentials tls;
     // Callback that asks the event loop to call publish_metrics() soon. It runs on the HTTP thread.
     std::function<void()> request_metrics;

@@ -65,7 +65,7 @@ class Writer final : public RecordSink {
  private:
   // Compresses and writes one block. The first call also writes the file header. The first call for
   // a non-SQL block also writes the INFO block ahead of it.
-  [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
+  [[nodiscard]] Result<void> write_block(std::string_view tag, std::string_view contents);
 
   struct ContextDeleter {
     void operator()(ZSTD_CCtx* context) const { ZSTD_freeCCtx(context); }
@@ -85,16 +85,17 @@ class Writer final : public RecordSink {
 class Reader final : public RecordSource {
  public:
   // Reads up to `size` bytes, and returns how many were read. A short read means end of file.
-  using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
+  using ReadCallback = std::function<Result<std::size_t>(char* buffer, std::size_t size)>;
 
-  // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql`
+  // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql_chunk`
   // receives that database in chunks. Error messages don't name the file, so the caller must add
   // the file name.
-  [[nodiscard]] static Result<std::unique_ptr<Reader>> open(ReadCallback read,
-                                                            Writer::WriteCallback on_sql = {}) {
+  [[nodiscard]] static Result<std::unique_ptr<Reader>> open(
+      ReadCallback read, Writer::WriteCallback on_sql_chunk = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
-    reader->on_sql_chunk_ = std::move(on_sql);
-    if (Result<void> begun = reader->read_header(); !begun) return begun.error();
+    reader->on_sql_chunk_ = std::move(on_sql_chunk);
+    if (Result<void> header_result = reader->read_header(); !header_result)
+      return header_result.error();
     return reader;
   }
 
@@ -118,10 +119,10 @@ class Reader final : public RecordSource {
   // Reads up to `size` bytes into `block_buffer_`. Returns false if the file ends earlier.
   [[nodiscard]] Result<bool> read_into_block_buffer(std::size_t size) {
     block_buffer_.resize(size);
-    const Result<std::size_t> got = read_callback_(block_buffer_.data(), size);
-    if (!got) return got.error();
-    bytes_read_ += *got;
-    return *got == size;
+    const Result<std::size_t> read_result = read_callback_(block_buffer_.data(), size);
+    if (!read_result) return read_result.error();
+    bytes_read_ += *read_result;
+    return *read_result == size;
   }
   [[nodiscard]] Error incomplete_file_error() const {
     return Error{
@@ -129,16 +130,17 @@ class Reader final : public RecordSource {
         " bytes, before the end of the backup; use another copy of it, or an older backup"};
   }
   [[nodiscard]] Result<void> decompress_block(std::size_t size, std::string& out) {
-    const std::size_t before = out.size();
-    out.resize(before + size);
-    const std::size_t got = ZSTD_decompressDCtx(zstd_context_.get(), out.data() + before, size,
-                                                block_buffer_.data(), block_buffer_.size());
-    if (ZSTD_isError(got) == 0 && got == size) return {};
+    const std::size_t old_size_bytes = out.size();
+    out.resize(old_size_bytes + size);
+    const std::size_t decompressed_bytes =
+        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + old_size_bytes, size,
+                            block_buffer_.data(), block_buffer_.size());
+    if (ZSTD_isError(decompressed_bytes) == 0 && decompressed_bytes == size) return {};
     return corruption_error("a block can't be decompressed");
   }
-  [[nodiscard]] Error corruption_error(std::string_view why) const {
+  [[nodiscard]] Error corruption_error(std::string_view reason) const {
     return Error{"the file is damaged near byte " + std::to_string(bytes_read_) + ": " +
-                 std::string(why) + "; use another copy of it, or an older backup"};
+                 std::string(reason) + "; use another copy of it, or an older backup"};
   }
 
   struct ContextDeleter {
@@ -186,9 +188,9 @@ inline void append_field(std::string_view name, std::string_view value, std::str
 // Finds the line "name value" in `lines` and returns the value, or "" if there is no such line.
 inline std::string_view field_value(std::string_view name, std::string_view lines) {
   while (!lines.empty()) {
-    const std::size_t end = std::min(lines.find('\n'), lines.size());
-    const std::string_view line = lines.substr(0, end);
-    lines.remove_prefix(std::min(end + 1, lines.size()));
+    const std::size_t line_end = std::min(lines.find('\n'), lines.size());
+    const std::string_view line = lines.substr(0, line_end);
+    lines.remove_prefix(std::min(line_end + 1, lines.size()));
     const std::size_t space = std::min(line.find(' '), line.size());
     if (line.substr(0, space) == name) return line.substr(std::min(space + 1, line.size()));
   }
@@ -234,9 +236,10 @@ inline BackupInfo parse_info(std::string_view lines) {
   info.has_databases_above_15 = field_value("high-databases", lines) == "yes";
   std::istringstream text{std::string(lines)};
   for (std::string line; std::getline(text, line);) {
-    std::istringstream numbers{std::string(field_value("shard", line))};
-    ShardLogPosition at;
-    if (numbers >> at.shard >> at.index >> at.term) info.shard_log_positions.push_back(at);
+    std::istringstream shard_fields{std::string(field_value("shard", line))};
+    ShardLogPosition position;
+    if (shard_fields >> position.shard >> position.index >> position.term)
+      info.shard_log_positions.push_back(position);
   }
   return info;
 }
@@ -248,35 +251,36 @@ inline BackupInfo parse_info(std::string_view lines) {
 inline Writer::Writer(const BackupInfo& info, WriteCallback write)
     : write_callback_(std::move(write)), unwritten_info_text_(detail::format_info(info)) {}
 
-inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
+inline Result<void> Writer::write_block(std::string_view tag, std::string_view contents) {
   if (!std::exchange(has_written_header_, true)) {
     const std::string_view file_header =
-        kind == detail::kSqlBlockTag ? detail::kFileHeaderWithSql : detail::kFileHeader;
+        tag == detail::kSqlBlockTag ? detail::kFileHeaderWithSql : detail::kFileHeader;
     checksum_ = crc32c(file_header);
     if (Result<void> written = write_callback_(file_header); !written) return written;
   }
-  if (kind != detail::kSqlBlockTag && !unwritten_info_text_.empty()) {
+  if (tag != detail::kSqlBlockTag && !unwritten_info_text_.empty()) {
     if (Result<void> written =
             write_block(detail::kInfoBlockTag, std::exchange(unwritten_info_text_, {}));
         !written)
       return written;
   }
-  const std::size_t bound_bytes = ZSTD_compressBound(contents.size());
-  block_buffer_.resize(detail::kBlockHeaderBytes + bound_bytes);
-  const std::size_t size =
-      ZSTD_compressCCtx(zstd_context_.get(), block_buffer_.data() + detail::kBlockHeaderBytes,
-                        bound_bytes, contents.data(), contents.size(), detail::kCompressionLevel);
-  if (ZSTD_isError(size) != 0) {
-    return Error{std::string("the data could not be compressed: ") + ZSTD_getErrorName(size)};
+  const std::size_t max_compressed_bytes = ZSTD_compressBound(contents.size());
+  block_buffer_.resize(detail::kBlockHeaderBytes + max_compressed_bytes);
+  const std::size_t compressed_bytes = ZSTD_compressCCtx(
+      zstd_context_.get(), block_buffer_.data() + detail::kBlockHeaderBytes, max_compressed_bytes,
+      contents.data(), contents.size(), detail::kCompressionLevel);
+  if (ZSTD_isError(compressed_bytes) != 0) {
+    return Error{std::string("the data could not be compressed: ") +
+                 ZSTD_getErrorName(compressed_bytes)};
   }
-  block_buffer_.resize(detail::kBlockHeaderBytes + size);
-  std::string head(kind);
-  append_little_endian(head, contents.size(), 4);
-  append_little_endian(head, size, 4);
+  block_buffer_.resize(detail::kBlockHeaderBytes + compressed_bytes);
+  std::string block_header(tag);
+  append_little_endian(block_header, contents.size(), 4);
+  append_little_endian(block_header, compressed_bytes, 4);
   checksum_ = crc32c(std::string_view(block_buffer_).substr(detail::kBlockHeaderBytes),
-                     crc32c(head, checksum_));
-  append_little_endian(head, checksum_, 4);
-  block_buffer_.replace(0, head.size(), head);
+                     crc32c(block_header, checksum_));
+  append_little_endian(block_header, checksum_, 4);
+  block_buffer_.replace(0, block_header.size(), block_header);
   return write_callback_(block_buffer_);
 }
 
@@ -285,8 +289,9 @@ inline void Writer::set_info(const BackupInfo& info) {
 }
 
 inline Result<void> Writer::add_sql(std::string_view bytes) {
-  for (std::size_t at = 0; at < bytes.size(); at += kBlockSizeBytes) {
-    if (Result<void> written = write_block(detail::kSqlBlockTag, bytes.substr(at, kBlockSizeBytes));
+  for (std::size_t offset = 0; offset < bytes.size(); offset += kBlockSizeBytes) {
+    if (Result<void> written =
+            write_block(detail::kSqlBlockTag, bytes.substr(offset, kBlockSizeBytes));
         !written)
       return written;
   }
@@ -296,13 +301,15 @@ inline Result<void> Writer::add_sql(std::string_view bytes) {
 inline Result<void> Writer::add(const Record& record) {
   append_record(record, unwritten_records_);
   ++record_count_;
-  std::string_view rest = unwritten_records_;
-  for (; rest.size() >= kBlockSizeBytes; rest.remove_prefix(kBlockSizeBytes)) {
-    Result<void> written = write_block(detail::kDataBlockTag, rest.substr(0, kBlockSizeBytes));
+  std::string_view remaining_records = unwritten_records_;
+  for (; remaining_records.size() >= kBlockSizeBytes;
+       remaining_records.remove_prefix(kBlockSizeBytes)) {
+    Result<void> written =
+        write_block(detail::kDataBlockTag, remaining_records.substr(0, kBlockSizeBytes));
     if (!written) return written;
   }
-  if (rest.size() < unwritten_records_.size())
-    unwritten_records_.erase(0, unwritten_records_.size() - rest.size());
+  if (remaining_records.size() < unwritten_records_.size())
+    unwritten_records_.erase(0, unwritten_records_.size() - remaining_records.size());
   return {};
 }
 
@@ -311,9 +318,9 @@ inline Result<void> Writer::finish() {
     if (Result<void> written = write_block(detail::kDataBlockTag, unwritten_records_); !written)
       return written;
   }
-  std::string end;
-  detail::append_field("records", std::to_string(record_count_), end);
-  return write_block(detail::kEndBlockTag, end);
+  std::string end_block_text;
+  detail::append_field("records", std::to_string(record_count_), end_block_text);
+  return write_block(detail::kEndBlockTag, end_block_text);
 }
 
 // ---- Reader -------------------------------------------------------------------------------------
@@ -330,37 +337,36 @@ inline Result<void> Reader::read_header() {
         "that made it, or a newer one"};
   }
   checksum_ = crc32c(block_buffer_);
-  Result<void> done;
-  while (done && !has_read_info_block_) done = read_block();
-  return done;
+  Result<void> result;
+  while (result && !has_read_info_block_) result = read_block();
+  return result;
 }
 
 inline Result<void> Reader::read_block() {
-  if (Result<void> done = fill_block_buffer(detail::kBlockHeaderBytes); !done) return done;
-  const std::string kind = block_buffer_.substr(0, 4);
-  const auto number_at = [this](std::size_t at) {
-    return read_little_endian(std::string_view(block_buffer_).substr(at, 4));
+  if (Result<void> result = fill_block_buffer(detail::kBlockHeaderBytes); !result) return result;
+  const std::string tag = block_buffer_.substr(0, 4);
+  const auto uint32_at = [this](std::size_t offset) {
+    return read_little_endian(std::string_view(block_buffer_).substr(offset, 4));
   };
-  const std::size_t contents_size = number_at(4);
-  const std::size_t size = number_at(8);
-  const std::uint64_t checksum = number_at(12);
-  if (contents_size > kBlockSizeBytes || size > ZSTD_compressBound(kBlockSizeBytes)) {
+  const std::size_t contents_bytes = uint32_at(4);
+  const std::size_t compressed_bytes = uint32_at(8);
+  const std::uint64_t stored_checksum = uint32_at(12);
+  if (contents_bytes > kBlockSizeBytes || compressed_bytes > ZSTD_compressBound(kBlockSizeBytes)) {
     return corruption_error("a block has an impossible size");
   }
   checksum_ = crc32c(std::string_view(block_buffer_).substr(0, 12), checksum_);
-  if (Result<void> done = fill_block_buffer(size); !done) return done;
+  if (Result<void> result = fill_block_buffer(compressed_bytes); !result) return result;
   checksum_ = crc32c(block_buffer_, checksum_);
-  if (checksum_ != checksum) return corruption_error("a checksum is wrong");
-  if (has_read_info_block_ == (kind == detail::kInfoBlockTag || kind == detail::kSqlBlockTag))
+  if (checksum_ != stored_checksum) return corruption_error("a checksum is wrong");
+  if (has_read_info_block_ == (tag == detail::kInfoBlockTag || tag == detail::kSqlBlockTag))
     return corruption_error("its blocks are in the wrong order");
-  if (kind == detail::kDataBlockTag) return decompress_block(contents_size, decompressed_records_);
-  std::string lines;
-  if (Result<void> done = decompress_block(contents_size, lines); !done) return done;
-  if (kind == detail::kSqlBlockTag) return on_sql_chunk_ ? on_sql_chunk_(lines) : Result<void>();
-  if (kind == detail::kEndBlockTag) return check_end_block(lines);
-  if (kind != detail::kInfoBlockTag)
-    return corruption_error("it contains an unknown kind of block");
-  info_ = detail::parse_info(lines);
+  if (tag == detail::kDataBlockTag) return decompress_block(contents_bytes, decompressed_records_);
+  std::string contents;
+  if (Result<void> result = decompress_block(contents_bytes, contents); !result) return result;
+  if (tag == detail::kSqlBlockTag) return on_sql_chunk_ ? on_sql_chunk_(contents) : Result<void>();
+  if (tag == detail::kEndBlockTag) return check_end_block(contents);
+  if (tag != detail::kInfoBlockTag) return corruption_error("it contains an unknown kind of block");
+  info_ = detail::parse_info(contents);
   has_read_info_block_ = true;
   return {};
 }
@@ -372,15 +378,17 @@ inline Result<void> Reader::check_end_block(std::string_view contents) {
     return corruption_error("some records are missing");
   }
   char extra_byte = 0;
-  const Result<std::size_t> got = read_callback_(&extra_byte, 1);
-  if (!got) return got.error();
-  return *got == 0 ? Result<void>() : corruption_error("something follows the end of the backup");
+  const Result<std::size_t> read_result = read_callback_(&extra_byte, 1);
+  if (!read_result) return read_result.error();
+  return *read_result == 0 ? Result<void>()
+                           : corruption_error("something follows the end of the backup");
 }
 
 inline Result<bool> Reader::next(Record& record) {
   while (!has_read_end_block_) {
-    std::string_view rest = std::string_view(decompressed_records_).substr(parsed_bytes_);
-    const ParseStatus status = take_record(rest, record);
+    std::string_view unparsed_records =
+        std::string_view(decompressed_records_).substr(parsed_bytes_);
+    const ParseStatus status = take_record(unparsed_records, record);
     if (status == ParseStatus::kDamaged) return corruption_error("a record can't be read");
     if (status == ParseStatus::kUnknownType) {
       return Error{
@@ -388,12 +396,12 @@ inline Result<bool> Reader::next(Record& record) {
           "the version that made it, or a newer one"};
     }
     if (status == ParseStatus::kRecord) {
-      parsed_bytes_ = decompressed_records_.size() - rest.size();
+      parsed_bytes_ = decompressed_records_.size() - unparsed_records.size();
       ++record_count_;
       return true;
     }
     decompressed_records_.erase(0, std::exchange(parsed_bytes_, 0));
-    if (Result<void> done = read_block(); !done) return done.error();
+    if (Result<void> result = read_block(); !result) return result.error();
   }
   return false;
 }

@@ -85,18 +85,19 @@ inline bool resembles_addr_flag(std::string_view flag) {
 // Parses the arguments that follow the name of the subcommand. Only the first error is reported.
 class ArgumentParser {
  public:
-  ArgumentParser(const Subcommand& subcommand, std::span<const std::string> words,
+  ArgumentParser(const Subcommand& subcommand, std::span<const std::string> arguments,
                  const Environment& environment)
-      : remaining_arguments_(words), environment_(environment) {
+      : remaining_arguments_(arguments), environment_(environment) {
     options_.subcommand = &subcommand;
   }
 
   [[nodiscard]] Result<Options> parse() {
     while (!remaining_arguments_.empty() && first_error_.empty()) {
-      const std::string& word = take_argument();
-      word.starts_with("-") && word != "-" ? read_flag(word) : read_positional_argument(word);
+      const std::string& argument = take_argument();
+      argument.starts_with("-") && argument != "-" ? read_flag(argument)
+                                                   : read_positional_argument(argument);
     }
-    if (first_error_.empty() && options_.help) return options_;
+    if (first_error_.empty() && options_.shows_help) return options_;
     validate_options();
     if (options_.subcommand->is_import) parse_import_source_url();
     resolve_connection_options();
@@ -109,9 +110,9 @@ class ArgumentParser {
     if (first_error_.empty()) first_error_ = std::move(problem);
   }
   const std::string& take_argument() {
-    const std::string& word = remaining_arguments_.front();
+    const std::string& argument = remaining_arguments_.front();
     remaining_arguments_ = remaining_arguments_.subspan(1);
-    return word;
+    return argument;
   }
   // Returns the value of an environment variable, or an empty string if it is not set.
   [[nodiscard]] std::string environment_variable(const std::string& name) const {
@@ -119,22 +120,22 @@ class ArgumentParser {
     return found == environment_.end() ? std::string() : found->second;
   }
 
-  void read_positional_argument(const std::string& word) {
+  void read_positional_argument(const std::string& argument) {
     const Subcommand& subcommand = *options_.subcommand;
-    if (subcommand.is_backup && word == "verify" && !options_.verify) {
+    if (subcommand.is_backup && argument == "verify" && !options_.verify) {
       options_.verify = true;
     } else if (subcommand.is_sql) {
-      options_.command.push_back(word);
-      options_.positional_argument = options_.command.front();
-    } else if (subcommand.argument.empty() || !options_.positional_argument.empty()) {
-      record_usage_error("'" + word + "': unexpected argument" +
+      options_.command_words.push_back(argument);
+      options_.positional_argument = options_.command_words.front();
+    } else if (subcommand.argument_placeholder.empty() || !options_.positional_argument.empty()) {
+      record_usage_error("'" + argument + "': unexpected argument" +
                          (subcommand.is_backup ? "; say FILE, or verify FILE" : ""));
     } else {
-      options_.positional_argument = word;
+      options_.positional_argument = argument;
       if (!subcommand.takes_trailing_command) return;
-      options_.command.assign(1, word);
-      options_.command.insert(options_.command.end(), remaining_arguments_.begin(),
-                              remaining_arguments_.end());
+      options_.command_words.assign(1, argument);
+      options_.command_words.insert(options_.command_words.end(), remaining_arguments_.begin(),
+                                    remaining_arguments_.end());
       remaining_arguments_ = {};
     }
   }
@@ -143,17 +144,17 @@ class ArgumentParser {
   void validate_options() {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.moves_keys) return record_usage_error(find_reshard_usage_error(options_));
-    if (!subcommand.argument.empty() && options_.positional_argument.empty()) {
-      record_usage_error("the " + std::string(subcommand.argument) + " is missing");
+    if (!subcommand.argument_placeholder.empty() && options_.positional_argument.empty()) {
+      record_usage_error("the " + std::string(subcommand.argument_placeholder) + " is missing");
     }
-    if (subcommand.argument == "ID" &&
+    if (subcommand.argument_placeholder == "ID" &&
         resp::parse_integer(options_.positional_argument).value_or(0) < 1) {
       record_usage_error("'" + options_.positional_argument +
                          "' is not a node id; `seshat members` lists the ids");
     }
-    if (subcommand.is_sql && !options_.command.empty())
-      record_usage_error(find_sql_usage_error(options_.command));
-    if (subcommand.is_sql && options_.force && options_.positional_argument != "remove")
+    if (subcommand.is_sql && !options_.command_words.empty())
+      record_usage_error(find_sql_usage_error(options_.command_words));
+    if (subcommand.is_sql && options_.is_forced && options_.positional_argument != "remove")
       record_usage_error("--force is for `seshat sql remove`");
     if (options_.backups_to_keep != 0 && options_.backup_interval_secs == 0)
       record_usage_error("--keep needs --every TIME");
@@ -174,20 +175,20 @@ class ArgumentParser {
 
   // ---- Flags
 
-  void read_flag(const std::string& word) {
-    const std::size_t equals = word.find('=');
-    const std::string name = word.substr(0, equals);
-    if (equals == std::string::npos && try_read_boolean_flag(name)) return;
-    const auto is_known = [&](const SubcommandFlag& flag) {
-      return flag.name == name && !flag.argument.empty() &&
+  void read_flag(const std::string& argument) {
+    const std::size_t equals_at = argument.find('=');
+    const std::string name = argument.substr(0, equals_at);
+    if (equals_at == std::string::npos && try_read_boolean_flag(name)) return;
+    const auto is_matching_flag = [&](const SubcommandFlag& flag) {
+      return flag.name == name && !flag.value_placeholder.empty() &&
              accepts_flag(*options_.subcommand, flag);
     };
-    if (std::ranges::none_of(kSubcommandFlags, is_known)) {
+    if (std::ranges::none_of(kSubcommandFlags, is_matching_flag)) {
       record_usage_error(resembles_addr_flag(name) && !options_.subcommand->is_restore
                              ? "unknown flag " + name + "; --addr HOST:PORT names the node to ask"
-                             : "unknown flag, or a flag that takes no value: " + word);
-    } else if (equals != std::string::npos) {
-      read_flag_value(name, word.substr(equals + 1));
+                             : "unknown flag, or a flag that takes no value: " + argument);
+    } else if (equals_at != std::string::npos) {
+      read_flag_value(name, argument.substr(equals_at + 1));
     } else if (remaining_arguments_.empty()) {
       record_usage_error(name + " needs a value");
     } else {
@@ -198,46 +199,51 @@ class ArgumentParser {
   // Sets the option for a flag that takes no value. Returns false if the subcommand has no such
   // flag.
   [[nodiscard]] bool try_read_boolean_flag(std::string_view name) {
-    bool* flag = nullptr;
-    if (name == "--json" && !options_.subcommand->is_live_view) flag = &options_.json;
-    if (name == "--tls") flag = &uses_tls_;
-    if (name == "--once" && options_.subcommand->is_backup) flag = &options_.runs_once;
-    if (name == "--without-sql" && options_.subcommand->takes_until_flag)
-      flag = &options_.without_sql;
-    if (name == "--help" || name == "-h") flag = &options_.help;
-    if (name == "--force" && options_.subcommand->takes_force_flag) flag = &options_.force;
-    if (name == "--all" && options_.subcommand->takes_all_flag) flag = &options_.shows_all_groups;
+    bool* flag_option = nullptr;
+    if (name == "--json" && !options_.subcommand->is_live_view) flag_option = &options_.prints_json;
+    if (name == "--tls") flag_option = &uses_tls_;
+    if (name == "--once" && options_.subcommand->is_backup) flag_option = &options_.runs_once;
+    if (name == "--without-sql" && options_.subcommand->takes_sql_backup_flags)
+      flag_option = &options_.omits_sql;
+    if (name == "--help" || name == "-h") flag_option = &options_.shows_help;
+    if (name == "--force" && options_.subcommand->takes_force_flag)
+      flag_option = &options_.is_forced;
+    if (name == "--all" && options_.subcommand->takes_all_flag)
+      flag_option = &options_.shows_all_groups;
     if (name == "--skip-unsupported" && options_.subcommand->is_restore)
-      flag = &options_.should_skip_unsupported;
-    if (name == "--follow" && options_.subcommand->is_import) flag = &options_.should_follow_source;
-    if (name == "--finish" && options_.subcommand->is_import) flag = &options_.should_finish_import;
-    if (name == "--verify" && options_.subcommand->is_import) flag = &options_.verify;
-    if (name == "--cancel" && options_.subcommand->moves_keys) flag = &options_.should_cancel_move;
+      flag_option = &options_.should_skip_unsupported;
+    if (name == "--follow" && options_.subcommand->is_import)
+      flag_option = &options_.should_follow_source;
+    if (name == "--finish" && options_.subcommand->is_import)
+      flag_option = &options_.should_finish_import;
+    if (name == "--verify" && options_.subcommand->is_import) flag_option = &options_.verify;
+    if (name == "--cancel" && options_.subcommand->moves_keys)
+      flag_option = &options_.should_cancel_move;
     if (name == "--keep-database-0" && options_.subcommand->is_reshard)
-      flag = &options_.keeps_database_0_unsharded;
-    if (flag != nullptr) *flag = true;
-    return flag != nullptr;
+      flag_option = &options_.keeps_database_0_unsharded;
+    if (flag_option != nullptr) *flag_option = true;
+    return flag_option != nullptr;
   }
 
   void read_flag_value(const std::string& name, const std::string& value) {
     struct StringFlag {
-      std::string_view flag;
+      std::string_view flag_name;
       std::string& destination;
       std::string_view value_description;
     };
     auto& [certificate, private_key, ca_certificates] = options_.source_tls;
-    for (const auto& [flag, destination, value_description] :
+    for (const auto& [flag_name, destination, value_description] :
          {StringFlag{"--config", config_file_, "a file"}, StringFlag{"--user", user_, "a name"},
           StringFlag{"--data-dir", options_.data_dir, "a directory"},
-          StringFlag{"--slots", options_.slots, "a range"},
-          StringFlag{"--database", options_.database, "a number"},
+          StringFlag{"--slots", options_.slots_to_move, "a range"},
+          StringFlag{"--database", options_.database_to_move, "a number"},
           StringFlag{"--to", options_.target_shard, "a shard"},
           StringFlag{"--until", until_flag_value_, "a time"},
           StringFlag{"--archive", archive_dir_, "a directory"},
           StringFlag{certificate.setting_name, certificate.path, "a file"},
           StringFlag{private_key.setting_name, private_key.path, "a file"},
           StringFlag{ca_certificates.setting_name, ca_certificates.path, "a file"}}) {
-      if (name != flag) continue;
+      if (name != flag_name) continue;
       destination = value;
       if (value.empty()) record_usage_error(name + " needs " + std::string(value_description));
       return;
@@ -273,24 +279,26 @@ class ArgumentParser {
 
   [[nodiscard]] std::uint64_t parse_flag_number(const std::string& name, const std::string& value,
                                                 std::int64_t min, std::int64_t max,
-                                                const char* expected) {
+                                                const char* valid_values_text) {
     const auto number = resp::parse_integer(value);
     if (number && *number >= min && *number <= max) return static_cast<std::uint64_t>(*number);
-    record_usage_error(name + " " + value + ": must be " + expected);
+    record_usage_error(name + " " + value + ": must be " + valid_values_text);
     return 0;
   }
 
   // Converts a duration such as "90m" to seconds. Returns 0 unless the duration is between 1s and
   // 365d.
-  [[nodiscard]] static std::uint64_t parse_duration_secs(std::string_view time) {
+  [[nodiscard]] static std::uint64_t parse_duration_secs(std::string_view duration_text) {
     constexpr std::string_view kUnitLetters = "smhd";
     constexpr std::array<std::int64_t, 4> kSecondsPerUnit = {1, 60, 3600, 86'400};
     constexpr std::int64_t kMaxDurationSecs = 365 * 86'400;
-    const std::size_t unit = time.empty() ? std::string_view::npos : kUnitLetters.find(time.back());
-    if (unit == std::string_view::npos) return 0;
-    const auto number = resp::parse_integer(time.substr(0, time.size() - 1));
-    if (!number || *number < 1 || *number > kMaxDurationSecs / kSecondsPerUnit[unit]) return 0;
-    return static_cast<std::uint64_t>(*number * kSecondsPerUnit[unit]);
+    const std::size_t unit_index =
+        duration_text.empty() ? std::string_view::npos : kUnitLetters.find(duration_text.back());
+    if (unit_index == std::string_view::npos) return 0;
+    const auto number = resp::parse_integer(duration_text.substr(0, duration_text.size() - 1));
+    if (!number || *number < 1 || *number > kMaxDurationSecs / kSecondsPerUnit[unit_index])
+      return 0;
+    return static_cast<std::uint64_t>(*number * kSecondsPerUnit[unit_index]);
   }
 
   // ---- Servers
@@ -325,21 +333,21 @@ class ArgumentParser {
     if (certificate.path.empty() != private_key.path.empty()) {
       record_usage_error("--tls-cert-file and --tls-key-file belong together");
     }
-    if (source->has_tls && !tls::kIsAvailable) {
+    if (source->uses_tls && !tls::kIsAvailable) {
       record_usage_error("rediss://: " + std::string(tls::kNotAvailableMessage));
     }
-    if (!source->has_tls && !(certificate.path.empty() && ca_certificates.path.empty())) {
+    if (!source->uses_tls && !(certificate.path.empty() && ca_certificates.path.empty())) {
       record_usage_error("the --tls-...-file flags are for a URL that begins with rediss://");
     }
   }
 
-  void parse_address_option(const std::string& source, const std::string& text) {
+  void parse_address_option(const std::string& option_name, const std::string& text) {
     if (text.starts_with("redis://") || text.starts_with("rediss://")) {
-      return parse_url_option(source, text);
+      return parse_url_option(option_name, text);
     }
     const std::optional<HostPort> address = parse_host_port(text);
     if (!address) {
-      return record_usage_error(source + " " + text +
+      return record_usage_error(option_name + " " + text +
                                 ": must be HOST:PORT, such as 127.0.0.1:6379");
     }
     options_.address = replace_wildcard_with_loopback(*address);
@@ -347,16 +355,16 @@ class ArgumentParser {
 
   // Sets the address, login and TLS from a redis:// or rediss:// URL. Errors do not quote the URL,
   // because it may contain a password.
-  void parse_url_option(const std::string& source, const std::string& text) {
+  void parse_url_option(const std::string& option_name, const std::string& text) {
     const Result<ServerUrl> url = parse_server_url(text);
     if (!url || url->database) {
       return record_usage_error(
-          source + ": must be HOST:PORT or redis://USER@HOST:PORT; rediss:// uses TLS");
+          option_name + ": must be HOST:PORT or redis://USER@HOST:PORT; rediss:// uses TLS");
     }
     options_.address = replace_wildcard_with_loopback(url->address);
     options_.password = url->password;
     if (!url->user.empty()) options_.user = url->user;
-    uses_tls_ = uses_tls_ || url->has_tls;
+    uses_tls_ = uses_tls_ || url->uses_tls;
   }
 
   // Sets the connection options that were not given as flags. The values come from the --config
@@ -367,24 +375,24 @@ class ArgumentParser {
   // - TLS is enabled by --tls, a rediss:// URL or client.tls_only.
   // - If the address comes from the --config file, the certificate's host name is not checked.
   void resolve_connection_options() {
-    const bool has_file = !config_file_.empty();
+    const bool has_config_file = !config_file_.empty();
     const CommandLine settings = parse_command_line(
-        has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
-    if (options_.subcommand->takes_until_flag) resolve_archive_options(settings.config.sql);
-    if (has_file && !has_id_flag_ && settings.locations.contains("node.id"))
+        has_config_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
+    if (options_.subcommand->takes_sql_backup_flags) resolve_archive_options(settings.config.sql);
+    if (has_config_file && !has_id_flag_ && settings.locations.contains("node.id"))
       options_.node_id = settings.config.node.id;
     const Config::Client& client = settings.config.client;
-    const bool is_address_explicit = !has_file || !addr_flag_value_.empty();
-    const std::string addr =
-        has_file ? settings.config.node.client_addr : environment_variable("SESHAT_ADDR");
+    const bool is_address_explicit = !has_config_file || !addr_flag_value_.empty();
+    const std::string default_addr =
+        has_config_file ? settings.config.node.client_addr : environment_variable("SESHAT_ADDR");
     if (!settings.problems.empty() && !is_address_explicit)
       record_usage_error(settings.problems.front().text());
-    if (addr_flag_value_.empty() && !addr.empty()) {
-      parse_address_option(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
+    if (addr_flag_value_.empty() && !default_addr.empty()) {
+      parse_address_option(has_config_file ? "node.client_addr" : "SESHAT_ADDR", default_addr);
     }
     if (!user_.empty()) options_.user = user_;
     if (options_.password.empty()) {
-      const bool uses_file_password = has_file && options_.user == "default";
+      const bool uses_file_password = has_config_file && options_.user == "default";
       if (!settings.problems.empty() && uses_file_password)
         record_usage_error(settings.problems.front().text());
       options_.password = uses_file_password ? client.requirepass
@@ -446,9 +454,9 @@ class ArgumentParser {
 
 // Parses the arguments that follow the name of the subcommand.
 [[nodiscard]] inline Result<Options> parse_options(const Subcommand& subcommand,
-                                                   std::span<const std::string> words,
+                                                   std::span<const std::string> arguments,
                                                    const Environment& environment) {
-  return detail::ArgumentParser(subcommand, words, environment).parse();
+  return detail::ArgumentParser(subcommand, arguments, environment).parse();
 }
 
 // ---- Output -------------------------------------------------------------------------------------
@@ -498,15 +506,15 @@ inline std::string group_column_text(const resp::Value& row) {
 [[nodiscard]] inline std::string format_status_table(const resp::Value& rows,
                                                      bool shows_all_groups) {
   using detail::field_as_text;
-  std::set<std::string> groups;
+  std::set<std::string> shown_groups;
   for (const resp::Value& row : rows.elements) {
     if (shows_all_groups ||
         (!detail::is_system_group(row) && field_as_text(row, "kind") != "spare"))
-      groups.insert(detail::group_column_text(row));
+      shown_groups.insert(detail::group_column_text(row));
   }
-  const bool shows_group = groups.size() > 1;
+  const bool shows_group_column = shown_groups.size() > 1;
   std::vector<Table::Column> columns = {{"NODE", Align::kRight}, {"ADDRESS"}};
-  if (shows_group) columns.push_back({"GROUP"});
+  if (shows_group_column) columns.push_back({"GROUP"});
   columns.push_back({"ROLE"});
   for (const std::string_view title :
        {"TERM", "COMMIT", "APPLIED", "LAG", "LOG", "LOG-SIZE", "SNAPSHOT"}) {
@@ -515,17 +523,17 @@ inline std::string group_column_text(const resp::Value& row) {
   columns.push_back({"STATE"});
   Table table(std::move(columns));
   for (const resp::Value& row : rows.elements) {
-    if (!groups.contains(detail::group_column_text(row))) continue;
+    if (!shown_groups.contains(detail::group_column_text(row))) continue;
     std::vector<std::string> cells = {field_as_text(row, "node"), field_as_text(row, "address")};
-    if (shows_group) cells.push_back(detail::group_column_text(row));
+    if (shows_group_column) cells.push_back(detail::group_column_text(row));
     for (const std::string_view name :
          {"role", "term", "commit", "applied", "lag", "log-entries"}) {
       cells.push_back(field_as_text(row, name));
     }
     const auto size_bytes = detail::field_as_number(row, "log-bytes");
     cells.push_back(size_bytes ? format_byte_size(*size_bytes) : "");
-    const std::string snapshot = field_as_text(row, "snapshot");
-    cells.push_back(snapshot == "0" ? "" : snapshot);  // snapshot index 0: no snapshot
+    const std::string snapshot_index = field_as_text(row, "snapshot");
+    cells.push_back(snapshot_index == "0" ? "" : snapshot_index);  // snapshot index 0: no snapshot
     cells.push_back(field_as_text(row, "state"));
     table.add_row(std::move(cells));
   }
@@ -548,62 +556,67 @@ inline std::string success_text(const Options& options, const resp::Value& reply
 inline std::string format_output(const Options& options, const resp::Value& reply) {
   if (!options.subcommand->success_message.empty()) {
     const std::string message = success_text(options, reply);
-    return options.json ? format_json_line({{"ok", true}, {"message", message}}) : message + "\n";
+    return options.prints_json ? format_json_line({{"ok", true}, {"message", message}})
+                               : message + "\n";
   }
-  if (options.json) return format_json_line({{options.subcommand->name, &reply}});
+  if (options.prints_json) return format_json_line({{options.subcommand->name, &reply}});
   if (options.subcommand->name == "shards") return format_shards_table(reply);
   if (options.subcommand->name == "members") return format_members_table(reply);
-  return !options.shows_all_groups && has_many_shards(reply)
+  return !options.shows_all_groups && has_multiple_shards(reply)
              ? format_nodes_table(reply)
              : format_status_table(reply, options.shows_all_groups);
 }
 
 // Returns a line with the time and age of the last backup, or an empty string if there was none.
 inline std::string fetch_last_backup_summary(Client& client) {
-  const std::uint64_t at_ms =
+  const std::uint64_t last_backup_at_ms =
       1000 *
       parse_number<std::uint64_t>(fetch_info_field(client, "persistence", "last_backup_time"))
           .value_or(0);
-  return at_ms == 0 ? ""
-                    : "last backup: " + format_iso8601_time(at_ms) + ", " +
-                          format_time_ago(at_ms, LeaderClock::system_time_ms()) + "\n";
+  return last_backup_at_ms == 0
+             ? ""
+             : "last backup: " + format_iso8601_time(last_backup_at_ms) + ", " +
+                   format_time_ago(last_backup_at_ms, LeaderClock::system_time_ms()) + "\n";
 }
 
-inline std::string format_traced_reply(const Options& options, const TracedReply& traced) {
-  if (options.json) return format_json_line({{"reply", &traced.reply}, {"trace", &traced.trace}});
-  if (traced.trace.kind == resp::Kind::kNull) {
-    return format_reply_for_display(traced.reply) + "\n\nThe node has no trace of this command.\n";
+inline std::string format_traced_reply(const Options& options, const TracedReply& traced_reply) {
+  if (options.prints_json)
+    return format_json_line({{"reply", &traced_reply.reply}, {"trace", &traced_reply.trace}});
+  if (traced_reply.trace.kind == resp::Kind::kNull) {
+    return format_reply_for_display(traced_reply.reply) +
+           "\n\nThe node has no trace of this command.\n";
   }
-  return format_reply_for_display(traced.reply) + "\n\n" + format_trace_timeline(traced.trace);
+  return format_reply_for_display(traced_reply.reply) + "\n\n" +
+         format_trace_timeline(traced_reply.trace);
 }
 
 // Runs `seshat trace`, and returns the exit code. Follows MOVED redirections to the leader.
 inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
   constexpr int kMaxRedirections = 5;
-  for (int redirections = 0;; ++redirections) {
+  for (int redirection_count = 0;; ++redirection_count) {
     std::unique_ptr<Client> client;
-    CommandOutcome answer = connect(options, client);
-    if (answer.exit_code != kDone) return report_failure(options, answer, out, err);
-    const Result<TracedReply> traced = run_command_with_trace(
-        *client, options.command, deadline_after_ms(options.reply_timeout_ms));
-    if (!traced) {
-      answer.exit_code = kInProgress;
-      answer.error_message = "no answer from " +
-                             join_host_port(options.address.host, options.address.port) + ": " +
-                             traced.error().text;
-      return report_failure(options, answer, out, err);
+    CommandOutcome outcome = connect(options, client);
+    if (outcome.exit_code != kDone) return report_failure(options, outcome, out, err);
+    const Result<TracedReply> traced_reply = run_command_with_trace(
+        *client, options.command_words, deadline_after_ms(options.reply_timeout_ms));
+    if (!traced_reply) {
+      outcome.exit_code = kInProgress;
+      outcome.error_message = "no answer from " +
+                              join_host_port(options.address.host, options.address.port) + ": " +
+                              traced_reply.error().text;
+      return report_failure(options, outcome, out, err);
     }
-    const resp::Value& reply = traced->reply;
+    const resp::Value& reply = traced_reply->reply;
     const bool is_error = reply.kind == resp::Kind::kError;
-    const std::optional<HostPort> leader =
+    const std::optional<HostPort> leader_address =
         is_error && error_code_of(reply) == "MOVED"
             ? parse_host_port(reply.text.substr(reply.text.rfind(' ') + 1))
             : std::nullopt;
-    if (!leader || redirections == kMaxRedirections) {
-      out << format_traced_reply(options, *traced);
+    if (!leader_address || redirection_count == kMaxRedirections) {
+      out << format_traced_reply(options, *traced_reply);
       return is_error ? kRefused : kDone;
     }
-    options.address = *leader;
+    options.address = *leader_address;
   }
 }
 
@@ -614,26 +627,26 @@ inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
                                                 std::ostream& err) {
   if (options.subcommand->takes_trailing_command) return detail::run_trace(options, out, err);
   std::unique_ptr<Client> client;
-  const detail::CommandOutcome answer =
+  const detail::CommandOutcome outcome =
       detail::call_with_retries(options, detail::build_request(options), client, err);
-  if (answer.exit_code == kDone) {
-    out << detail::format_output(options, answer.reply);
-    if (options.subcommand->name == "shards" && !options.json)
+  if (outcome.exit_code == kDone) {
+    out << detail::format_output(options, outcome.reply);
+    if (options.subcommand->name == "shards" && !options.prints_json)
       out << fetch_reshard_progress_line(*client);
-    if (options.subcommand->name == "status" && !options.json)
+    if (options.subcommand->name == "status" && !options.prints_json)
       out << detail::fetch_last_backup_summary(*client);
     return kDone;
   }
-  return detail::report_failure(options, answer, out, err);
+  return detail::report_failure(options, outcome, out, err);
 }
 
 // ---- Entry point --------------------------------------------------------------------------------
 
 namespace detail {
 
-inline int print_usage_error(std::ostream& err, std::string_view what,
+inline int print_usage_error(std::ostream& err, std::string_view problem,
                              const Subcommand& subcommand) {
-  err << "seshat " << subcommand.name << ": " << what
+  err << "seshat " << subcommand.name << ": " << problem
       << "\nusage: " << format_subcommand_usage(subcommand) << "; see --help\n";
   return kBadUsage;
 }
@@ -663,21 +676,23 @@ inline std::optional<std::string> diagnose_wrong_join_port(const HostPort& addre
 // should start, or an exit code after --help or a usage error.
 inline std::optional<int> rewrite_join_arguments(Arguments& arguments, std::ostream& out,
                                                  std::ostream& err) {
-  const Subcommand& join = *find_subcommand("join");
+  const Subcommand& join_subcommand = *find_subcommand("join");
   if (arguments.size() > 1 && (arguments[1] == "--help" || arguments[1] == "-h")) {
-    out << format_subcommand_help(join);
+    out << format_subcommand_help(join_subcommand);
     return kDone;
   }
   if (arguments.size() < 2 || arguments[1].starts_with("-")) {
-    return print_usage_error(err, "the first argument must be the HOST:PORT of a member", join);
+    return print_usage_error(err, "the first argument must be the HOST:PORT of a member",
+                             join_subcommand);
   }
   const std::optional<HostPort> address = split_host_port(arguments[1]);
   if (!address) {
     return print_usage_error(err, "'" + arguments[1] + "' must be HOST:PORT, such as 10.0.0.1:7379",
-                             join);
+                             join_subcommand);
   }
   if (const auto advice = diagnose_wrong_join_port(*address)) {
-    return print_usage_error(err, arguments[1] + " is a port for clients. " + *advice, join);
+    return print_usage_error(err, arguments[1] + " is a port for clients. " + *advice,
+                             join_subcommand);
   }
   arguments[0] = "--join";
   return std::nullopt;
@@ -701,10 +716,10 @@ inline int run_local_subcommand(const Subcommand& subcommand, Arguments argument
                                 const Environment& environment, std::ostream& out,
                                 std::ostream& err) {
   arguments.erase(arguments.begin());
-  const auto asks_for_help = [](const std::string& word) {
-    return word == "--help" || word == "-h";
+  const auto is_help_flag = [](const std::string& argument) {
+    return argument == "--help" || argument == "-h";
   };
-  if (std::ranges::any_of(arguments, asks_for_help)) {
+  if (std::ranges::any_of(arguments, is_help_flag)) {
     out << format_subcommand_help(subcommand);
     return kDone;
   }
@@ -738,7 +753,7 @@ inline std::optional<int> run_subcommand(Arguments& arguments, const Environment
   const Result<Options> options =
       parse_options(*subcommand, std::span(arguments).subspan(1), environment);
   if (!options) return detail::print_usage_error(err, options.error().text, *subcommand);
-  if (options->help) {
+  if (options->shows_help) {
     out << format_subcommand_help(*subcommand);
     return kDone;
   }

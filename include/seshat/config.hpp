@@ -63,8 +63,8 @@ struct ConfigDiagnostic {
   std::size_t line = 0;  // line number in the file, from 1; 0: unknown, or not in a file
   // The setting, as in "raft.lease_ms"; empty if the problem is not about one setting.
   std::string key;
-  std::string value;  // the value as the user wrote it; empty if the message shows no value
-  std::string what;   // what is wrong, and what is valid
+  std::string value;    // the value as the user wrote it; empty if the message shows no value
+  std::string message;  // what is wrong, and what is valid
 
   // Formats the problem as one line, for example:
   // "seshat.toml:12: raft.lease_ms = 290: must be at most 0.85 of vote_withhold_ms (255 here)"
@@ -117,13 +117,13 @@ template <class = void>
 
 namespace config {
 
-// A flag that takes no value. It requests an action, or sets the setting `path` to `value`.
+// A flag that takes no value. It requests an action, or sets the setting `setting_path` to `value`.
 struct ValuelessFlag {
   std::string_view name;
   // The flag's description in --help.
   std::string_view description;
   CommandLine::Action action = CommandLine::Action::kRun;
-  std::string_view path = {};
+  std::string_view setting_path = {};
   std::string_view value = {};
 };
 
@@ -162,16 +162,18 @@ namespace detail {
 [[nodiscard]] inline std::vector<std::string> all_flag_names() {
   std::vector<std::string> names = {std::string(kConfigFlag)};
   for (const ValuelessFlag& flag : kValuelessFlags) names.emplace_back(flag.name);
-  for (const SettingDefinition& key : setting_definitions()) {
-    if (!key.flag.empty()) names.emplace_back(key.flag);
-    names.push_back("--" + std::string(key.path));
+  for (const SettingDefinition& setting : setting_definitions()) {
+    if (!setting.flag.empty()) names.emplace_back(setting.flag);
+    names.push_back("--" + std::string(setting.path));
   }
   return names;
 }
 
 [[nodiscard]] inline const SettingDefinition* find_setting_by_flag(std::string_view flag) {
-  const auto is_flag = [flag](const SettingDefinition& key) { return key.flag == flag; };
-  const auto found = std::ranges::find_if(setting_definitions(), is_flag);
+  const auto has_this_flag = [flag](const SettingDefinition& setting) {
+    return setting.flag == flag;
+  };
+  const auto found = std::ranges::find_if(setting_definitions(), has_this_flag);
   if (found != setting_definitions().end()) return &*found;
   return flag.starts_with("--") ? find_setting(flag.substr(2)) : nullptr;
 }
@@ -185,16 +187,16 @@ using SettingLocation = CommandLine::SettingLocation;
 // One "id = address" pair of cluster.initial_members or cluster.dial, before validation.
 struct NodeAddressEntry {
   // The entry's name in error messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]".
-  std::string key;
+  std::string element_name;
   SettingLocation location;
   std::int64_t id = 0;
   std::string addr;
 };
 
 // Returns the name of one element of a list setting, in the form "name[2]".
-[[nodiscard]] inline std::string list_element_name(std::string_view list,
+[[nodiscard]] inline std::string list_element_name(std::string_view list_name,
                                                    std::int64_t position_or_id) {
-  return std::string(list) + "[" + std::to_string(position_or_id) + "]";
+  return std::string(list_name) + "[" + std::to_string(position_or_id) + "]";
 }
 
 // ---- The file --------------------------------------------------------------------------------
@@ -203,24 +205,24 @@ struct NodeAddressEntry {
 // built with exceptions.
 [[nodiscard]] inline std::variant<toml::table, ConfigDiagnostic> parse_toml(
     const std::string& text) {
-  const auto problem_of = [](const toml::parse_error& error) {
+  const auto to_diagnostic = [](const toml::parse_error& error) {
     return ConfigDiagnostic{"", error.source().begin.line, "", "",
                             std::string(error.description())};
   };
-  if (const std::size_t at = find_misplaced_character(text); at != std::string::npos) {
-    const auto lines = std::ranges::count(std::string_view(text).substr(0, at), '\n');
-    return ConfigDiagnostic{"", static_cast<std::size_t>(lines) + 1, "", "",
-                            describe_misplaced_character(text, at)};
+  if (const std::size_t offset = find_misplaced_character(text); offset != std::string::npos) {
+    const auto newline_count = std::ranges::count(std::string_view(text).substr(0, offset), '\n');
+    return ConfigDiagnostic{"", static_cast<std::size_t>(newline_count) + 1, "", "",
+                            describe_misplaced_character(text, offset)};
   }
 #if TOML_EXCEPTIONS
   try {
     return toml::parse(text);
   } catch (const toml::parse_error& error) {
-    return problem_of(error);
+    return to_diagnostic(error);
   }
 #else
   toml::parse_result parsed = toml::parse(text);
-  if (!parsed) return problem_of(parsed.error());
+  if (!parsed) return to_diagnostic(parsed.error());
   return std::move(parsed).table();
 #endif
 }
@@ -253,9 +255,9 @@ struct NodeAddressEntry {
   for (const std::string_view scheme : {"tcp://", "udp://", "sctp://"}) {
     if (value.starts_with(scheme)) return true;
   }
-  const std::size_t port = name.find("_PORT_");
-  const std::string_view rest = name.substr(std::min(port, name.size()));
-  if (rest.size() > 6 && rest[6] >= '0' && rest[6] <= '9') return true;
+  const std::size_t port_offset = name.find("_PORT_");
+  const std::string_view port_suffix = name.substr(std::min(port_offset, name.size()));
+  if (port_suffix.size() > 6 && port_suffix[6] >= '0' && port_suffix[6] <= '9') return true;
   return name.ends_with("_SERVICE_HOST") || name.find("_SERVICE_PORT") != std::string_view::npos;
 }
 
@@ -264,20 +266,22 @@ struct NodeAddressEntry {
 // Parses "1=host:port,2=host:port". An empty text is an empty list. Returns nullopt if the text has
 // another form.
 [[nodiscard]] inline std::optional<std::vector<NodeAddressEntry>> parse_address_entries(
-    const SettingDefinition& key, const SettingLocation& location, std::string_view text) {
+    const SettingDefinition& setting, const SettingLocation& location, std::string_view text) {
   std::vector<NodeAddressEntry> entries;
   while (!text.empty()) {
-    const std::size_t comma = std::min(text.find(','), text.size());
-    const std::string_view entry = text.substr(0, comma);
-    const std::size_t equals = std::min(entry.find('='), entry.size());
-    const std::optional<std::int64_t> id = parse_number<std::int64_t>(entry.substr(0, equals));
-    if (!id || equals == entry.size()) return std::nullopt;
+    const std::size_t comma_offset = std::min(text.find(','), text.size());
+    const std::string_view entry = text.substr(0, comma_offset);
+    const std::size_t equals_offset = std::min(entry.find('='), entry.size());
+    const std::optional<std::int64_t> id =
+        parse_number<std::int64_t>(entry.substr(0, equals_offset));
+    if (!id || equals_offset == entry.size()) return std::nullopt;
     const auto position = static_cast<std::int64_t>(entries.size());
     entries.push_back(
-        {list_element_name(key.path, key.type == SettingType::kDialOverrides ? *id : position),
-         location, *id, std::string(entry.substr(equals + 1))});
-    if (comma + 1 == text.size()) return std::nullopt;  // no entry after the last comma
-    text.remove_prefix(std::min(comma + 1, text.size()));
+        {list_element_name(setting.path,
+                           setting.type == SettingType::kDialOverrides ? *id : position),
+         location, *id, std::string(entry.substr(equals_offset + 1))});
+    if (comma_offset + 1 == text.size()) return std::nullopt;  // no entry after the last comma
+    text.remove_prefix(std::min(comma_offset + 1, text.size()));
   }
   return entries;
 }
@@ -304,13 +308,13 @@ class SettingsReader {
     if (!config_file_path_.empty()) read_file();
     read_environment(environment);
     for (const SettingFlag& setting : setting_flags_) {
-      read_setting_from_text(*setting.key, {setting.flag}, setting.value);
+      read_setting_from_text(*setting.definition, {setting.flag}, setting.value);
     }
     // Apply the defaults of node.profile. The user did not write these values, so an error about
     // one of them points to the place where node.profile was set.
-    const SettingLocation profile = location_of("node.profile");
+    const SettingLocation profile_location = location_of("node.profile");
     for (const std::string_view path : apply_profile(result_.config, explicitly_set_keys_)) {
-      result_.locations.emplace(path, profile);
+      result_.locations.emplace(path, profile_location);
     }
     std::vector<RuleViolation> violations =
         derive_memory_settings(result_.config, explicitly_set_keys_);
@@ -333,7 +337,7 @@ class SettingsReader {
   // A command-line flag that sets a value. Flags are applied after the file and the environment,
   // because flags take precedence.
   struct SettingFlag {
-    const SettingDefinition* key;
+    const SettingDefinition* definition;
     std::string flag;
     std::string value;
   };
@@ -351,11 +355,11 @@ class SettingsReader {
                                        "flags start with --, see --help"));
         continue;
       }
-      const std::size_t equals = argument.find('=');
-      const std::string name = argument.substr(0, equals);
-      if (try_read_valueless_flag(name, equals != std::string::npos)) continue;
-      if (equals != std::string::npos) {
-        read_flag_with_value(name, argument.substr(equals + 1));
+      const std::size_t equals_offset = argument.find('=');
+      const std::string name = argument.substr(0, equals_offset);
+      if (try_read_valueless_flag(name, equals_offset != std::string::npos)) continue;
+      if (equals_offset != std::string::npos) {
+        read_flag_with_value(name, argument.substr(equals_offset + 1));
       } else if (i + 1 < arguments.size() && !is_flag(arguments[i + 1])) {
         read_flag_with_value(name, arguments[++i]);
       } else if (name == kConfigFlag || find_setting_by_flag(name) != nullptr) {
@@ -375,8 +379,8 @@ class SettingsReader {
     if (has_value) add_error("", {name}, "", "takes no value");
     const bool is_action_final =
         result_.action == Action::kShowHelp || result_.action == Action::kShowVersion;
-    if (!flag->path.empty()) {
-      setting_flags_.push_back({find_setting(flag->path), name, std::string(flag->value)});
+    if (!flag->setting_path.empty()) {
+      setting_flags_.push_back({find_setting(flag->setting_path), name, std::string(flag->value)});
     } else if (!is_action_final) {
       result_.action = flag->action;
     }
@@ -388,8 +392,8 @@ class SettingsReader {
     if (name == kConfigFlag) {
       if (value.empty()) add_error("", {name}, "", "needs the name of a file");
       config_file_path_ = value;
-    } else if (const SettingDefinition* key = find_setting_by_flag(name)) {
-      setting_flags_.push_back({key, name, value});
+    } else if (const SettingDefinition* setting = find_setting_by_flag(name)) {
+      setting_flags_.push_back({setting, name, value});
     } else {
       const auto suggestion = closest_match(name, all_flag_names());
       add_error("", {name}, "",
@@ -432,20 +436,22 @@ class SettingsReader {
       is_file_unreadable_ = true;
       add_error("", {config_file_path_, problem->line}, "",
                 "not valid TOML: " +
-                    advice_for_missing_quotes(text, problem->line).value_or(problem->what));
+                    advice_for_missing_quotes(text, problem->line).value_or(problem->message));
       return;
     }
-    const std::vector<std::string> names = section_names();
+    const std::vector<std::string> known_sections = section_names();
     for (const auto& [name, node] : std::get<toml::table>(parsed)) {
       const std::string section(name.empty() ? R"("")" : name.str());
       const SettingLocation location = location_in_file(name.source());
-      const bool known = std::ranges::find(names, section) != names.end();
-      if (known && node.is_table()) {
+      const bool is_known_section =
+          std::ranges::find(known_sections, section) != known_sections.end();
+      if (is_known_section && node.is_table()) {
         read_section(section, *node.as_table());
-      } else if (known) {
+      } else if (is_known_section) {
         add_error(section, location, "", "must be a section: [" + section + "]");
       } else if (node.is_table()) {
-        add_error(section, location, "", "unknown section; " + suggest_name(section, names));
+        add_error(section, location, "",
+                  "unknown section; " + suggest_name(section, known_sections));
       } else {
         add_error(section, location, "", "must be in a section; " + suggest_setting("", section));
       }
@@ -456,8 +462,8 @@ class SettingsReader {
     for (const auto& [name, node] : table) {
       const std::string path = std::string(section) + "." + std::string(name.str());
       const SettingLocation location = location_in_file(name.source());
-      if (const SettingDefinition* key = find_setting(path)) {
-        read_setting_from_toml(*key, location, node);
+      if (const SettingDefinition* setting = find_setting(path)) {
+        read_setting_from_toml(*setting, location, node);
       } else {
         add_error(path, location, "", "unknown key; " + suggest_setting(section, name.str()));
       }
@@ -467,47 +473,49 @@ class SettingsReader {
   // ---- The environment
 
   void read_environment(const Environment& environment) {
-    for (const SettingDefinition& key : setting_definitions()) {
-      const auto variable = environment.find(environment_variable_name(key));
+    for (const SettingDefinition& setting : setting_definitions()) {
+      const auto variable = environment.find(environment_variable_name(setting));
       if (variable == environment.end()) continue;
       const auto& [name, value] = *variable;
       if (is_kubernetes_variable(name, value)) {
         result_.warnings.push_back(
             {name, 0, "", "",
              "ignored, because Kubernetes has set it to the address of a service. Set " +
-                 std::string(key.path) +
+                 std::string(setting.path) +
                  " in the file or with a flag; enableServiceLinks: false turns these variables "
                  "off"});
       } else {
-        read_setting_from_text(key, {name}, value);
+        read_setting_from_text(setting, {name}, value);
       }
     }
     for (const auto& [name, value] : environment) {
-      const bool is_ours = name.starts_with("SESHAT_") && !is_kubernetes_variable(name, value);
-      if (is_ours) warn_if_env_var_is_misspelled(name);
+      const bool is_seshat_variable =
+          name.starts_with("SESHAT_") && !is_kubernetes_variable(name, value);
+      if (is_seshat_variable) warn_if_env_var_is_misspelled(name);
     }
   }
 
   // Warns about an unknown SESHAT_ variable whose name resembles a setting. Such a variable is not
   // an error, because other programs may also use SESHAT_ variables.
   void warn_if_env_var_is_misspelled(const std::string& name) {
-    std::vector<std::string> names;
-    for (const SettingDefinition& key : setting_definitions())
-      names.push_back(environment_variable_name(key));
-    if (std::ranges::find(names, name) != names.end()) return;
-    for (const std::string& known : names) {
-      if (edit_distance(name.substr(0, kMaxSuggestionLength), known) > 2) continue;
-      result_.warnings.push_back({name, 0, "", "", "not a setting; did you mean " + known + "?"});
+    std::vector<std::string> known_names;
+    for (const SettingDefinition& setting : setting_definitions())
+      known_names.push_back(environment_variable_name(setting));
+    if (std::ranges::find(known_names, name) != known_names.end()) return;
+    for (const std::string& known_name : known_names) {
+      if (edit_distance(name.substr(0, kMaxSuggestionLength), known_name) > 2) continue;
+      result_.warnings.push_back(
+          {name, 0, "", "", "not a setting; did you mean " + known_name + "?"});
       return;
     }
   }
 
   // ---- Values
 
-  void read_setting_from_text(const SettingDefinition& key, const SettingLocation& location,
+  void read_setting_from_text(const SettingDefinition& setting, const SettingLocation& location,
                               std::string_view text) {
     std::optional<Value> value;
-    switch (key.type) {
+    switch (setting.type) {
       case SettingType::kInteger:
         if (const auto number = parse_number<std::int64_t>(text)) value = *number;
         break;
@@ -516,10 +524,10 @@ class SettingsReader {
         break;
       case SettingType::kMembers:
       case SettingType::kDialOverrides:
-        if (const auto entries = parse_address_entries(key, location, text)) {
-          assign_address_list(key, location, *entries);
+        if (const auto entries = parse_address_entries(setting, location, text)) {
+          assign_address_list(setting, location, *entries);
         } else {
-          add_error(key.path, location, format_value(std::string(text)),
+          add_error(setting.path, location, format_value(std::string(text)),
                     "must be 1=host:port,2=host:port");
         }
         return;
@@ -528,68 +536,69 @@ class SettingsReader {
         break;
     }
     if (value) {
-      assign_setting(key, location, *value);
+      assign_setting(setting, location, *value);
     } else {
-      add_error(key.path, location, format_value(std::string(text)),
-                "must be " + describe_valid_values(key));
+      add_error(setting.path, location, format_value(std::string(text)),
+                "must be " + describe_valid_values(setting));
     }
   }
 
-  void read_setting_from_toml(const SettingDefinition& key, const SettingLocation& location,
+  void read_setting_from_toml(const SettingDefinition& setting, const SettingLocation& location,
                               const toml::node& node) {
-    if (key.type == SettingType::kMembers && node.is_array()) {
-      read_initial_members(key, location, *node.as_array());
-    } else if (key.type == SettingType::kDialOverrides && node.is_table()) {
-      read_dial_overrides(key, *node.as_table());
+    if (setting.type == SettingType::kMembers && node.is_array()) {
+      read_initial_members(setting, location, *node.as_array());
+    } else if (setting.type == SettingType::kDialOverrides && node.is_table()) {
+      read_dial_overrides(setting, *node.as_table());
     } else if (const auto value = toml_scalar_to_value(node);
-               value && value->index() == key.get(Config{}).index()) {
-      assign_setting(key, location, *value);
+               value && value->index() == setting.get(Config{}).index()) {
+      assign_setting(setting, location, *value);
     } else {
-      add_error(key.path, location, value ? format_value(*value) : "",
-                "must be " + describe_valid_values(key) + ", not " + toml_type_name(node));
+      add_error(setting.path, location, value ? format_value(*value) : "",
+                "must be " + describe_valid_values(setting) + ", not " + toml_type_name(node));
     }
   }
 
-  void read_initial_members(const SettingDefinition& key, const SettingLocation& location,
+  void read_initial_members(const SettingDefinition& setting, const SettingLocation& location,
                             const toml::array& array) {
     std::vector<NodeAddressEntry> entries;
     for (std::size_t i = 0; i < array.size(); ++i) {
-      const std::string element = list_element_name(key.path, static_cast<std::int64_t>(i));
+      const std::string element_name =
+          list_element_name(setting.path, static_cast<std::int64_t>(i));
       const SettingLocation element_location = location_in_file(array[i].source());
-      if (auto entry = read_initial_member(element, element_location, array[i])) {
+      if (auto entry = read_initial_member(element_name, element_location, array[i])) {
         entries.push_back(*std::move(entry));
       } else {
-        keys_with_invalid_values_.emplace(key.path);
+        keys_with_invalid_values_.emplace(setting.path);
       }
     }
-    assign_address_list(key, location, entries);
+    assign_address_list(setting, location, entries);
   }
 
-  // Reads one {id, addr} table. `key` is the table's name in error messages, as in
+  // Reads one {id, addr} table. `element_name` is the table's name in error messages, as in
   // "cluster.initial_members[0]".
-  [[nodiscard]] std::optional<NodeAddressEntry> read_initial_member(const std::string& key,
+  [[nodiscard]] std::optional<NodeAddressEntry> read_initial_member(const std::string& element_name,
                                                                     const SettingLocation& location,
                                                                     const toml::node& node) {
     const toml::table* table = node.as_table();
     const auto* id = table == nullptr ? nullptr : table->get_as<std::int64_t>("id");
     const auto* addr = table == nullptr ? nullptr : table->get_as<std::string>("addr");
     if (id == nullptr || addr == nullptr) {
-      add_error(key, location, "", "must be {id = 1, addr = \"host:port\"}");
+      add_error(element_name, location, "", "must be {id = 1, addr = \"host:port\"}");
       return std::nullopt;
     }
     bool are_keys_known = true;
     for (const auto& [name, value] : *table) {
       if (name == "id" || name == "addr") continue;
-      add_error(key + "." + std::string(name.str()), location_in_file(name.source()), "",
+      add_error(element_name + "." + std::string(name.str()), location_in_file(name.source()), "",
                 "unknown key; known are id, addr");
       are_keys_known = false;
     }
     if (!are_keys_known) return std::nullopt;
-    return NodeAddressEntry{key, location, id->get(), addr->get()};
+    return NodeAddressEntry{element_name, location, id->get(), addr->get()};
   }
 
   // Reads cluster.dial, which overrides the addresses at which this node connects to its peers.
-  void read_dial_overrides(const SettingDefinition& key, const toml::table& table) {
+  void read_dial_overrides(const SettingDefinition& setting, const toml::table& table) {
     std::vector<NodeAddressEntry> entries;
     SettingLocation location = location_in_file(table.source());
     for (const auto& [name, node] : table) {
@@ -597,71 +606,72 @@ class SettingsReader {
       const std::optional<std::int64_t> id = parse_number<std::int64_t>(name.str());
       const auto* addr = node.as_string();
       if (id && addr != nullptr) {
-        entries.push_back({list_element_name(key.path, *id), entry_location, *id, addr->get()});
+        entries.push_back({list_element_name(setting.path, *id), entry_location, *id, addr->get()});
       } else {
-        add_error(std::string(key.path) + "[" + std::string(name.str()) + "]", entry_location, "",
-                  "must be an id and an address, such as {2 = \"host:port\"}");
+        add_error(std::string(setting.path) + "[" + std::string(name.str()) + "]", entry_location,
+                  "", "must be an id and an address, such as {2 = \"host:port\"}");
       }
     }
-    assign_address_list(key, location, entries);
+    assign_address_list(setting, location, entries);
   }
 
   // Sets a setting to `value` and records where it was given. Reports an error instead if `value`
   // is invalid.
-  void assign_setting(const SettingDefinition& key, const SettingLocation& location,
+  void assign_setting(const SettingDefinition& setting, const SettingLocation& location,
                       const Value& value) {
-    if (const auto reason = validation_error(key, value)) {
-      add_error(key.path, location, format_value(value), *reason);
+    if (const auto reason = validation_error(setting, value)) {
+      add_error(setting.path, location, format_value(value), *reason);
       return;
     }
-    key.set(result_.config, value);
-    result_.locations[std::string(key.path)] = location;
-    explicitly_set_keys_.emplace(key.path);
+    setting.set(result_.config, value);
+    result_.locations[std::string(setting.path)] = location;
+    explicitly_set_keys_.emplace(setting.path);
   }
 
-  // Validates a list of node ids and addresses, and assigns it to the setting `key`.
-  void assign_address_list(const SettingDefinition& key, const SettingLocation& location,
+  // Validates a list of node ids and addresses, and assigns it to the setting `setting`.
+  void assign_address_list(const SettingDefinition& setting, const SettingLocation& location,
                            const std::vector<NodeAddressEntry>& entries) {
-    const bool is_dial = key.type == SettingType::kDialOverrides;
+    const bool is_dial_overrides = setting.type == SettingType::kDialOverrides;
     Members members;
-    DialOverrides dial;
-    for (const auto& [element, entry_location, id, addr] : entries) {
+    DialOverrides dial_overrides;
+    for (const auto& [element_name, entry_location, id, addr] : entries) {
       if (id < 1) {
-        add_error(element, entry_location, std::to_string(id),
+        add_error(element_name, entry_location, std::to_string(id),
                   "must have an id from 1 to " + std::to_string(kMaxNodeId));
       } else if (!is_valid_address(SettingType::kDialAddress, addr)) {
-        add_error(element, entry_location, format_value(addr),
+        add_error(element_name, entry_location, format_value(addr),
                   "must be host:port, but not 0.0.0.0 or [::]");
-      } else if (is_dial && !dial.emplace(id, addr).second) {
-        add_error(element, entry_location, format_value(addr), "must appear only once per id");
-      } else if (!is_dial) {
+      } else if (is_dial_overrides && !dial_overrides.emplace(id, addr).second) {
+        add_error(element_name, entry_location, format_value(addr), "must appear only once per id");
+      } else if (!is_dial_overrides) {
         members.push_back({static_cast<std::uint64_t>(id), addr});
       }
-      result_.locations[element] = entry_location;
+      result_.locations[element_name] = entry_location;
     }
-    assign_setting(key, location, is_dial ? Value(dial) : Value(members));
+    assign_setting(setting, location, is_dial_overrides ? Value(dial_overrides) : Value(members));
   }
 
   void add_error(std::string_view key, const SettingLocation& location, std::string value,
-                 std::string what) {
+                 std::string message) {
     if (!key.empty()) keys_with_invalid_values_.emplace(without_subscript(key));
     const SettingDefinition* setting = find_setting(key);
     if (setting != nullptr && setting->is_hidden_in_messages()) value.clear();
     result_.problems.push_back(
-        {location.source, location.line, std::string(key), std::move(value), std::move(what)});
+        {location.source, location.line, std::string(key), std::move(value), std::move(message)});
   }
 
   void report_rule_violations(std::vector<RuleViolation> violations) {
-    for (RuleViolation& rule : violations) {
-      if (keys_with_invalid_values_.contains(without_subscript(rule.key)) ||
-          keys_with_invalid_values_.contains(rule.related_key))
+    for (RuleViolation& violation : violations) {
+      if (keys_with_invalid_values_.contains(without_subscript(violation.key)) ||
+          keys_with_invalid_values_.contains(violation.related_key))
         continue;
-      SettingLocation location = location_of(rule.key);
-      // If the user did not set `rule.key`, point to the other setting that the rule involves.
-      if (location.source.empty()) location = location_of(rule.related_key);
-      auto& list = rule.severity == Severity::kError ? result_.problems : result_.warnings;
-      list.push_back({location.source, location.line, std::move(rule.key), std::move(rule.value),
-                      std::move(rule.what)});
+      SettingLocation location = location_of(violation.key);
+      // If the user did not set `violation.key`, point to the other setting that the rule involves.
+      if (location.source.empty()) location = location_of(violation.related_key);
+      auto& diagnostics =
+          violation.severity == Severity::kError ? result_.problems : result_.warnings;
+      diagnostics.push_back({location.source, location.line, std::move(violation.key),
+                             std::move(violation.value), std::move(violation.description)});
     }
   }
 
@@ -671,9 +681,9 @@ class SettingsReader {
     while (true) {
       if (const auto found = result_.locations.find(path); found != result_.locations.end())
         return found->second;
-      const std::size_t cut = path.find_last_of(".[");
-      if (cut == std::string::npos) return {};
-      path.resize(cut);
+      const std::size_t separator_offset = path.find_last_of(".[");
+      if (separator_offset == std::string::npos) return {};
+      path.resize(separator_offset);
     }
   }
 
@@ -700,18 +710,18 @@ class SettingsReader {
 
 inline std::string ConfigDiagnostic::text() const {
   std::string out;
-  const auto append = [&out](std::string_view part) {  // escapes line breaks in user input
+  const auto append_escaped = [&out](std::string_view part) {  // escapes line breaks in user input
     log_detail::append_escaped(out, part, log_detail::QuoteEscaping::kKept);
   };
-  append(source);
+  append_escaped(source);
   if (line != 0) out += ":" + std::to_string(line);
   if (!key.empty()) {
     if (!out.empty()) out += ": ";
-    append(key);
+    append_escaped(key);
     if (!value.empty()) out += " = " + value;
   }
   if (!out.empty()) out += ": ";
-  append(what);
+  append_escaped(message);
   return out;
 }
 
@@ -728,9 +738,9 @@ inline Environment parse_environment(const char* const* variables) {
   Environment environment;
   for (; variables != nullptr && *variables != nullptr; ++variables) {
     const std::string_view variable = *variables;
-    const std::size_t equals = variable.find('=');
-    if (equals == std::string_view::npos) continue;
-    environment.emplace(variable.substr(0, equals), variable.substr(equals + 1));
+    const std::size_t equals_offset = variable.find('=');
+    if (equals_offset == std::string_view::npos) continue;
+    environment.emplace(variable.substr(0, equals_offset), variable.substr(equals_offset + 1));
   }
   return environment;
 }
@@ -749,21 +759,26 @@ namespace config::detail {
 
 inline constexpr std::size_t kHelpFlagColumnWidth = 24;
 
-inline void append_flag_help(std::string& out, std::string_view flag, std::string_view comment) {
-  const std::size_t gap =
+inline void append_flag_help(std::string& out, std::string_view flag,
+                             std::string_view description) {
+  const std::size_t padding_width =
       flag.size() < kHelpFlagColumnWidth ? kHelpFlagColumnWidth - flag.size() : 1;
-  out.append("  ").append(flag).append(gap, ' ').append(comment) += '\n';
+  out.append("  ").append(flag).append(padding_width, ' ').append(description) += '\n';
 }
 
 // Appends the --help entry of a setting: its name and default ("lease_ms = 250"), and on the next
 // line its description and valid values.
-inline void append_setting_help(std::string& out, const SettingDefinition& key) {
-  const std::string value = format_value(key.get(Config{}));
-  const bool is_set = !value.empty() && value != "\"\"";
-  out.append("  ").append(key.name()).append(is_set ? " = " + value : " (not set)");
-  if (!key.flag.empty()) out.append(", also ").append(key.flag);
-  out.append("\n      ").append(key.help_text).append("; ").append(describe_valid_values(key)) +=
-      '\n';
+inline void append_setting_help(std::string& out, const SettingDefinition& setting) {
+  const std::string default_value = format_value(setting.get(Config{}));
+  const bool has_default = !default_value.empty() && default_value != "\"\"";
+  out.append("  ")
+      .append(setting.name())
+      .append(has_default ? " = " + default_value : " (not set)");
+  if (!setting.flag.empty()) out.append(", also ").append(setting.flag);
+  out.append("\n      ")
+      .append(setting.help_text)
+      .append("; ")
+      .append(describe_valid_values(setting)) += '\n';
 }
 
 }  // namespace config::detail
@@ -785,8 +800,8 @@ inline std::string help_text(std::string_view program, std::string_view extra_us
   out += "\nSettings with their defaults and short flags:\n";
   for (const std::string_view section : config::section_names()) {
     out += "\n[" + std::string(section) + "]\n";
-    for (const config::SettingDefinition& key : config::setting_definitions()) {
-      if (key.section() == section) config::detail::append_setting_help(out, key);
+    for (const config::SettingDefinition& setting : config::setting_definitions()) {
+      if (setting.section() == section) config::detail::append_setting_help(out, setting);
     }
   }
   return out;

@@ -228,8 +228,8 @@ class Database {
   Database(std::unique_ptr<Node> node, std::chrono::milliseconds leader_timeout)
       : node_(std::move(node)), leader_timeout_(leader_timeout) {}
 
-  template <class T, class Start>
-  [[nodiscard]] Result<T> run_and_wait(Start start) const;
+  template <class T, class StartOperation>
+  [[nodiscard]] Result<T> run_and_wait(StartOperation start_operation) const;
   // Executes Redis requests. `done` gets the first error, or else convert(last reply).
   template <class T, class Convert>
   void execute(std::string&& requests, Callback<T> done, Convert convert) const;
@@ -245,9 +245,9 @@ class Database {
 namespace database_detail {
 
 inline std::string encode_request(std::initializer_list<std::string_view> words) {
-  std::string bytes;
-  resp::append_command(bytes, words);
-  return bytes;
+  std::string request;
+  resp::append_command(request, words);
+  return request;
 }
 
 inline std::string encode_set_request(std::string_view key, std::string_view value,
@@ -275,8 +275,8 @@ inline DatabaseError to_database_error(std::string text) {
       {"ERR the leader's reply is too large to be forwarded", Reason::kUnknown},
       {"INPROGRESS", Reason::kUnknown},
   };
-  for (const auto& [beginning, reason] : kReasonsByErrorPrefix) {
-    if (text.starts_with(beginning)) return {reason, std::move(text)};
+  for (const auto& [prefix, reason] : kReasonsByErrorPrefix) {
+    if (text.starts_with(prefix)) return {reason, std::move(text)};
   }
   return {Reason::kRefused, std::move(text)};
 }
@@ -288,15 +288,15 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
   PrefixScan(Database::Node& node, std::string_view prefix, Database::Callback<Database::Rows> done)
       : node_(node), on_done_(std::move(done)) {
     for (const char c : prefix) {
-      if (std::string_view("*?[]\\").find(c) != std::string_view::npos) pattern_ += '\\';
-      pattern_ += c;
+      if (std::string_view("*?[]\\").find(c) != std::string_view::npos) match_pattern_ += '\\';
+      match_pattern_ += c;
     }
-    pattern_ += '*';
+    match_pattern_ += '*';
   }
 
   // Requests the next page of keys with SCAN, and then their values.
   void read_page() {
-    send_request(encode_request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}),
+    send_request(encode_request({"SCAN", cursor_, "MATCH", match_pattern_, "COUNT", "1000"}),
                  [this](resp::Value& page) {
                    cursor_ = page.elements.at(0).text;
                    page_keys_ = std::move(page.elements.at(1).elements);
@@ -308,9 +308,9 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
   void read_values() {
     std::vector<std::string_view> words = {"MGET"};
     for (const resp::Value& key : page_keys_) words.push_back(key.text);
-    std::string bytes;
-    resp::append_command(bytes, words);
-    send_request(std::move(bytes), [this](resp::Value& values) {
+    std::string request;
+    resp::append_command(request, words);
+    send_request(std::move(request), [this](resp::Value& values) {
       for (std::size_t i = 0; i < page_keys_.size(); ++i) {
         resp::Value& value = values.elements.at(i);
         if (value.kind != resp::Kind::kBulkString) continue;  // not a string, or removed after SCAN
@@ -322,20 +322,20 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
 
   void read_next_page_or_finish() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
 
-  template <class Then>
-  void send_request(std::string&& bytes, Then then) {
-    node_.execute(std::move(bytes), [self = shared_from_this(), then](auto replies) {
+  template <class OnReply>
+  void send_request(std::string&& request, OnReply on_reply) {
+    node_.execute(std::move(request), [self = shared_from_this(), on_reply](auto replies) {
       if (!replies) return self->on_done_(replies.error());
       resp::Value& reply = replies->front();
       if (reply.kind == resp::Kind::kError)
         return self->on_done_(to_database_error(std::move(reply.text)));
-      then(reply);
+      on_reply(reply);
     });
   }
 
   Database::Node& node_;
   Database::Callback<Database::Rows> on_done_;
-  std::string pattern_;
+  std::string match_pattern_;
   std::string cursor_ = "0";
   std::vector<resp::Value> page_keys_;
   Database::Rows rows_;
@@ -418,17 +418,17 @@ inline void Database::command(const std::vector<std::string_view>& words,
   if (words.empty()) {
     return done(DatabaseError{DatabaseError::Reason::kRefused, "a command needs a name"});
   }
-  std::string bytes;
-  resp::append_command(bytes, words);
-  execute(std::move(bytes), std::move(done), [](resp::Value& reply) { return std::move(reply); });
+  std::string request;
+  resp::append_command(request, words);
+  execute(std::move(request), std::move(done), [](resp::Value& reply) { return std::move(reply); });
 }
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-// Starts an operation with `start` and waits for its result. Retries after a "no leader" or "no
+// Starts an operation with `start_operation` and waits for its result. Retries after a "no leader" or "no
 // majority" error. Retrying is safe, because these errors mean that the operation was not executed.
-template <class T, class Start>
-Database::Result<T> Database::run_and_wait(Start start) const {
+template <class T, class StartOperation>
+Database::Result<T> Database::run_and_wait(StartOperation start_operation) const {
   if (node_->is_in_callback()) {
     return DatabaseError{DatabaseError::Reason::kRefused,
                          "a callback can't wait for an operation of the same database: pass a "
@@ -437,12 +437,12 @@ Database::Result<T> Database::run_and_wait(Start start) const {
   const auto deadline = std::chrono::steady_clock::now() + leader_timeout_;
   for (;;) {
     const auto promise = std::make_shared<std::promise<Result<T>>>();
-    start([promise](Result<T> result) { promise->set_value(std::move(result)); });
+    start_operation([promise](Result<T> result) { promise->set_value(std::move(result)); });
     Result<T> result = promise->get_future().get();
     using Reason = DatabaseError::Reason;
-    const bool is_leaderless = !result && (result.error().reason == Reason::kNoLeader ||
-                                           result.error().reason == Reason::kNoMajority);
-    if (!is_leaderless || std::chrono::steady_clock::now() >= deadline) return result;
+    const bool is_retryable = !result && (result.error().reason == Reason::kNoLeader ||
+                                          result.error().reason == Reason::kNoMajority);
+    if (!is_retryable || std::chrono::steady_clock::now() >= deadline) return result;
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
 }

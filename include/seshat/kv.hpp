@@ -48,7 +48,8 @@ struct Limits {
   std::size_t max_request_size_bytes = 1 << 20;
   // The maximum total size of a transaction's writes and replies.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
-  std::uint32_t databases = kStandardDatabaseCount;  // number of databases that clients may select
+  std::uint32_t database_count =
+      kStandardDatabaseCount;           // number of databases that clients may select
   std::uint64_t max_memory_bytes = 0;   // memory limit of scripts that run as reads; 0: 256 MB
   std::uint64_t max_retry_ms = 30'000;  // how long to retry if keys are locked or moving
   // The CPU limit of a read or read-only script, in steps. A step is about the work of one Lua
@@ -62,12 +63,13 @@ struct Limits {
 // (redis.io/commands/sort_ro).
 [[nodiscard]] const Command* read_only_variant(const Command& command, Args args);
 // Which limit a request exceeds.
-enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
+enum class OversizedArgument : std::uint8_t { kNothing, kKey, kValue };
 // Checks the keys and values in `args` against `limits`, and returns which kind is too large, if
 // any. `args` begins with the command name and must fit the command's arity.
-[[nodiscard]] TooLarge too_large(const Command& command, Args args, const Limits& limits);
+[[nodiscard]] OversizedArgument oversized_argument(const Command& command, Args args,
+                                                   const Limits& limits);
 // Returns the error text for a key or value that is too large. The text names the setting to raise.
-[[nodiscard]] std::string too_large_text(TooLarge what, const Limits& limits);
+[[nodiscard]] std::string too_large_error_text(OversizedArgument oversized, const Limits& limits);
 // The error reply if a write such as APPEND makes a value too large. The text must be the same on
 // all nodes, so it omits the configured limit. Replies count towards a transaction's size limit, so
 // a longer text on one node could make the transaction fail only there.
@@ -82,18 +84,18 @@ void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& r
 // `limits` are only quoted in error texts.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
                    const Limits& limits = {});
-inline constexpr std::string_view kTryAgain =
+inline constexpr std::string_view kTryAgainError =
     "TRYAGAIN a key is locked, or is moving to another shard; nothing was done";
-inline constexpr std::string_view kReadTooLarge =
+inline constexpr std::string_view kReadTooLargeError =
     "ERR command too large: it reads too much at once; ask for fewer elements, or raise "
     "limits.max_steps_per_write";
 
 // Checks the arguments of a write before it is proposed, without reading any key. Returns the
 // encoded error reply, or an empty string if the arguments are valid. `database` is the client's
-// selected database. Set `is_urgent` if the calling thread must not be held up; slow checks may
+// selected database. Set `must_finish_quickly` if the calling thread must not be held up; slow checks may
 // then be deferred until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
-                                      std::uint32_t database = 0, bool is_urgent = false);
+                                      std::uint32_t database = 0, bool must_finish_quickly = false);
 // The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no
 // work limit, so a DEL with more keys is logged as kCommand instead.
 inline constexpr std::size_t kMaxPlainDeleteKeys = 16;
@@ -115,34 +117,35 @@ inline constexpr std::size_t kMaxPlainDeleteKeys = 16;
 // =================================================================================================
 
 inline const Command* read_only_variant(const Command& command, Args args) {
-  const bool only_reads =
-      command.keys.store_at != 0
+  const bool is_read_only =
+      command.keys.store_position != 0
           ? store_option_key_position(command.keys, args) == 0
           : command.is_read_only_request != nullptr && command.is_read_only_request(args);
-  return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
+  return is_read_only ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
 // Every argument of a write command that is not a key is checked against the value size limit.
-// There are two exceptions. Commands with kChecksSizes check their arguments themselves, and a
+// There are two exceptions. Commands with kChecksOwnSizes check their arguments themselves, and a
 // script's values are checked when the script stores them.
-inline TooLarge too_large(const Command& command, Args args, const Limits& limits) {
-  bool key_too_large = false;
+inline OversizedArgument oversized_argument(const Command& command, Args args,
+                                            const Limits& limits) {
+  bool is_key_too_large = false;
   for_each_key(command, args, [&](std::string_view key) {
-    key_too_large = key_too_large || key.size() > limits.max_key_size_bytes;
+    is_key_too_large = is_key_too_large || key.size() > limits.max_key_size_bytes;
   });
-  if (key_too_large) return TooLarge::kKey;
+  if (is_key_too_large) return OversizedArgument::kKey;
   const bool may_be_stored =
-      command.is_write() && !command.has_flag(kChecksSizes) && !command.has_flag(kScripting);
-  if (!may_be_stored) return TooLarge::kNothing;
+      command.is_write() && !command.has_flag(kChecksOwnSizes) && !command.has_flag(kScripting);
+  if (!may_be_stored) return OversizedArgument::kNothing;
   for (std::size_t i = 1; i < args.size(); ++i) {
-    const bool large = args[i].size() > limits.max_value_size_bytes;
-    if (large && !is_key_argument(command, i, args)) return TooLarge::kValue;
+    const bool is_too_large = args[i].size() > limits.max_value_size_bytes;
+    if (is_too_large && !is_key_argument(command, i, args)) return OversizedArgument::kValue;
   }
-  return TooLarge::kNothing;
+  return OversizedArgument::kNothing;
 }
 
-inline std::string too_large_text(TooLarge what, const Limits& limits) {
-  return what == TooLarge::kKey
+inline std::string too_large_error_text(OversizedArgument oversized, const Limits& limits) {
+  return oversized == OversizedArgument::kKey
              ? "ERR key too large: " + config::describe_exceeded_limit("limits.max_key_size_bytes",
                                                                        limits.max_key_size_bytes)
              : "ERR value too large: " +
@@ -154,15 +157,15 @@ namespace detail {
 
 // Flattens the pairs of a RESP3 reply for RESP2: [[a, 1], [b, 2]] becomes [a, 1, b, 2].
 inline void flatten_pairs(resp::Value& reply) {
-  std::vector<resp::Value> flat;
+  std::vector<resp::Value> flat_elements;
   for (resp::Value& element : reply.elements) {
     if (element.kind != resp::Kind::kArray) {
-      flat.push_back(std::move(element));
+      flat_elements.push_back(std::move(element));
     } else {
-      std::ranges::move(element.elements, std::back_inserter(flat));
+      std::ranges::move(element.elements, std::back_inserter(flat_elements));
     }
   }
-  reply.elements = std::move(flat);
+  reply.elements = std::move(flat_elements);
 }
 
 // Converts the maps of a RESP3 reply to pairs for RESP2: {a: [...]} becomes [[a, [...]]]. Every
@@ -189,24 +192,24 @@ inline void convert_maps_to_pairs(resp::Value& reply) {
 inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
                                   resp::Writer& reply) {
   while (!resp3.empty()) {
-    const std::size_t end = resp3.find("\r\n");
-    raft::require(end != resp3.npos, "the reply of an applied entry is incomplete");
-    const std::string_view text = resp3.substr(1, end - 1);
-    const auto number = static_cast<std::size_t>(resp::parse_integer(text).value_or(0));
-    std::size_t consumed_bytes = end + 2;
+    const std::size_t line_end = resp3.find("\r\n");
+    raft::require(line_end != resp3.npos, "the reply of an applied entry is incomplete");
+    const std::string_view line_text = resp3.substr(1, line_end - 1);
+    const auto length = static_cast<std::size_t>(resp::parse_integer(line_text).value_or(0));
+    std::size_t consumed_bytes = line_end + 2;
     switch (static_cast<resp::Kind>(resp3[0])) {
       case resp::Kind::kBulkString:
-        consumed_bytes += number + 2;
+        consumed_bytes += length + 2;
         reply.raw(resp3.substr(0, consumed_bytes));
         break;
       case resp::Kind::kSet:
-        reply.array(number);
+        reply.array(length);
         break;
       case resp::Kind::kMap:
-        reply.array(2 * number);
+        reply.array(2 * length);
         break;
       case resp::Kind::kDouble:
-        reply.bulk(text);
+        reply.bulk(line_text);
         break;
       case resp::Kind::kNull:
         has_null_arrays ? reply.null_array() : reply.null();
@@ -231,8 +234,8 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   }
   const Resp2Conversion conversion =
       command != nullptr ? command->resp2_conversion : Resp2Conversion::kStandard;
-  const bool has_any_type = command == nullptr || command->has_flag(kScripting);
-  if (!has_any_type &&
+  const bool may_contain_any_type = command == nullptr || command->has_flag(kScripting);
+  if (!may_contain_any_type &&
       (conversion == Resp2Conversion::kStandard || conversion == Resp2Conversion::kNullArrays)) {
     return detail::append_resp3_as_resp2(resp3, conversion == Resp2Conversion::kNullArrays, reply);
   }
@@ -255,11 +258,11 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
 inline std::string limit_error_text(std::int64_t limit, const Command* command,
                                     const Limits& limits) {
   const std::string undone_suffix = "; nothing was done";
-  const auto error_with_reason = [&](const std::string& why) {
+  const auto error_with_reason = [&](const std::string& reason) {
     if (command == nullptr || command->kind == CommandKind::kExec)
-      return "ERR transaction too large: " + why + undone_suffix;
-    if (command->has_flag(kScripting)) return std::string(kScriptStoppedErrorPrefix) + why;
-    return "ERR command too large: " + why + undone_suffix;
+      return "ERR transaction too large: " + reason + undone_suffix;
+    if (command->has_flag(kScripting)) return std::string(kScriptStoppedErrorPrefix) + reason;
+    return "ERR command too large: " + reason + undone_suffix;
   };
   switch (limit) {
     case Outcome::kOutOfSteps:
@@ -267,9 +270,9 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
     case Outcome::kOutOfDisk:
       return std::string(kDiskFullError);
     case Outcome::kKeyTooLarge:
-      return too_large_text(TooLarge::kKey, limits) + undone_suffix;
+      return too_large_error_text(OversizedArgument::kKey, limits) + undone_suffix;
     case Outcome::kValueTooLarge:
-      return too_large_text(TooLarge::kValue, limits) + undone_suffix;
+      return too_large_error_text(OversizedArgument::kValue, limits) + undone_suffix;
     case Outcome::kChannelTooLarge:
       return std::string(kChannelTooLargeError) + undone_suffix;
     case Outcome::kPatternTooSlow:
@@ -294,7 +297,7 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kTooLarge:
       return reply.error(limit_error_text(outcome.detail_as<Outcome::Limit>(), command, limits));
     case Outcome::Kind::kRetry:
-      return reply.error(kTryAgain);
+      return reply.error(kTryAgainError);
     case Outcome::Kind::kOk:
       break;
   }
@@ -304,14 +307,14 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
 // ---- Writes -------------------------------------------------------------------------------------
 
 inline std::string check_write(const Command& command, Args args, const Limits& limits,
-                               std::uint32_t database, bool is_urgent) {
-  std::string problem;
-  resp::Writer reply(problem, resp::Protocol::kResp2);
-  WriteCall call{nullptr,  command.name,    args, limits.max_value_size_bytes, reply,
-                 database, limits.databases};
-  call.may_defer_slow_checks = is_urgent;
+                               std::uint32_t database, bool must_finish_quickly) {
+  std::string error_reply;
+  resp::Writer reply(error_reply, resp::Protocol::kResp2);
+  WriteCall call{nullptr,  command.name,         args, limits.max_value_size_bytes, reply,
+                 database, limits.database_count};
+  call.may_defer_slow_checks = must_finish_quickly;
   command.write(call);
-  return problem;
+  return error_reply;
 }
 
 namespace detail {
@@ -320,9 +323,9 @@ namespace detail {
 // arguments, or an argument that exceeds `limits`.
 inline const Command* find_valid_command(Args args, const Limits& limits) {
   const Command* command = find(args);
-  const bool fits = command != nullptr && has_valid_arity(*command, args.size()) &&
-                    too_large(*command, args, limits) == TooLarge::kNothing;
-  return fits ? command : nullptr;
+  const bool is_valid = command != nullptr && has_valid_arity(*command, args.size()) &&
+                        oversized_argument(*command, args, limits) == OversizedArgument::kNothing;
+  return is_valid ? command : nullptr;
 }
 
 // Returns whether a transaction is within the size limits that a client's connection enforces.
@@ -352,18 +355,18 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
   const auto transaction = decode_transaction(
       Args(operation.arguments).subspan(is_two_phase_commit_step(operation.type) ? 1 : 0));
   if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatchedKeys) return false;
-  const auto watchable = [&](const auto& watched) {
+  const auto is_watchable = [&](const auto& watched) {
     return watched.first.size() <= limits.max_key_size_bytes &&
-           watched.second.database < limits.databases;
+           watched.second.database < limits.database_count;
   };
-  const auto runnable = [&](const DecodedTransaction::Command& queued) {
+  const auto is_runnable = [&](const DecodedTransaction::Command& queued) {
     const Command* command = find_valid_command(queued.args, limits);
-    return command != nullptr && queued.database < limits.databases &&
+    return command != nullptr && queued.database < limits.database_count &&
            !command->has_flag(kNoMulti) && !command->has_flag(kNotQueuedInMulti) &&
            is_allowed_in_operation(operation.type, *command);
   };
-  return std::ranges::all_of(transaction->watched, watchable) &&
-         std::ranges::all_of(transaction->commands, runnable) &&
+  return std::ranges::all_of(transaction->watched, is_watchable) &&
+         std::ranges::all_of(transaction->commands, is_runnable) &&
          is_within_transaction_limits(operation, *transaction, limits);
 }
 
@@ -389,7 +392,8 @@ inline bool is_proposable_outbox_batch(const Operation& operation, const Limits&
            if (outbox::is_publish_command(row.args))
              return row.args[1].size() <= kMaxChannelNameBytes;
            const Command* command = find_valid_command(row.args, limits);
-           return command != nullptr && command->is_write() && row.database < limits.databases &&
+           return command != nullptr && command->is_write() &&
+                  row.database < limits.database_count &&
                   is_allowed_in_operation(operation.type, *command);
          });
 }
@@ -411,7 +415,8 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
       return is_valid_as_command("del");
     case OperationType::kCommand: {
       const Command* command = detail::find_valid_command(arguments, limits);
-      return command != nullptr && command->is_write() && operation.database < limits.databases &&
+      return command != nullptr && command->is_write() &&
+             operation.database < limits.database_count &&
              detail::is_allowed_in_operation(operation.type, *command);
     }
     case OperationType::kTransaction:
@@ -442,22 +447,23 @@ inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::s
   if (outcome.kind == Outcome::Kind::kTooLarge) return true;
   if (outcome.kind == Outcome::Kind::kNone) return is_transaction;
   if (outcome.kind != Outcome::Kind::kReply) return !is_transaction;
-  std::string_view rest = outcome.reply;
+  std::string_view unparsed_replies = outcome.reply;
   for (std::size_t i = 0; i < reply_count; ++i) {
     resp::ReplyParser parser(resp::Limits::none());
-    if (parser.parse(rest) != resp::Status::kComplete) return false;
-    rest.remove_prefix(parser.consumed());
+    if (parser.parse(unparsed_replies) != resp::Status::kComplete) return false;
+    unparsed_replies.remove_prefix(parser.consumed());
   }
-  return rest.empty();
+  return unparsed_replies.empty();
 }
 
 inline Operation operation_of(const Command& command, Args args, const Limits& limits,
                               std::uint32_t database) {
   Operation operation;
   const bool has_options = command.plain_operation == OperationType::kSet && args.size() > 3;
-  const bool is_plain = command.plain_operation != OperationType::kCommand && database == 0 &&
-                        !has_options && args.size() - 1 <= kMaxPlainDeleteKeys;
-  if (is_plain) {
+  const bool is_plain_operation = command.plain_operation != OperationType::kCommand &&
+                                  database == 0 && !has_options &&
+                                  args.size() - 1 <= kMaxPlainDeleteKeys;
+  if (is_plain_operation) {
     operation.type = command.plain_operation;
     operation.arguments.assign(args.begin() + 1, args.end());
     return operation;
@@ -473,14 +479,14 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
 
 // Checks the key and value sizes of a command that a script calls. Returns an error text, or "".
 // The limits come from the log entry, so all replicas agree.
-inline std::string_view size_error(const Command& command, Args args,
-                                   const CommandToApply& to_apply) {
+inline std::string_view argument_size_error(const Command& command, Args args,
+                                            const CommandToApply& to_apply) {
   Limits limits;
   limits.max_key_size_bytes = to_apply.max_key_size_bytes;
   limits.max_value_size_bytes = to_apply.max_value_size_bytes;
-  const TooLarge problem = too_large(command, args, limits);
-  if (problem == TooLarge::kNothing) return {};
-  return problem == TooLarge::kKey ? "ERR key too large" : "ERR value too large";
+  const OversizedArgument oversized = oversized_argument(command, args, limits);
+  if (oversized == OversizedArgument::kNothing) return {};
+  return oversized == OversizedArgument::kKey ? "ERR key too large" : "ERR value too large";
 }
 
 // Undoes the running transaction or script if `reply` reports an exceeded limit. This applies only
@@ -496,8 +502,8 @@ inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view
       {kChannelTooLargeError, Outcome::kChannelTooLarge},
       {kPatternTooSlowError, Outcome::kPatternTooSlow},
       {"ERR reply too large", Outcome::kReplyTooLarge}};
-  for (const auto& [text, limit] : kLimitsByErrorPrefix) {
-    if (reply.substr(1).starts_with(text)) to_apply.keys.mark_limit_exceeded(limit);
+  for (const auto& [error_prefix, limit] : kLimitsByErrorPrefix) {
+    if (reply.substr(1).starts_with(error_prefix)) to_apply.keys.mark_limit_exceeded(limit);
   }
 }
 
@@ -522,7 +528,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   constexpr std::uint64_t kWorkPerArgument = 250;
   if (!keys.rows().try_charge_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
-  const std::size_t begin = to_apply.reply.size();
+  const std::size_t reply_start_offset = to_apply.reply.size();
   const bool may_touch_imported_database =
       keys.database_being_imported() &&
       !key_scope::find_cross_shard_error(*command, args, true).empty();
@@ -544,7 +550,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
     call.has_waited = to_apply.has_waited;
     command->write(call);
     if (!command->has_flag(kScripting))
-      undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
+      undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_start_offset));
     return true;
   }
   if (command->read == nullptr) return false;
@@ -556,8 +562,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
     return true;
   }
   ReadScratch scratch;
-  const ExpiryCheckTimes times{keys.now_ms(), keys.now_ms()};
-  ReadCall call{keys.read_only_rows(), args, 0, scratch, times};
+  const ExpiryCheckTimes expiry_check_times{keys.now_ms(), keys.now_ms()};
+  ReadCall call{keys.read_only_rows(), args, 0, scratch, expiry_check_times};
   call.first_key_position = kNoKeyPosition;
   call.database = keys.selected_database();
   call.database_storage_number = storage_number;
@@ -568,7 +574,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
   call.budget.must_finish_quickly = keys.rows().budget().must_finish_quickly;
   if (command->read(call, reply) != Lookup::kFound) keys.mark_read_failed();
-  undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
+  undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_start_offset));
   if (scratch.is_budget_exceeded) keys.mark_limit_exceeded();
   keys.add_copied_bytes(scratch.read_bytes);
   return true;

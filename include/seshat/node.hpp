@@ -73,7 +73,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Runs the callbacks that are queued for the event loop.
   void process_events() override {
     mailbox_.take_all(drained_events_);
-    for (const std::function<void()>& handle : drained_events_) handle();
+    for (const std::function<void()>& handle_event : drained_events_) handle_event();
   }
   void set_cpu_saturated(bool is_saturated) override { groups_.set_cpu_saturated(is_saturated); }
   // Returns the deadline for sending the Raft proposals that are held back for batching.
@@ -86,8 +86,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] bool try_end_write_pause() override { return client_store_.try_end_write_pause(); }
 
   // ---- The server and operators
-  void set_remote_reader(RemoteReadHandler* reader) override {
-    client_store_.set_remote_reader(reader);
+  void set_remote_read_handler(RemoteReadHandler* handler) override {
+    client_store_.set_remote_read_handler(handler);
   }
   void start_background_save() override { background_save_->begin(); }
   [[nodiscard]] const BgsaveStatus& save_status() const override {
@@ -104,18 +104,18 @@ class Node final : public LocalNode, private LeadershipObserver {
     if (network_) network_->set_security(std::move(security));
   }
   // Sets the rate limit for moving keys between shards. If `mb_per_sec` is 0, the rate adapts to
-  // the latency of client requests, which `latencies` returns.
+  // the latency of client requests, which `get_latencies` returns.
   void set_move_rate_limit(std::uint64_t mb_per_sec,
-                           std::function<Histogram()> latencies) override {
-    move_runner_.set_rate_limit(mb_per_sec, std::move(latencies));
+                           std::function<Histogram()> get_latencies) override {
+    move_runner_.set_rate_limit(mb_per_sec, std::move(get_latencies));
   }
   void set_write_limits(const Config::Limits& limits) override {
     write_limits_.set_configured_limits(limits);
     request_forwarder_.set_reply_timeout_ms(write_limits_.forwarding_timeout_ms());
     is_status_dirty_ = true;
   }
-  void set_dial_overrides(const config::DialOverrides& dial) override {
-    cluster_member_.set_dial_overrides(dial);
+  void set_dial_overrides(const config::DialOverrides& overrides) override {
+    cluster_member_.set_dial_overrides(overrides);
   }
   // Returns the object that records Raft events for request traces.
   [[nodiscard]] RaftRecorder& raft_recorder() override { return raft_recorder_; }
@@ -242,7 +242,7 @@ class Node final : public LocalNode, private LeadershipObserver {
       raft_recorder_,
       random_seed_,
       environment_.random() >> 1};
-  RequestForwarder& request_forwarder_ = client_store_.forwarding();
+  RequestForwarder& request_forwarder_ = client_store_.request_forwarder();
   std::unique_ptr<BackgroundSave> background_save_ = std::make_unique<BackgroundSave>(
       client_store_.backup_source(),
       BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
@@ -275,7 +275,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::uint64_t next_status_report_at_ms_ = 0;
   // After a disk stall, this node asks not to be made leader until this time.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
-  bool has_reported_disk_low_ = false;
+  bool last_reported_disk_low_ = false;
   bool has_logged_disk_low_ = false;
   bool has_logged_network_partition_ = false;
   // The last cluster version that was logged. It starts as the newest version, so that a new node
@@ -290,7 +290,7 @@ Result<std::unique_ptr<LocalNode>> Node::start(const Config& config, NodeEnviron
                                                const Logger& logger, EventLoopCallbacks callbacks) {
   std::unique_ptr<Node> node(
       new Node(config, std::move(environment), logger, std::move(callbacks)));
-  if (Result<void> done = node->initialize(); !done) return done.error();
+  if (Result<void> initialized = node->initialize(); !initialized) return initialized.error();
   return std::unique_ptr<LocalNode>(std::move(node));
 }
 
@@ -304,15 +304,15 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 // Opens the peer port and starts all Raft groups. The system group starts first, because it stores
 // the list of the other groups.
 inline Result<void> Node::initialize() {
-  Result<raft::Restored> system = cluster_member_.restore();
-  if (!system) return system.error();
+  Result<raft::Restored> restored_system_group = cluster_member_.restore();
+  if (!restored_system_group) return restored_system_group.error();
   if (cluster_member_.membership().record())
     logged_cluster_version_ = cluster_member_.membership().cluster_version();
   if (logged_cluster_version_ < ClusterVersion::kNewest && !config_.cluster.auto_upgrade) {
     logger_.info("holds the cluster's version back, because cluster.auto_upgrade is false",
                  {{"version", cluster_version_to_string(logged_cluster_version_)}});
   }
-  if (Result<void> done = cluster_member_.resolve_origin(); !done) return done;
+  if (Result<void> resolved = cluster_member_.resolve_origin(); !resolved) return resolved;
   if (const NodeEnvironment::OpenNetwork open_peer_port =
           std::exchange(environment_.open_network, {})) {
     auto network = open_peer_port({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
@@ -324,9 +324,9 @@ inline Result<void> Node::initialize() {
     snapshot_exchange_->set_transport(*network_);
   }
   start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_member_,
-              *std::move(system));
-  if (Result<void> done = cluster_member_.open_groups(); !done) return done;
-  if (Result<void> done = cluster_member_.check_peer_port(); !done) return done;
+              *std::move(restored_system_group));
+  if (Result<void> opened = cluster_member_.open_groups(); !opened) return opened;
+  if (Result<void> checked = cluster_member_.check_peer_port(); !checked) return checked;
   cluster_member_.join();
   client_store_.start();
   storage_->start(inbox_);
@@ -340,8 +340,8 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
       [this](GroupId group, auto work) {
         storage_->read_from_disk(group, DiskReadKind::kManyLookups, std::move(work));
       },
-      [this](NodeId to, EncodedMessage message) {
-        if (network_) network_->send_encoded_now(to, std::move(message));
+      [this](NodeId recipient, EncodedMessage message) {
+        if (network_) network_->send_encoded_now(recipient, std::move(message));
       },
       [this](std::function<void()> work) {
         mailbox_.push_without_wake(std::move(work));
@@ -362,11 +362,11 @@ inline Group& Node::make_group(const GroupInfo& info) {
 }
 
 inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
-  const auto placed_count = std::ranges::count_if(groups, &GroupInfo::is_placed);
-  if (Result<void> done =
-          environment_.reserve_script_memory(static_cast<std::size_t>(placed_count));
-      !done)
-    return done;
+  const auto placed_group_count = std::ranges::count_if(groups, &GroupInfo::is_placed);
+  if (Result<void> reserved =
+          environment_.reserve_script_memory(static_cast<std::size_t>(placed_group_count));
+      !reserved)
+    return reserved;
   for (const GroupInfo& info : groups) {
     if (groups_.find(info.id) != nullptr) continue;
     Group& group = make_group(info);
@@ -376,11 +376,12 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   }
   // Divide the memory for Raft logs among the shards that own keys. Shards without keys are not
   // counted, because they have hardly any log entries.
-  const std::set<GroupId> owners = key_owning_groups(client_store_.routing_table().shard_map());
+  const std::set<GroupId> shards_with_keys =
+      key_owning_groups(client_store_.routing_table().shard_map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().set_log_memory_share(
-        environment_.raft, owners.contains(shard->id())
-                               ? owners.size()
+        environment_.raft, shards_with_keys.contains(shard->id())
+                               ? shards_with_keys.size()
                                : client_store_.routing_table().shard_map().shards.size());
   }
   refresh_placement();
@@ -396,14 +397,15 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   config.id = cluster_member_.id();
   const auto founder = info.founders.find(config.id);
   const NodeIdentity& identity = storage_->identity();
-  const bool is_joiner = info.founders.empty() ? identity.origin.has_join_address()
-                                               : founder == info.founders.end() ||
-                                                     founder->second != identity.incarnation;
+  const bool joins_existing_group =
+      info.founders.empty()
+          ? identity.origin.has_join_address()
+          : founder == info.founders.end() || founder->second != identity.incarnation;
   const auto add_voters = [&](const auto& founders) {
-    for (const auto& each : founders) config.voters.push_back(each.first);
+    for (const auto& founder_entry : founders) config.voters.push_back(founder_entry.first);
   };
   if (info.founders.empty()) add_voters(cluster_member_.membership().initial_members());
-  if (!is_joiner) add_voters(info.founders);
+  if (!joins_existing_group) add_voters(info.founders);
   config.seed = info.is_placed ? environment_.random() : random_seed_;
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
   group.start({info.id,
@@ -412,7 +414,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
                config_.limits.request_timeout_secs * 1000,
                {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &raft_recorder_,
                 info.kind, info.is_placed},
-               is_joiner});
+               joins_existing_group});
   groups_.add(group);
   cluster_member_.add_replica(group.replica());
   snapshot_exchange_->set_replicas(groups_.replicas());
@@ -465,7 +467,7 @@ inline void Node::tick() {
   if (lifecycle_.is_stopping) transfer_idle_group_leadership();
   tick_placement();
   log_status_changes();
-  if (storage_->disk_low() != has_reported_disk_low_) is_status_dirty_ = true;
+  if (storage_->disk_low() != last_reported_disk_low_) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
 }
 
@@ -499,9 +501,9 @@ inline void Node::log_status_changes() {
     logger_.warn(
         "hands over its groups, because it can't reach nodes that others reach: check the network",
         {{"missing", node_info::format_unreachable_members(cluster_member_)}});
-  const bool is_low = storage_->disk_low();
-  if (std::exchange(has_logged_disk_low_, is_low) == is_low) return;
-  if (!is_low) return logger_.info("the disk has room again");
+  const bool is_disk_low = storage_->disk_low();
+  if (std::exchange(has_logged_disk_low_, is_disk_low) == is_disk_low) return;
+  if (!is_disk_low) return logger_.info("the disk has room again");
   logger_.warn("the disk is low, so writes may be refused: delete keys, or enlarge it",
                {{"min_free_disk_mb", config_.limits.min_free_disk_mb}});
 }
@@ -532,7 +534,7 @@ inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
   next_status_report_at_ms_ = now_ms + ClusterMember::kStatusReportIntervalMs;
   is_status_dirty_ = false;
-  has_reported_disk_low_ = storage_->disk_low();
+  last_reported_disk_low_ = storage_->disk_low();
   if (!network_) return;
   NodeStatus status = node_info::node_status_of(node_view_.components());
   status.max_memory_bytes = write_limits_.local_memory_limit_bytes();
@@ -545,9 +547,11 @@ inline void Node::send_status() {
   cluster_member_.placement().on_peer_status(cluster_member_.id(), status);
   // Stop this node if its data differs from the other replicas. A diverged node must not serve
   // reads or lead.
-  const auto why =
+  const auto divergence_reason =
       divergence_detector_.find_divergence(status, cluster_member_, groups_.replicas(), now_ms);
-  if (why) fail_fatally(storage_->mark_data_unusable(*why), ClusterMember::kDataUnsafeMessage);
+  if (divergence_reason)
+    fail_fatally(storage_->mark_data_unusable(*divergence_reason),
+                 ClusterMember::kDataUnsafeMessage);
   network_->send_status(std::move(status));
 }
 
@@ -576,12 +580,12 @@ inline void Node::end_loop_iteration() {
 inline void Node::on_leadership_changed(GroupId group) {
   const raft::Raft& raft = groups_.replica(group).raft();
   request_forwarder_.on_leadership_changed(group);
-  const NodeId previous = std::exchange(last_known_leaders_[group], raft.leader());
+  const NodeId previous_leader = std::exchange(last_known_leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
   if (cluster_member_.placement().is_on_selected_nodes(group) &&
-      (raft.is_leader() || previous == cluster_member_.id()))
+      (raft.is_leader() || previous_leader == cluster_member_.id()))
     is_status_dirty_ = true;
-  if ((raft.leader() == previous && !raft.is_leader()) ||
+  if ((raft.leader() == previous_leader && !raft.is_leader()) ||
       cluster_member_.placement().is_self_removed_from(group))
     return;
   const bool is_only_member = cluster_member_.membership().member_addrs().size() == 1;

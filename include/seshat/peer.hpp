@@ -251,9 +251,9 @@ inline void record_dns_failure(NetworkCore& core, Peer& peer) {
 
 // Opens an outgoing stream to `peer`, and sends `hello` as the handshake.
 inline void dial(NetworkCore& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
-  const IpAddresses candidates =
+  const IpAddresses candidate_ips =
       core.address_book->candidate_ips(peer->addr, peer_source_ip(core, peer->id));
-  if (candidates.empty()) return record_dns_failure(core, *peer);
+  if (candidate_ips.empty()) return record_dns_failure(core, *peer);
   std::shared_ptr<OutgoingPeerStream> stream;
   {
     const std::lock_guard lock(peer->mutex);
@@ -261,7 +261,7 @@ inline void dial(NetworkCore& core, const std::shared_ptr<Peer>& peer, const Hel
     stream = peer->stream = std::make_shared<OutgoingPeerStream>(core.shared_from_this(), peer);
     peer->link.on_dial_started(core.now_ms());
   }
-  if (core.try_register_outgoing_rpc(stream)) return stream->start(hello, candidates);
+  if (core.try_register_outgoing_rpc(stream)) return stream->start(hello, candidate_ips);
   const std::lock_guard lock(peer->mutex);
   peer->stream = nullptr;
 }
@@ -296,7 +296,7 @@ inline void tick_all_streams(NetworkCore& core) {
   // from that peer can skip its own.
   for (const auto& stream : core.list_streams(core.outgoing_rpcs)) stream->tick();
   for (const auto& stream : core.list_streams(core.incoming_streams)) stream->tick();
-  for (const auto& stream : core.list_streams(core.heartbeat_streams)) stream->tick();
+  for (const auto& stream : core.list_streams(core.incoming_heartbeat_streams)) stream->tick();
   for (const auto& call : core.list_streams(core.incoming_calls)) call->tick();
   for (const auto& transfer : core.list_streams(core.outgoing_snapshots)) transfer->tick();
   for (const auto& stream : core.list_streams(core.incoming_snapshots)) stream->tick();
@@ -305,15 +305,16 @@ inline void tick_all_streams(NetworkCore& core) {
 // Returns whether the timer can tick less often. It can if every peer stream is up, and no call or
 // snapshot is in progress. Always returns false if the timer must repeat heartbeats.
 [[nodiscard]] inline bool can_timer_slow_down(NetworkCore& core) {
-  if (core.options.repeats_heartbeats) return false;
+  if (core.options.should_repeat_heartbeats) return false;
   {
     const std::lock_guard lock(core.mutex);
     if (!core.incoming_calls.empty()) return false;
     if (!core.outgoing_snapshots.empty() || !core.incoming_snapshots.empty()) return false;
   }
   const std::shared_ptr<const PeerMap> peers = core.current_peers();
-  if (!std::ranges::all_of(
-          *peers, [](const auto& peer) { return peer.second->current_stream() != nullptr; }))
+  if (!std::ranges::all_of(*peers, [](const auto& id_and_peer) {
+        return id_and_peer.second->current_stream() != nullptr;
+      }))
     return false;
   const auto is_established = [](const auto& stream) { return stream->is_established(); };
   return std::ranges::all_of(core.list_streams(core.outgoing_rpcs), is_established) &&
@@ -328,17 +329,18 @@ inline void run_timer_thread(NetworkCore& core) {
   bool is_idle = false;
   std::unique_lock lock(core.mutex);
   while (!core.is_stopping()) {
-    const auto due = last_tick_at + std::chrono::milliseconds(is_idle ? kIdleTimerPeriodTicks *
-                                                                            core.tick_interval_ms
-                                                                      : core.tick_interval_ms);
-    core.state_changed.wait_until(lock, due,
+    const auto next_tick_at =
+        last_tick_at + std::chrono::milliseconds(is_idle
+                                                     ? kIdleTimerPeriodTicks * core.tick_interval_ms
+                                                     : core.tick_interval_ms);
+    core.state_changed.wait_until(lock, next_tick_at,
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
     lock.unlock();
     // Read the clock even when idle. Otherwise now_ms() would mistake the long gap between calls
     // for a pause of the process.
     (void)core.now_ms();
-    if (const auto now = SteadyClock::now(); now >= due) {
+    if (const auto now = SteadyClock::now(); now >= next_tick_at) {
       last_tick_at = now;
       if (!core.is_stopping()) tick_all_streams(core);
     }
@@ -367,19 +369,19 @@ inline void run_callback_thread(NetworkCore& core) {
 inline Result<std::unique_ptr<GrpcNetwork>> GrpcNetwork::start(PeerOptions options,
                                                                PeerEvents& events,
                                                                const Logger& log) {
-  std::unique_ptr<GrpcNetwork> peers(
+  std::unique_ptr<GrpcNetwork> network(
       new GrpcNetwork(std::make_shared<peer_detail::NetworkCore>(std::move(options), events, log)));
-  if (const Result<void> started = peers->listener_->start(); !started) {
-    return Error{"can't listen on " + peers->core_->options.listen_addr +
-                 " for peers: " + started.error().text +
+  if (const Result<void> listen_result = network->listener_->start(); !listen_result) {
+    return Error{"can't listen on " + network->core_->options.listen_addr +
+                 " for peers: " + listen_result.error().text +
                  "; choose another address, or stop the program that uses it"};
   }
-  peers->callback_thread_ =
-      std::thread([core = peers->core_] { peer_detail::run_callback_thread(*core); });
-  peers->core_->disk_threads->start(peer_detail::kDiskThreadCount, "peer-slow");
-  peers->timer_thread_ =
-      std::thread([core = peers->core_] { peer_detail::run_timer_thread(*core); });
-  return peers;
+  network->callback_thread_ =
+      std::thread([core = network->core_] { peer_detail::run_callback_thread(*core); });
+  network->core_->disk_threads->start(peer_detail::kDiskThreadCount, "peer-slow");
+  network->timer_thread_ =
+      std::thread([core = network->core_] { peer_detail::run_timer_thread(*core); });
+  return network;
 }
 
 inline GrpcNetwork::~GrpcNetwork() {
@@ -393,7 +395,7 @@ inline GrpcNetwork::~GrpcNetwork() {
   for (const auto& stream : core_->list_streams(core_->incoming_streams)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  for (const auto& stream : core_->list_streams(core_->heartbeat_streams)) {
+  for (const auto& stream : core_->list_streams(core_->incoming_heartbeat_streams)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
   for (const auto& call : core_->list_streams(core_->incoming_calls)) {
@@ -417,30 +419,30 @@ inline void GrpcNetwork::set_hello(Hello hello) {
 }
 
 inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& peer_addrs) {
-  auto next = std::make_shared<peer_detail::PeerMap>();
+  auto new_peers = std::make_shared<peer_detail::PeerMap>();
   for (const auto& [id, addr] : peer_addrs) {
     if (id == core_->options.self) continue;
-    const auto known = peers_->find(id);
-    std::shared_ptr<peer_detail::Peer>& peer = (*next)[id];
-    if (known != peers_->end() && known->second->addr == addr) {
-      peer = known->second;
+    const auto existing_peer = peers_->find(id);
+    std::shared_ptr<peer_detail::Peer>& peer = (*new_peers)[id];
+    if (existing_peer != peers_->end() && existing_peer->second->addr == addr) {
+      peer = existing_peer->second;
     } else {
       peer = std::make_shared<peer_detail::Peer>(id, addr, core_->options);
       if (last_sent_status_) peer->link.set_node_status(*last_sent_status_);
     }
   }
-  const std::shared_ptr<const peer_detail::PeerMap> before = std::exchange(peers_, next);
+  const std::shared_ptr<const peer_detail::PeerMap> old_peers = std::exchange(peers_, new_peers);
   {
     const std::lock_guard lock(core_->mutex);
     core_->peers = peers_;
   }
   ++core_->peers_version;
-  for (const auto& [id, peer] : *before) {
-    const auto kept = next->find(id);
-    if (kept == next->end()) {
+  for (const auto& [id, peer] : *old_peers) {
+    const auto remaining_peer = new_peers->find(id);
+    if (remaining_peer == new_peers->end()) {
       mark_removed_and_disconnect(*peer, peer_detail::kPeerRemovedReason);
       end_incoming_stream(id, "it removed this node from its peers");
-    } else if (kept->second != peer) {
+    } else if (remaining_peer->second != peer) {
       mark_removed_and_disconnect(*peer, "its address has changed");
     }
   }
@@ -451,12 +453,12 @@ inline void GrpcNetwork::send(GroupId group, raft::Message message) {
   const auto found = peers_->find(message.to);
   if (found == peers_->end()) return;
   peer_detail::Peer& peer = *found->second;
-  PeerLink::PushResult pushed{};
+  PeerLink::PushResult push_result{};
   {
     const std::lock_guard lock(peer.mutex);
-    pushed = peer.link.push({group, std::move(message)});
+    push_result = peer.link.push({group, std::move(message)});
   }
-  if (pushed == PeerLink::PushResult::kTooLarge) {
+  if (push_result == PeerLink::PushResult::kTooLarge) {
     core_->log_peer_fault("dropped a message that exceeds the size limit", peer.id, "");
   }
 }
@@ -517,13 +519,13 @@ inline bool GrpcNetwork::is_connected(NodeId id) const {
 }
 
 inline std::map<NodeId, PeerStats> GrpcNetwork::stats() const {
-  std::map<NodeId, PeerStats> all;
+  std::map<NodeId, PeerStats> stats_by_peer;
   const std::shared_ptr<const peer_detail::PeerMap> peers = core_->current_peers();
   for (const auto& [id, peer] : *peers) {
     const std::lock_guard lock(peer->mutex);
-    all.emplace(id, peer->link.stats());
+    stats_by_peer.emplace(id, peer->link.stats());
   }
-  return all;
+  return stats_by_peer;
 }
 
 // ---- The peer port of a daemon ------------------------------------------------------------------
@@ -542,10 +544,10 @@ inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& s
   options.rpc_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
   options.limits.max_configured_message_bytes = std::max<std::size_t>(
       options.limits.max_configured_message_bytes, settings.max_operation_size_bytes + (1U << 16));
-  options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
+  options.should_repeat_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.peer_addrs = settings.peer_addrs;
   // Leave a quarter of the file descriptors for outgoing connections.
-  options.max_connections = open_file_budget(config).peers / 4 * 3;
+  options.max_connections = open_file_budget(config).peer_files / 4 * 3;
   return options;
 }
 
@@ -555,10 +557,10 @@ template <class>
 Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSecurity& security,
                                               const Logger& logger, const NetworkSettings& settings,
                                               PeerEvents& events) {
-  Result<std::unique_ptr<GrpcNetwork>> peers = GrpcNetwork::start(
+  Result<std::unique_ptr<GrpcNetwork>> network = GrpcNetwork::start(
       peer_detail::make_peer_options(config, security, settings), events, logger);
-  if (!peers) return peers.error();
-  return std::unique_ptr<Network>(*std::move(peers));
+  if (!network) return network.error();
+  return std::unique_ptr<Network>(*std::move(network));
 }
 
 // ---- Requests from other programs ---------------------------------------------------------------
@@ -584,28 +586,28 @@ class NullPeerEvents final : public PeerEvents {
 }  // namespace peer_detail
 
 template <class>
-std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& calls,
-                                          const PeerSecurity& security) {
+std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& call, const PeerSecurity& security) {
   PeerOptions options;
-  options.self = calls.request.from;
+  options.self = call.request.from;
   options.listen_addr = "127.0.0.1:0";  // any free port; nobody connects to it
   options.security = security;
   peer_detail::NullPeerEvents events;
-  const Logger silent(LogLevel::kError, LogFormat::kText, [](std::string_view) {});
-  const Result<std::unique_ptr<GrpcNetwork>> peers =
-      GrpcNetwork::start(std::move(options), events, silent);
-  if (!peers) return {calls.addrs.size(), Result<CallReply>(peers.error())};
-  std::vector<std::future<Result<CallReply>>> replies;
-  for (const std::string& addr : calls.addrs) {
+  const Logger silent_logger(LogLevel::kError, LogFormat::kText, [](std::string_view) {});
+  const Result<std::unique_ptr<GrpcNetwork>> network =
+      GrpcNetwork::start(std::move(options), events, silent_logger);
+  if (!network) return {call.addrs.size(), Result<CallReply>(network.error())};
+  std::vector<std::future<Result<CallReply>>> reply_futures;
+  for (const std::string& addr : call.addrs) {
     const auto promise = std::make_shared<std::promise<Result<CallReply>>>();
-    replies.push_back(promise->get_future());
-    (*peers)->send_rpc(addr, calls.request, calls.timeout_ms, [promise](Result<CallReply> reply) {
+    reply_futures.push_back(promise->get_future());
+    (*network)->send_rpc(addr, call.request, call.timeout_ms, [promise](Result<CallReply> reply) {
       promise->set_value(std::move(reply));
     });
   }
   std::vector<Result<CallReply>> results;
-  results.reserve(replies.size());
-  for (std::future<Result<CallReply>>& reply : replies) results.push_back(reply.get());
+  results.reserve(reply_futures.size());
+  for (std::future<Result<CallReply>>& reply_future : reply_futures)
+    results.push_back(reply_future.get());
   return results;
 }
 

@@ -71,14 +71,17 @@ class MessageBuilder {
   return body.add_integer(0, 1).to_startup_packet();
 }
 
-// Returns a CancelRequest. `key` is the body of the session's BackendKeyData.
-[[nodiscard]] inline std::string encode_cancel_request(std::string_view key) {
-  return MessageBuilder().add_integer(kCancelRequestCode, 4).add_bytes(key).to_startup_packet();
+// Returns a CancelRequest. `cancel_key` is the body of the session's BackendKeyData.
+[[nodiscard]] inline std::string encode_cancel_request(std::string_view cancel_key) {
+  return MessageBuilder()
+      .add_integer(kCancelRequestCode, 4)
+      .add_bytes(cancel_key)
+      .to_startup_packet();
 }
 
-// Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `code` is an SQLSTATE.
+// Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `sqlstate` is an SQLSTATE.
 [[nodiscard]] inline std::string encode_error_or_notice(std::string_view severity,
-                                                        std::string_view code,
+                                                        std::string_view sqlstate,
                                                         std::string_view text) {
   MessageBuilder body;
   body.add_bytes("S")
@@ -86,7 +89,7 @@ class MessageBuilder {
       .add_bytes("V")
       .add_cstring(severity)
       .add_bytes("C")
-      .add_cstring(code);
+      .add_cstring(sqlstate);
   return body.add_bytes("M").add_cstring(text).add_integer(0, 1).to_message(
       severity == "WARNING" ? 'N' : 'E');
 }
@@ -98,12 +101,12 @@ class Reader {
  public:
   explicit Reader(std::string_view body) : unread_bytes_(body) {}
 
-  std::string_view read_bytes(std::size_t count) {
-    has_failed_ = has_failed_ || count > unread_bytes_.size();
+  std::string_view read_bytes(std::size_t size_bytes) {
+    has_failed_ = has_failed_ || size_bytes > unread_bytes_.size();
     if (has_failed_) unread_bytes_ = {};
-    const std::string_view taken = unread_bytes_.substr(0, count);
-    unread_bytes_.remove_prefix(taken.size());
-    return taken;
+    const std::string_view bytes = unread_bytes_.substr(0, size_bytes);
+    unread_bytes_.remove_prefix(bytes.size());
+    return bytes;
   }
   std::uint64_t read_integer(std::size_t size_bytes) {
     std::uint64_t value = 0;
@@ -111,9 +114,9 @@ class Reader {
     return value;
   }
   std::string_view read_cstring() {
-    const std::string_view taken = read_bytes(unread_bytes_.find('\0'));
+    const std::string_view text = read_bytes(unread_bytes_.find('\0'));
     read_bytes(1);
-    return taken;
+    return text;
   }
   [[nodiscard]] std::string_view unread_bytes() const { return unread_bytes_; }
   [[nodiscard]] bool has_failed() const { return has_failed_; }
@@ -123,12 +126,12 @@ class Reader {
   bool has_failed_ = false;
 };
 
-// Returns a field of an error or a notice. Returns "" if the field is missing. `name` is 'C' for
+// Returns a field of an error or a notice. Returns "" if the field is missing. `field_type` is 'C' for
 // the SQLSTATE, and 'M' for the message.
-[[nodiscard]] inline std::string_view find_error_field(std::string_view body, char name) {
+[[nodiscard]] inline std::string_view find_error_field(std::string_view body, char field_type) {
   Reader in(body);
   for (std::string_view field = in.read_cstring(); !field.empty(); field = in.read_cstring()) {
-    if (field.front() == name) return field.substr(1);
+    if (field.front() == field_type) return field.substr(1);
   }
   return {};
 }
@@ -150,9 +153,9 @@ struct FirstPacket {
 // needed.
 [[nodiscard]] inline FirstPacket parse_first_packet(std::string_view input) {
   using Kind = FirstPacket::Kind;
-  Reader head(input);
-  const std::size_t size_bytes = head.read_integer(4);
-  if (head.has_failed()) return {};
+  Reader length_reader(input);
+  const std::size_t size_bytes = length_reader.read_integer(4);
+  if (length_reader.has_failed()) return {};
   if (size_bytes < 8 || size_bytes > kMaxFirstPacketBytes) return {Kind::kInvalid};
   if (input.size() < size_bytes) return {};
   Reader in(input.substr(4, size_bytes - 4));
@@ -173,8 +176,9 @@ struct FirstPacket {
 // size.
 class MessageScanner {
  public:
-  // Creates a scanner that keeps only the first `kept_bytes` of each message body.
-  explicit MessageScanner(std::size_t kept_bytes) : max_kept_body_bytes_(kept_bytes) {}
+  // Creates a scanner that keeps only the first `max_kept_body_bytes` of each message body.
+  explicit MessageScanner(std::size_t max_kept_body_bytes)
+      : max_kept_body_bytes_(max_kept_body_bytes) {}
 
   // Consumes `input` up to the end of the next message. Returns whether the message is complete.
   [[nodiscard]] bool try_read_next_message(std::string_view& input) {
@@ -185,9 +189,9 @@ class MessageScanner {
       remaining_body_bytes_ = declared_body_bytes();
       body_.clear();
     }
-    const std::string_view part = take_prefix(input, remaining_body_bytes_);
-    remaining_body_bytes_ -= part.size();
-    body_ += part.substr(0, max_kept_body_bytes_ - body_.size());
+    const std::string_view body_part = take_prefix(input, remaining_body_bytes_);
+    remaining_body_bytes_ -= body_part.size();
+    body_ += body_part.substr(0, max_kept_body_bytes_ - body_.size());
     return remaining_body_bytes_ == 0;
   }
 
@@ -202,10 +206,10 @@ class MessageScanner {
   }
 
  private:
-  static std::string_view take_prefix(std::string_view& input, std::size_t count) {
-    const std::string_view taken = input.substr(0, count);
-    input.remove_prefix(taken.size());
-    return taken;
+  static std::string_view take_prefix(std::string_view& input, std::size_t size_bytes) {
+    const std::string_view prefix = input.substr(0, size_bytes);
+    input.remove_prefix(prefix.size());
+    return prefix;
   }
   [[nodiscard]] std::size_t declared_body_bytes() const {
     return std::max<std::size_t>(Reader(std::string_view(header_).substr(1)).read_integer(4), 4) -

@@ -129,8 +129,10 @@ struct Configuration {
   friend bool operator==(const Configuration&, const Configuration&) = default;
 };
 
-// Returns how many of `voters` nodes form a majority.
-[[nodiscard]] constexpr std::size_t majority_of(std::size_t voters) { return voters / 2 + 1; }
+// Returns how many of `voter_count` nodes form a majority.
+[[nodiscard]] constexpr std::size_t majority_of(std::size_t voter_count) {
+  return voter_count / 2 + 1;
+}
 
 struct Entry {
   Term term;
@@ -311,9 +313,9 @@ struct Write {
 
   // Returns the approximate total size of `entries`.
   [[nodiscard]] std::size_t size_bytes() const {
-    std::size_t total = 0;
-    for (const Entry& entry : entries) total += entry.size_bytes();
-    return total;
+    std::size_t total_bytes = 0;
+    for (const Entry& entry : entries) total_bytes += entry.size_bytes();
+    return total_bytes;
   }
 };
 
@@ -396,9 +398,9 @@ struct PeerStatus {
   Term term = restored.base_term;
   Index index = restored.base_index;
   for (const Entry& entry : restored.entries) {
-    const std::string at = std::to_string(entry.index.value);
-    if (entry.index != ++index) return "the log has a hole before entry " + at;
-    if (entry.term < term) return "the term falls at log entry " + at;
+    const std::string index_text = std::to_string(entry.index.value);
+    if (entry.index != ++index) return "the log has a hole before entry " + index_text;
+    if (entry.term < term) return "the term falls at log entry " + index_text;
     term = entry.term;
   }
   if (restored.applied_index > index) {
@@ -420,9 +422,9 @@ struct PeerStatus {
   std::abort();
 }
 
-// Asserts an invariant, in release builds too: prints `what` and aborts unless `holds` is true.
-inline void require(bool holds, const char* what) {
-  if (!holds) broken_invariant(what);
+// Asserts an invariant, in release builds too: prints `what` and aborts unless `condition` is true.
+inline void require(bool condition, const char* what) {
+  if (!condition) broken_invariant(what);
 }
 
 #endif  // SESHAT_RAFT_TYPES
@@ -463,10 +465,10 @@ class Log {
 
   // Appends `entry`. Aborts unless its index is last_index() + 1.
   void append(Entry entry);
-  // Removes the entry `from` and all later ones (§5.3). Aborts unless from > base_index().
-  void truncate(Index from);
-  // Removes the oldest entries until at most `keep_size_bytes` remain, but none after `applied`.
-  void trim(Index applied, std::size_t keep_size_bytes);
+  // Removes the entry `from_index` and all later ones (§5.3). Aborts unless from > base_index().
+  void truncate(Index from_index);
+  // Removes the oldest entries until at most `keep_size_bytes` remain, but none after `applied_index`.
+  void trim(Index applied_index, std::size_t keep_size_bytes);
   // Removes all entries. The next entry will have the index base_index + 1.
   void reset(Index base_index, Term base_term) {
     base_index_ = base_index;
@@ -474,9 +476,10 @@ class Log {
     entries_.clear();
     size_bytes_ = 0;
   }
-  // Returns the entries `from` to `to` (inclusive), which must be in memory. Stops before
+  // Returns the entries `from_index` to `to_index` (inclusive), which must be in memory. Stops before
   // `max_size_bytes` is exceeded, but returns at least one entry.
-  [[nodiscard]] std::vector<Entry> slice(Index from, Index to, std::size_t max_size_bytes) const;
+  [[nodiscard]] std::vector<Entry> slice(Index from_index, Index to_index,
+                                         std::size_t max_size_bytes) const;
 
  private:
   Index base_index_;
@@ -492,7 +495,7 @@ class Log {
 class Raft {
   // The maximum number of outgoing messages that wait for a disk write. Above this limit, the
   // oldest message is dropped.
-  static constexpr std::size_t kMaxHeldMessages = 256;
+  static constexpr std::size_t kMaxMessagesAwaitingSync = 256;
   // The time without activity after which the group counts as idle.
   static constexpr std::uint64_t kIdleAfterMs = 1000;
   // disk_stalled() assumes that the owner combines queued Writes into disk writes of about this
@@ -601,10 +604,10 @@ class Raft {
   // Reports that this leader is sending `peer` a snapshot up to `last_included_index` (§7). Raft
   // then keeps the log entries after that index. Does nothing if the peer needs no snapshot.
   void sending_snapshot(NodeId peer, Index last_included_index);
-  // Reports to the leader that a snapshot transfer to `peer` has ended (§7). `installed` is the
+  // Reports to the leader that a snapshot transfer to `peer` has ended (§7). `installed_index` is the
   // snapshot's last index. Pass 0 if the transfer failed or was refused. A peer that still needs a
   // snapshot appears in Ready::snapshots again.
-  void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed);
+  void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed_index);
   // Returns whether this node should install `snapshot`. That is the case if the node's log lacks
   // the snapshot's last entry (Figure 13, step 6), or if the node's data was deleted. Returns false
   // on a leader and while installing.
@@ -650,7 +653,7 @@ class Raft {
   void unreachable(std::uint64_t now_ms, NodeId peer);
   // Returns whether this node stepped down because no majority answered (thesis 6.2). Returns false
   // again once a leader is known.
-  [[nodiscard]] bool lost_quorum() const { return lost_quorum_; }
+  [[nodiscard]] bool lost_quorum() const { return has_lost_quorum_; }
   // Returns whether a write has waited for the disk for more than election_timeout_max_ms. Large
   // writes get more time. With a stalled disk, a leader transfers its leadership, and a follower
   // does not campaign.
@@ -673,7 +676,7 @@ class Raft {
   [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten() && !is_empty_; }
   // Returns whether this node has lost entries that it had acknowledged, and has not caught up yet.
   // The leader detects the loss. This state survives a restart.
-  [[nodiscard]] bool has_forgotten() const { return catch_up_to_ != Position{}; }
+  [[nodiscard]] bool has_forgotten() const { return catch_up_position_ != Position{}; }
   // Returns the members that have lost acknowledged entries and have not caught up yet. A follower
   // knows this only about itself.
   [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
@@ -696,9 +699,9 @@ class Raft {
 
   // ---- Advanced: batching, latency and memory ---------------------------------------------------
 
-  // Holds back a leader's new entries while `hold` is true, so that more of them share a message
+  // Holds back a leader's new entries while `should_hold` is true, so that more of them share a message
   // and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
-  void hold_proposals(bool hold) { should_hold_proposals_ = hold; }
+  void hold_proposals(bool should_hold) { should_hold_proposals_ = should_hold; }
   // Sends `peer` the commit index now instead of with the next heartbeat. Use it when a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
@@ -717,7 +720,7 @@ class Raft {
     trim_in_memory_log();
   }
   // Returns whether this node leads and its log in memory is too large to accept proposals.
-  [[nodiscard]] bool log_is_full() const { return is_leader() && log_memory_is_full(); }
+  [[nodiscard]] bool log_is_full() const { return is_leader() && is_log_memory_full(); }
 
   // ---- Advanced: inspecting the state -----------------------------------------------------------
 
@@ -760,14 +763,14 @@ class Raft {
   // Returns the number of the latest heartbeat round that this leader has sent in its term.
   [[nodiscard]] std::uint64_t round_sent() const { return last_sent_round_; }
   // Returns the number of the latest heartbeat round received in this term, or 0.
-  [[nodiscard]] std::uint64_t round_received() const { return round_received_; }
+  [[nodiscard]] std::uint64_t round_received() const { return last_received_round_; }
   // Returns the current, randomized election timeout (§5.2). When it expires, a follower starts a
   // pre-vote, and a leader steps down (thesis 6.2).
   [[nodiscard]] std::uint64_t election_timeout_ms() const { return election_timeout_ms_; }
   // Returns how much of the election timeout has passed. A follower restarts the timer when it
   // hears from its leader, and a leader restarts the timer when a majority has answered.
   [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
-    return timer_ms(now_ms) - election_timer_started_at_ms_;
+    return timeout_clock_ms(now_ms) - election_timer_started_at_ms_;
   }
   // Returns the time at which this node became leaderless, on the caller's clock (`now_ms`).
   // The result is valid only while leader() is 0.
@@ -788,17 +791,17 @@ class Raft {
     Term prev_term;
     bool is_pipelining = false;  // true: messages are pipelined; false: probing, one at a time
     // Entries were sent while probing, and the peer has not replied yet.
-    bool probe_pending = false;
+    bool is_probe_pending = false;
     std::uint64_t probe_round = 0;  // number of the first heartbeat round after probing began
-    Index fetch_from;               // first index being read from disk for the peer; 0: none
-    Index fetch_to;                 // last index that this disk read may return
-    std::deque<InflightAppend> inflight;
+    Index fetch_first_index;        // first index being read from disk for the peer; 0: none
+    Index fetch_last_index;         // last index that this disk read may return
+    std::deque<InflightAppend> inflight_appends;
     std::size_t inflight_size_bytes = 0;
     std::uint64_t acked_round = 0;  // the latest heartbeat round that the peer has answered
     std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;        // the latest commit index sent to the peer
-    bool vote_granted = false;
-    // Arrival of the peer's last message, by timer_ms().
+    bool has_granted_vote = false;
+    // Arrival of the peer's last message, by timeout_clock_ms().
     std::uint64_t last_contact_at_ms = 0;
     bool needs_snapshot = false;
     Index snapshot_index;  // the lowest index at which the peer's snapshot may end
@@ -817,15 +820,15 @@ class Raft {
     Configuration configuration;
   };
   // A heartbeat round: one heartbeat to every peer.
-  struct Round {
+  struct HeartbeatRound {
     std::uint64_t number;
-    std::uint64_t sent_ms;
+    std::uint64_t sent_at_ms;
   };
   struct PendingWrite {
     std::uint64_t id;
     // Last log index that the write makes durable; lowered if the log is truncated.
     Index last_index;
-    std::uint64_t since_ms;  // when take_ready() returned the write, by timer_ms()
+    std::uint64_t issued_at_ms;  // when take_ready() returned the write, by timeout_clock_ms()
     std::size_t size_bytes;
   };
   // A message that may be sent only when write `write_id` is on disk.
@@ -843,7 +846,7 @@ class Raft {
   struct LeadershipTransfer {
     NodeId to;
     std::uint64_t elapsed_ms = 0;
-    bool timeout_now_sent = false;
+    bool has_sent_timeout_now = false;
     bool waits_for_apply = false;
   };
 
@@ -861,7 +864,7 @@ class Raft {
   // Roles (§5.1, Figure 4)
   void become_follower(std::uint64_t now_ms, Term term, NodeId leader);
   void become_pre_candidate(std::uint64_t now_ms);
-  void become_candidate(std::uint64_t now_ms, bool transfer);
+  void become_candidate(std::uint64_t now_ms, bool is_transfer);
   void become_leader(std::uint64_t now_ms);
   void clear_leader_state();
   void set_leader(std::uint64_t now_ms, NodeId leader) {
@@ -873,7 +876,7 @@ class Raft {
   void tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms);
   void tick_follower(std::uint64_t now_ms);
   // Returns the time on the clock that timeouts use. That clock skips pauses of the process.
-  [[nodiscard]] std::uint64_t timer_ms(std::uint64_t now_ms) const;
+  [[nodiscard]] std::uint64_t timeout_clock_ms(std::uint64_t now_ms) const;
   [[nodiscard]] bool election_timed_out() const;
 
   // Elections (§5.2, §5.4.1)
@@ -882,7 +885,7 @@ class Raft {
   [[nodiscard]] bool is_eligible_to_lead() const;
   // Returns whether this node is a voter in the last committed configuration or in a later one.
   [[nodiscard]] bool may_be_voter() const;
-  void request_votes(bool pre_vote, bool transfer);
+  void request_votes(bool is_pre_vote, bool is_transfer);
   // Avoids a split vote by deciding whether this node or the pre-candidate `rival` campaigns first.
   void break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
                           bool is_granted);
@@ -896,18 +899,18 @@ class Raft {
   // Group membership and its changes (§6)
   [[nodiscard]] bool is_voter() const { return configuration().is_voter(config_.id); }
   [[nodiscard]] bool is_only_voter() const {
-    const Configuration& current = configuration();
-    return !current.is_joint() && current.voters.size() == 1 &&
-           current.voters.front() == config_.id;
+    const Configuration& current_config = configuration();
+    return !current_config.is_joint() && current_config.voters.size() == 1 &&
+           current_config.voters.front() == config_.id;
   }
-  // Returns the time at which the next heartbeat is due, by timer_ms().
+  // Returns the time at which the next heartbeat is due, by timeout_clock_ms().
   [[nodiscard]] std::uint64_t heartbeat_due_at_ms() const;
   // Returns whether the group has been inactive for long enough to slow down its heartbeats.
   [[nodiscard]] bool is_idle() const;
   // Switches to the membership of the log entry `index`, which was just appended.
   void adopt_configuration(Index index, Configuration configuration);
   void update_peers();
-  void forget_configurations_from(Index from);
+  void forget_configurations_from(Index from_index);
   // Returns whether this leader must now leave a joint configuration, or step down as a non-voter.
   [[nodiscard]] bool is_configuration_step_due() const;
   // Takes the next step of a membership change: leaves the joint configuration, or steps down.
@@ -921,7 +924,7 @@ class Raft {
   [[nodiscard]] static bool is_well_formed(const AppendEntries& request);
   void reject_append(NodeId leader, Index prev_log_index);
   void append_from_leader(const AppendEntries& request);
-  void truncate_conflict(Index from);
+  void truncate_conflict(Index from_index);
   // Replies to the leader with the last index that matches the leader's log and is on our disk.
   void acknowledge();
 
@@ -933,28 +936,30 @@ class Raft {
   void heartbeat(std::uint64_t now_ms);
   void send_heartbeat(Peer& peer);
   void replicate(Peer& peer);
-  void send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries);
+  void send_entries(Peer& peer, Index prev_index, Term prev_term, std::vector<Entry> entries);
   // Lowers the peer's next_index after the peer has refused an AppendEntries.
   void lower_next_index(Peer& peer, const AppendEntriesReply& reply);
   // Updates the peer's match_index and pipelining state after a successful AppendEntries.
   void advance_match(Peer& peer, const AppendEntriesReply& reply);
   // Advances the commit index to the last entry of this term that a majority has on disk.
   void advance_commit();
-  template <class Reached>
-  [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own_value, Reached reached);
+  template <class ValueOfPeer>
+  [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own_value,
+                                                  ValueOfPeer value_of_peer);
   // Returns the highest value that a majority of `voters` has reached. `own_value` is this node's value,
-  // and reached(peer) returns a peer's value.
-  template <class Reached>
+  // and value_of_peer(peer) returns a peer's value.
+  template <class ValueOfPeer>
   [[nodiscard]] std::uint64_t reached_by_majority_of(const std::vector<NodeId>& voters,
-                                                     std::uint64_t own_value, Reached reached);
+                                                     std::uint64_t own_value,
+                                                     ValueOfPeer value_of_peer);
   // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
-  void probe(Peer& peer, Index next_index);
+  void start_probing(Peer& peer, Index next_index);
 
   // Recovery from lost log entries
   [[nodiscard]] static bool proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply);
   void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
-  // Records that this node has lost entries, and must not vote until its log reaches `to`.
-  void begin_catch_up(Position to);
+  // Records that this node has lost entries, and must not vote until its log reaches `target_position`.
+  void begin_catch_up(Position target_position);
   void end_catch_up_if_done();
   [[nodiscard]] Position durable_position() const {
     return {log_.term_at(durable_index_), durable_index_};
@@ -987,9 +992,9 @@ class Raft {
   }
   // Returns the last index that may be sent to peers and written to disk now; see hold_proposals().
   [[nodiscard]] Index last_sendable_index() const {
-    const bool held = should_hold_proposals_ && role_ == Role::kLeader && !leadership_transfer_ &&
-                      !needs_hard_state_write();
-    return held ? next_write_index_ - 1 : log_.last_index();
+    const bool are_proposals_held = should_hold_proposals_ && role_ == Role::kLeader &&
+                                    !leadership_transfer_ && !needs_hard_state_write();
+    return are_proposals_held ? next_write_index_ - 1 : log_.last_index();
   }
   // Drops old applied entries from memory. Applied entries may use at most half of the log's memory
   // limit. If they used all of that memory, the log would refuse new entries forever.
@@ -997,7 +1002,7 @@ class Raft {
     log_.trim(last_applied_,
               std::min(config_.applied_tail_size_bytes, config_.max_log_memory_size_bytes / 2));
   }
-  [[nodiscard]] bool log_memory_is_full() const {
+  [[nodiscard]] bool is_log_memory_full() const {
     return log_.size_bytes() > config_.max_log_memory_size_bytes;
   }
   // Returns the index up to which entries may be applied now. They must be committed and on disk.
@@ -1005,7 +1010,7 @@ class Raft {
     return installing_snapshot_ ? last_apply_dispatched_index_
                                 : std::min(commit_index_, durable_index_);
   }
-  [[nodiscard]] bool reachable(const Peer& peer) const {
+  [[nodiscard]] bool is_reachable(const Peer& peer) const {
     return timeout_clock_at_tick_ms_ - peer.last_contact_at_ms <= config_.election_timeout_max_ms;
   }
   [[nodiscard]] Peer* find_peer(NodeId id) {
@@ -1017,7 +1022,7 @@ class Raft {
   template <class Body>
   void send(NodeId to, Term term, Body body);
   template <class Body>
-  void send_when_saved(NodeId to, Body body);
+  void send_when_durable(NodeId to, Body body);
 
   Config config_;
   std::mt19937_64 random_;
@@ -1027,7 +1032,8 @@ class Raft {
   Term current_term_;
   NodeId voted_for_;
   Log log_;
-  Position catch_up_to_;  // the log position to reach before voting again, after losing entries
+  Position
+      catch_up_position_;  // the log position to reach before voting again, after losing entries
 
   // The memberships in the log, oldest first; the first one is committed. The last one is in
   // effect. If the log is truncated, an earlier one takes effect again.
@@ -1044,7 +1050,7 @@ class Raft {
   Index durable_index_;   // the index up to which our log is on disk
   Index verified_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
-  bool lost_quorum_ = false;
+  bool has_lost_quorum_ = false;
   std::optional<Snapshot> installing_snapshot_;
   bool is_empty_ = false;                  // this replica's data was deleted with begin_drop()
   bool is_deleting_replica_data_ = false;  // begin_drop() has begun to delete this replica's data
@@ -1057,30 +1063,31 @@ class Raft {
   // The time from this node's start to the last tick, without pauses of the process. Timeouts are
   // measured on this clock.
   std::uint64_t timeout_clock_at_tick_ms_ = 0;
-  // When the election timer was last restarted, by timer_ms(). A leader restarts the timer when a
+  // When the election timer was last restarted, by timeout_clock_ms(). A leader restarts the timer when a
   // majority answers.
   std::uint64_t election_timer_started_at_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
-  std::uint64_t heartbeat_sent_at_ms_ = 0;  // when the last heartbeat was sent, by timer_ms()
+  std::uint64_t heartbeat_sent_at_ms_ =
+      0;  // when the last heartbeat was sent, by timeout_clock_ms()
   std::uint64_t withhold_votes_until_ms_;
-  bool lost_leader_connection_ = false;
+  bool has_lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
   std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
-  // The time of the last activity, by timer_ms(). Appending an entry counts as activity, and so
+  // The time of the last activity, by timeout_clock_ms(). Appending an entry counts as activity, and so
   // does a read without a lease.
   std::uint64_t last_active_at_ms_ = 0;
   // The time at which a follower may start a pre-vote after losing the connection to its leader.
   std::uint64_t early_election_at_ms_ = 0;
   // The last term for which this node let a rival campaign first; see break_pre_vote_tie().
   Term last_yielded_pre_vote_term_;
-  std::uint64_t round_received_ = 0;  // the latest heartbeat round received in this term
+  std::uint64_t last_received_round_ = 0;  // the latest heartbeat round received in this term
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
-  // When a write last completed, by timer_ms().
+  // When a write last completed, by timeout_clock_ms().
   std::uint64_t last_sync_at_ms_ = 0;
-  // Until timer_ms() reaches this value, a slow disk does not count as stalled.
+  // Until timeout_clock_ms() reaches this value, a slow disk does not count as stalled.
   std::uint64_t disk_busy_until_ms_ = 0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
@@ -1095,14 +1102,14 @@ class Raft {
   std::vector<Peer> peers_;
   Index term_start_index_;             // index of the no-op that began this leader's term
   std::uint64_t last_sent_round_ = 0;  // number of the latest heartbeat round sent
-  std::deque<Round> unconfirmed_rounds_;
+  std::deque<HeartbeatRound> unconfirmed_rounds_;
   // The send time of the latest heartbeat round that a majority has answered.
   std::uint64_t confirmed_round_sent_at_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
-  // When the lease last served a read, by timer_ms().
+  // When the lease last served a read, by timeout_clock_ms().
   std::uint64_t last_lease_read_at_ms_ = 0;
-  bool lease_forfeited_ = false;  // this leader sent TimeoutNow, so it has no lease in this term
-  bool transfer_failed_ = false;  // a leadership transfer in this term timed out
+  bool is_lease_forfeited_ = false;  // this leader sent TimeoutNow, so it has no lease in this term
+  bool has_transfer_failed_ = false;  // a leadership transfer in this term timed out
   std::deque<WaitingRead> waiting_reads_;
   std::optional<LeadershipTransfer> leadership_transfer_;
   std::vector<std::uint64_t> majority_sort_buffer_;
@@ -1133,16 +1140,16 @@ inline void Log::append(Entry entry) {
   entries_.push_back(std::move(entry));
 }
 
-inline void Log::truncate(Index from) {
-  require(from > base_index_, "log entries were truncated that are no longer in memory");
-  while (last_index() >= from) {
+inline void Log::truncate(Index from_index) {
+  require(from_index > base_index_, "log entries were truncated that are no longer in memory");
+  while (last_index() >= from_index) {
     size_bytes_ -= entries_.back().size_bytes();
     entries_.pop_back();
   }
 }
 
-inline void Log::trim(Index applied, std::size_t keep_size_bytes) {
-  while (size_bytes_ > keep_size_bytes && base_index_ < applied) {
+inline void Log::trim(Index applied_index, std::size_t keep_size_bytes) {
+  while (size_bytes_ > keep_size_bytes && base_index_ < applied_index) {
     base_term_ = entries_.front().term;
     size_bytes_ -= entries_.front().size_bytes();
     entries_.pop_front();
@@ -1150,17 +1157,19 @@ inline void Log::trim(Index applied, std::size_t keep_size_bytes) {
   }
 }
 
-inline std::vector<Entry> Log::slice(Index from, Index to, std::size_t max_size_bytes) const {
-  const auto first = entries_.begin() + static_cast<std::ptrdiff_t>(from - base_index_ - 1);
-  const auto end = entries_.begin() + static_cast<std::ptrdiff_t>(to - base_index_);
-  auto last = first;
+inline std::vector<Entry> Log::slice(Index from_index, Index to_index,
+                                     std::size_t max_size_bytes) const {
+  const auto slice_begin =
+      entries_.begin() + static_cast<std::ptrdiff_t>(from_index - base_index_ - 1);
+  const auto range_end = entries_.begin() + static_cast<std::ptrdiff_t>(to_index - base_index_);
+  auto slice_end = slice_begin;
   std::size_t size_bytes = 0;
-  while (last != end) {
-    size_bytes += last->size_bytes();
-    if (size_bytes > max_size_bytes && last != first) break;
-    ++last;
+  while (slice_end != range_end) {
+    size_bytes += slice_end->size_bytes();
+    if (size_bytes > max_size_bytes && slice_end != slice_begin) break;
+    ++slice_end;
   }
-  return {first, last};
+  return {slice_begin, slice_end};
 }
 
 // ---- Construction and outputs -------------------------------------------------------------------
@@ -1171,7 +1180,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       current_term_(restored.hard_state.term),
       voted_for_(restored.hard_state.vote),
       log_(restored.base_index, restored.base_term, std::move(restored.entries)),
-      catch_up_to_(restored.hard_state.catch_up_to),
+      catch_up_position_(restored.hard_state.catch_up_to),
       first_index_(restored.first_index),
       commit_index_(restored.applied_index),
       last_applied_(restored.applied_index),
@@ -1223,7 +1232,7 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   if (needs_hard_state_write() || next_write_index_ <= last_sendable_index()) {
     Write& write = ready.write.emplace();
     write.id = next_write_id_++;
-    write.hard_state = HardState{current_term_, voted_for_, commit_index_, catch_up_to_};
+    write.hard_state = HardState{current_term_, voted_for_, commit_index_, catch_up_position_};
     if (next_write_index_ <= log_.last_index()) {
       write.entries = log_.slice(next_write_index_, log_.last_index(), SIZE_MAX);
     }
@@ -1250,13 +1259,13 @@ inline bool Raft::is_current() const {
 }
 
 inline std::vector<PeerStatus> Raft::peers() const {
-  std::vector<PeerStatus> peers;
-  peers.reserve(peers_.size());
+  std::vector<PeerStatus> statuses;
+  statuses.reserve(peers_.size());
   for (const Peer& peer : peers_) {
-    peers.push_back(
-        {peer.id, peer.next_index, peer.match_index, peer.needs_snapshot, reachable(peer)});
+    statuses.push_back(
+        {peer.id, peer.next_index, peer.match_index, peer.needs_snapshot, is_reachable(peer)});
   }
-  return peers;
+  return statuses;
 }
 
 template <class Body>
@@ -1266,10 +1275,10 @@ void Raft::send(NodeId to, Term term, Body body) {
 
 // Sends a message as soon as the current term and vote are on disk (Figure 2).
 template <class Body>
-void Raft::send_when_saved(NodeId to, Body body) {
+void Raft::send_when_durable(NodeId to, Body body) {
   if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
   // Messages pile up if the disk is stuck, so drop the oldest. Raft tolerates lost messages.
-  if (messages_awaiting_sync_.size() >= kMaxHeldMessages)
+  if (messages_awaiting_sync_.size() >= kMaxMessagesAwaitingSync)
     messages_awaiting_sync_.erase(messages_awaiting_sync_.begin());
   messages_awaiting_sync_.push_back(
       {hard_state_write_id_, Message{config_.id, to, current_term_, std::move(body)}});
@@ -1278,7 +1287,7 @@ void Raft::send_when_saved(NodeId to, Body body) {
 // ---- Time ---------------------------------------------------------------------------------------
 
 inline void Raft::tick(std::uint64_t now_ms) {
-  const std::uint64_t elapsed_ms = timer_ms(now_ms) - timeout_clock_at_tick_ms_;
+  const std::uint64_t elapsed_ms = timeout_clock_ms(now_ms) - timeout_clock_at_tick_ms_;
   timeout_clock_at_tick_ms_ += elapsed_ms;
   last_tick_at_ms_ = now_ms;
   if (role_ == Role::kLeader) {
@@ -1292,7 +1301,7 @@ inline void Raft::tick(std::uint64_t now_ms) {
 // Returns the time on the clock that timeouts use. This clock skips a long pause of the process.
 // Otherwise a node that resumes would start an election at once, before reading the messages that
 // its leader sent during the pause.
-inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
+inline std::uint64_t Raft::timeout_clock_ms(std::uint64_t now_ms) const {
   const std::uint64_t since_tick_ms = now_ms > last_tick_at_ms_ ? now_ms - last_tick_at_ms_ : 0;
   return timeout_clock_at_tick_ms_ +
          std::min(since_tick_ms, expected_tick_interval_ms_ + config_.tick_interval_ms);
@@ -1303,29 +1312,33 @@ inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
 // an election.
 inline std::uint64_t Raft::max_tick_ms() const {
   const bool is_stable =
-      leader_ != NodeId{} && !lost_leader_connection_ && !leadership_transfer_ && is_idle();
+      leader_ != NodeId{} && !has_lost_leader_connection_ && !leadership_transfer_ && is_idle();
   if (!is_stable) return config_.tick_interval_ms;
-  const std::uint64_t counted_ms =
+  const std::uint64_t election_elapsed_at_tick_ms =
       timeout_clock_at_tick_ms_ -
       std::min(election_timer_started_at_ms_, timeout_clock_at_tick_ms_);
-  const std::uint64_t used_ms = counted_ms + config_.heartbeat_interval_ms;
-  std::uint64_t next_ms = election_timeout_ms_ - std::min(used_ms, election_timeout_ms_);
-  next_ms = std::max(next_ms, config_.tick_interval_ms);
-  if (role_ != Role::kLeader) return next_ms;
-  const std::uint64_t due_ms = heartbeat_due_at_ms();
-  return std::min(next_ms,
-                  due_ms > timeout_clock_at_tick_ms_ ? due_ms - timeout_clock_at_tick_ms_ : 1);
+  const std::uint64_t elapsed_with_margin_ms =
+      election_elapsed_at_tick_ms + config_.heartbeat_interval_ms;
+  std::uint64_t next_tick_delay_ms =
+      election_timeout_ms_ - std::min(elapsed_with_margin_ms, election_timeout_ms_);
+  next_tick_delay_ms = std::max(next_tick_delay_ms, config_.tick_interval_ms);
+  if (role_ != Role::kLeader) return next_tick_delay_ms;
+  const std::uint64_t heartbeat_at_ms = heartbeat_due_at_ms();
+  return std::min(next_tick_delay_ms, heartbeat_at_ms > timeout_clock_at_tick_ms_
+                                          ? heartbeat_at_ms - timeout_clock_at_tick_ms_
+                                          : 1);
 }
 
-// Returns the value of timer_ms() at which the next heartbeat is due.
+// Returns the value of timeout_clock_ms() at which the next heartbeat is due.
 //
 // An idle leader sends fewer heartbeats, but at least two per election timeout. Each heartbeat is
 // sent before the followers' promise not to vote expires. Heartbeats are aligned to multiples of
 // the interval, so that all groups of a node share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_at_ms() const {
-  const bool uses_lease = timeout_clock_at_tick_ms_ - last_lease_read_at_ms_ <= kIdleAfterMs;
+  const bool has_recent_lease_read =
+      timeout_clock_at_tick_ms_ - last_lease_read_at_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
-      std::min(uses_lease ? config_.lease_ms * 4 / 5 : config_.vote_withhold_ms * 5 / 6,
+      std::min(has_recent_lease_read ? config_.lease_ms * 4 / 5 : config_.vote_withhold_ms * 5 / 6,
                config_.election_timeout_min_ms / 2);
   if (!config_.slow_idle_heartbeats) return heartbeat_sent_at_ms_ + config_.heartbeat_interval_ms;
   const std::uint64_t interval_ms =
@@ -1346,7 +1359,7 @@ inline void Raft::tick_follower(std::uint64_t now_ms) {
     if (role_ == Role::kFollower && may_campaign(now_ms)) become_candidate(now_ms, false);
     return;
   }
-  const bool is_early_election_due = lost_leader_connection_ && !withholds_votes(now_ms) &&
+  const bool is_early_election_due = has_lost_leader_connection_ && !withholds_votes(now_ms) &&
                                      now_ms >= early_election_at_ms_ && role_ == Role::kFollower;
   if (is_early_election_due || election_timed_out()) become_pre_candidate(now_ms);
 }
@@ -1357,14 +1370,14 @@ inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
   // can look for another leader.
   if (election_timed_out()) {
     become_follower(now_ms, current_term_, {});
-    lost_quorum_ = true;
+    has_lost_quorum_ = true;
     return;
   }
   advance_transfer(elapsed_ms);
   // Transfer leadership if our disk is stuck. Followers commit entries without the leader's disk,
   // so they would never replace this leader by themselves.
   if (disk_stalled() && most_advanced_voter() != nullptr) {
-    if (transfer_failed_) return become_follower(now_ms, current_term_, {});
+    if (has_transfer_failed_) return become_follower(now_ms, current_term_, {});
     transfer_leadership(now_ms);
   }
   if (timeout_clock_at_tick_ms_ >= heartbeat_due_at_ms()) heartbeat(now_ms);
@@ -1379,25 +1392,25 @@ inline bool Raft::election_timed_out() const {
 // after it.
 inline bool Raft::disk_stalled() const {
   if (pending_writes_.empty() || timeout_clock_at_tick_ms_ < disk_busy_until_ms_) return false;
-  const std::uint64_t since_ms = pending_writes_.front().since_ms;
-  if (timeout_clock_at_tick_ms_ - since_ms <= config_.election_timeout_max_ms) return false;
+  const std::uint64_t issued_at_ms = pending_writes_.front().issued_at_ms;
+  if (timeout_clock_at_tick_ms_ - issued_at_ms <= config_.election_timeout_max_ms) return false;
   std::size_t size_bytes = 0;
   for (const PendingWrite& write : pending_writes_) {
     if (size_bytes >= kMaxCombinedWriteBytes) break;
     size_bytes += write.size_bytes;
   }
-  return timeout_clock_at_tick_ms_ - std::max(since_ms, last_sync_at_ms_) >
+  return timeout_clock_at_tick_ms_ - std::max(issued_at_ms, last_sync_at_ms_) >
          size_bytes / kSlowDiskBytesPerMs;
 }
 
 // Restarts the election timer with a random timeout (§5.2). The possible timeouts span at least two
 // ticks. With less variation, nodes could always time out on the same tick and split the vote.
 inline void Raft::reset_election_timer(std::uint64_t now_ms) {
-  election_timer_started_at_ms_ = timer_ms(now_ms);
-  const std::uint64_t spread_ms =
+  election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
+  const std::uint64_t timeout_range_ms =
       std::max(config_.election_timeout_max_ms - config_.election_timeout_min_ms,
                2 * config_.tick_interval_ms);
-  election_timeout_ms_ = config_.election_timeout_min_ms + random_() % (spread_ms + 1);
+  election_timeout_ms_ = config_.election_timeout_min_ms + random_() % (timeout_range_ms + 1);
 }
 
 // ---- Messages -----------------------------------------------------------------------------------
@@ -1418,31 +1431,32 @@ inline void Raft::step(std::uint64_t now_ms, const Message& message) {
 // Compares the message's term with ours (§5.1): a higher term makes this node a follower, and a
 // lower term is rejected. Returns false if the message must be ignored.
 inline bool Raft::check_message_term(std::uint64_t now_ms, const Message& message) {
-  const auto* vote = std::get_if<RequestVote>(&message.body);
+  const auto* vote_request = std::get_if<RequestVote>(&message.body);
   const auto* vote_reply = std::get_if<RequestVoteReply>(&message.body);
   if (message.term < current_term_) {
     reply_to_stale_request(message);
     return false;
   }
-  if (vote != nullptr && vote->pre_vote) return true;  // a pre-vote does not change the term
-  if (vote != nullptr && !vote->transfer && withholds_votes(now_ms)) return false;
+  if (vote_request != nullptr && vote_request->pre_vote)
+    return true;  // a pre-vote does not change the term
+  if (vote_request != nullptr && !vote_request->transfer && withholds_votes(now_ms)) return false;
   if (message.term == current_term_) return true;
   if (vote_reply != nullptr && vote_reply->pre_vote && vote_reply->granted) return true;
   if (std::holds_alternative<TimeoutNow>(message.body)) return false;  // not from our leader
-  const bool from_leader = std::holds_alternative<AppendEntries>(message.body) ||
-                           std::holds_alternative<InstallSnapshot>(message.body);
-  become_follower(now_ms, message.term, from_leader ? message.from : NodeId{});
+  const bool is_from_leader = std::holds_alternative<AppendEntries>(message.body) ||
+                              std::holds_alternative<InstallSnapshot>(message.body);
+  become_follower(now_ms, message.term, is_from_leader ? message.from : NodeId{});
   return true;
 }
 
 // Rejects a request from an older term, so that its sender learns the current term (§5.1). The
 // reply carries only the term, so it can't be mistaken for the answer to a newer request.
 inline void Raft::reply_to_stale_request(const Message& message) {
-  if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
-    send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
+  if (const auto* vote_request = std::get_if<RequestVote>(&message.body)) {
+    send_when_durable(message.from, RequestVoteReply{false, vote_request->pre_vote});
   } else if (std::holds_alternative<AppendEntries>(message.body) ||
              std::holds_alternative<InstallSnapshot>(message.body)) {
-    send_when_saved(message.from, AppendEntriesReply{});
+    send_when_durable(message.from, AppendEntriesReply{});
   }
 }
 
@@ -1457,8 +1471,8 @@ inline void Raft::become_follower(std::uint64_t now_ms, Term term, NodeId leader
   clear_leader_state();
   role_ = Role::kFollower;
   verified_index_ = commit_index_;
-  round_received_ = 0;
-  lost_leader_connection_ = false;
+  last_received_round_ = 0;
+  has_lost_leader_connection_ = false;
   set_leader(now_ms, leader);
   reset_election_timer(now_ms);
 }
@@ -1466,7 +1480,7 @@ inline void Raft::become_follower(std::uint64_t now_ms, Term term, NodeId leader
 inline void Raft::become_pre_candidate(std::uint64_t now_ms) {
   reset_election_timer(now_ms);
   set_leader(now_ms, {});
-  lost_leader_connection_ = false;
+  has_lost_leader_connection_ = false;
   role_ = Role::kFollower;
   if (!may_campaign(now_ms)) return;
   role_ = Role::kPreCandidate;
@@ -1474,30 +1488,30 @@ inline void Raft::become_pre_candidate(std::uint64_t now_ms) {
   count_votes(now_ms);
 }
 
-inline void Raft::become_candidate(std::uint64_t now_ms, bool transfer) {
+inline void Raft::become_candidate(std::uint64_t now_ms, bool is_transfer) {
   reset_election_timer(now_ms);
   set_leader(now_ms, {});
   role_ = Role::kCandidate;
   ++current_term_;
   voted_for_ = config_.id;
   schedule_hard_state_write();
-  round_received_ = 0;  // rounds of an earlier term's leader do not count
+  last_received_round_ = 0;  // rounds of an earlier term's leader do not count
   verified_index_ = commit_index_;
-  request_votes(false, transfer);
+  request_votes(false, is_transfer);
 }
 
 inline void Raft::become_leader(std::uint64_t now_ms) {
   role_ = Role::kLeader;
   set_leader(now_ms, config_.id);
-  lost_quorum_ = false;
+  has_lost_quorum_ = false;
   reset_election_timer(now_ms);
-  heartbeat_sent_at_ms_ = timer_ms(now_ms);
+  heartbeat_sent_at_ms_ = timeout_clock_ms(now_ms);
   last_sent_round_ = 0;
   unconfirmed_rounds_.clear();
   lease_until_ms_ = 0;
   confirmed_round_sent_at_ms_ = 0;
-  lease_forfeited_ = false;
-  transfer_failed_ = false;
+  is_lease_forfeited_ = false;
+  has_transfer_failed_ = false;
   leadership_transfer_.reset();
   const Index next_index = log_.last_index() + 1;
   for (Peer& peer : peers_) {
@@ -1564,15 +1578,15 @@ inline bool Raft::may_be_voter() const {
   return false;
 }
 
-inline void Raft::request_votes(bool pre_vote, bool transfer) {
+inline void Raft::request_votes(bool is_pre_vote, bool is_transfer) {
   for (Peer& peer : peers_) {
-    peer.vote_granted = false;
+    peer.has_granted_vote = false;
     if (!configuration().is_voter(peer.id)) continue;
-    const RequestVote request{log_.last_index(), log_.last_term(), pre_vote, transfer};
-    if (pre_vote) {
+    const RequestVote request{log_.last_index(), log_.last_term(), is_pre_vote, is_transfer};
+    if (is_pre_vote) {
       send(peer.id, current_term_ + 1, request);
     } else {
-      send_when_saved(peer.id, request);
+      send_when_durable(peer.id, request);
     }
   }
 }
@@ -1585,9 +1599,9 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
   if (is_granted) early_election_at_ms_ = now_ms + config_.heartbeat_interval_ms;
   if (role_ != Role::kPreCandidate) return;
   const RequestVote own_request{log_.last_index(), log_.last_term(), true, false};
-  const bool is_equal = request.last_log_index == own_request.last_log_index &&
-                        request.last_log_term == own_request.last_log_term;
-  const bool should_yield = is_granted && (!is_equal || rival < config_.id);
+  const bool are_logs_equal = request.last_log_index == own_request.last_log_index &&
+                              request.last_log_term == own_request.last_log_term;
+  const bool should_yield = is_granted && (!are_logs_equal || rival < config_.id);
   // Let the rival campaign first. Yield only once per term, in case the rival can't win.
   if (should_yield &&
       std::exchange(last_yielded_pre_vote_term_, current_term_ + 1) <= current_term_)
@@ -1609,10 +1623,10 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Req
                   log_is_up_to_date(request);
   if (reply.granted) {
     role_ = Role::kFollower;  // a pre-candidate stops campaigning
-    election_timer_started_at_ms_ = timer_ms(now_ms);
+    election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
     vote_for(message.from);
   }
-  send_when_saved(message.from, reply);
+  send_when_durable(message.from, reply);
 }
 
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
@@ -1620,7 +1634,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   const Role expected_role = reply.pre_vote ? Role::kPreCandidate : Role::kCandidate;
   const Term expected_term = reply.pre_vote ? current_term_ + 1 : current_term_;
   if (role_ != expected_role || !reply.granted || message.term != expected_term) return;
-  find_peer(message.from)->vote_granted = true;
+  find_peer(message.from)->has_granted_vote = true;
   count_votes(now_ms);
 }
 
@@ -1628,10 +1642,10 @@ inline void Raft::count_votes(std::uint64_t now_ms) {
   // Like any other vote, this node's own vote counts only once it is on disk. Pre-votes are not
   // stored.
   const bool has_own_vote = role_ == Role::kPreCandidate || is_hard_state_durable();
-  const std::uint64_t won = reached_by_majority(
+  const std::uint64_t majority_vote = reached_by_majority(
       has_own_vote ? 1 : 0,
-      [](const Peer& peer) -> std::uint64_t { return peer.vote_granted ? 1 : 0; });
-  if (won == 0) return;
+      [](const Peer& peer) -> std::uint64_t { return peer.has_granted_vote ? 1 : 0; });
+  if (majority_vote == 0) return;
   if (role_ == Role::kPreCandidate) {
     become_candidate(now_ms, false);
   } else if (role_ == Role::kCandidate) {
@@ -1659,10 +1673,10 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
   // Check that our entry at prev_log_index matches the leader's. A committed entry needs no check,
   // because it is in every later leader's log.
-  const Index prev = request.prev_log_index;
-  if (prev > commit_index_ &&
-      (prev > log_.last_index() || log_.term_at(prev) != request.prev_log_term)) {
-    return reject_append(message.from, prev);
+  const Index prev_index = request.prev_log_index;
+  if (prev_index > commit_index_ &&
+      (prev_index > log_.last_index() || log_.term_at(prev_index) != request.prev_log_term)) {
+    return reject_append(message.from, prev_index);
   }
   append_from_leader(request);
   // Answer a heartbeat at once. Acknowledge new entries only after they are on disk.
@@ -1678,11 +1692,11 @@ inline void Raft::follow_leader(std::uint64_t now_ms, NodeId leader, std::uint64
   // node has lost its data, it may already have voted without knowing it. Another vote could then
   // help to elect a second leader.
   if (voted_for_ == NodeId{}) vote_for(leader);
-  lost_quorum_ = false;
-  lost_leader_connection_ = false;
-  election_timer_started_at_ms_ = timer_ms(now_ms);
+  has_lost_quorum_ = false;
+  has_lost_leader_connection_ = false;
+  election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
   withhold_votes_until_ms_ = now_ms + config_.vote_withhold_ms;
-  round_received_ = std::max(round_received_, round);
+  last_received_round_ = std::max(last_received_round_, round);
 }
 
 // Returns whether the request's entries have consecutive indexes and terms that never decrease.
@@ -1700,7 +1714,7 @@ inline bool Raft::is_well_formed(const AppendEntries& request) {
 // leader skip a whole term (end of §5.3).
 inline void Raft::reject_append(NodeId leader, Index prev_log_index) {
   AppendEntriesReply reply;
-  reply.round = round_received_;
+  reply.round = last_received_round_;
   reply.withhold_ms = static_cast<std::uint32_t>(config_.vote_withhold_ms);
   reply.rejected_index = prev_log_index;
   reply.conflict_index = log_.last_index() + 1;
@@ -1712,12 +1726,12 @@ inline void Raft::reject_append(NodeId leader, Index prev_log_index) {
       reply.conflict_index = reply.conflict_index - 1;
     }
   }
-  send_when_saved(leader, reply);
+  send_when_durable(leader, reply);
 }
 
 inline void Raft::append_from_leader(const AppendEntries& request) {
   // The last index at which this node's log is known to match the leader's.
-  Index verified = request.prev_log_index;
+  Index last_matching_index = request.prev_log_index;
   for (const Entry& entry : request.entries) {
     const bool is_already_in_log =
         entry.index <= commit_index_ ||
@@ -1726,38 +1740,38 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
       // Stop appending while the log's memory is full; the leader will resend the rest. Only
       // applying committed entries frees that memory. So if none are left to apply, keep appending,
       // or the follower would be stuck forever.
-      if (log_memory_is_full() && last_applied_ < commit_index_) break;
+      if (is_log_memory_full() && last_applied_ < commit_index_) break;
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
       last_active_at_ms_ = timeout_clock_at_tick_ms_;
       if (entry.configuration) adopt_configuration(entry.index, *entry.configuration);
     }
-    verified = entry.index;
+    last_matching_index = entry.index;
   }
-  verified_index_ = std::max(verified_index_, verified);
+  verified_index_ = std::max(verified_index_, last_matching_index);
   commit_index_ = std::max(commit_index_, std::min(request.commit_index, verified_index_));
 }
 
-// Deletes the conflicting entry `from` and all later ones (§5.3). They no longer count as durable,
+// Deletes the conflicting entry `from_index` and all later ones (§5.3). They no longer count as durable,
 // not even when a pending write that contains them completes.
-inline void Raft::truncate_conflict(Index from) {
-  require(from > commit_index_, "a committed entry was about to be overwritten (§5.4)");
-  log_.truncate(from);
-  next_write_index_ = std::min(next_write_index_, from);
-  durable_index_ = std::min(durable_index_, from - 1);
+inline void Raft::truncate_conflict(Index from_index) {
+  require(from_index > commit_index_, "a committed entry was about to be overwritten (§5.4)");
+  log_.truncate(from_index);
+  next_write_index_ = std::min(next_write_index_, from_index);
+  durable_index_ = std::min(durable_index_, from_index - 1);
   for (PendingWrite& write : pending_writes_) {
-    write.last_index = std::min(write.last_index, from - 1);
+    write.last_index = std::min(write.last_index, from_index - 1);
   }
-  forget_configurations_from(from);
+  forget_configurations_from(from_index);
 }
 
 inline void Raft::acknowledge() {
   AppendEntriesReply reply;
   reply.success = true;
   reply.match_index = std::min(durable_index_, verified_index_);
-  reply.round = round_received_;
+  reply.round = last_received_round_;
   reply.withhold_ms = static_cast<std::uint32_t>(config_.vote_withhold_ms);
-  send_when_saved(leader_, reply);
+  send_when_durable(leader_, reply);
 }
 
 // ---- Leaders ------------------------------------------------------------------------------------
@@ -1765,7 +1779,7 @@ inline void Raft::acknowledge() {
 inline Proposed Raft::propose(std::uint64_t, Payload data) {
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
   if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
-  if (log_memory_is_full()) return {ProposeStatus::kLogFull, {}, {}};
+  if (is_log_memory_full()) return {ProposeStatus::kLogFull, {}, {}};
   append_as_leader(EntryType::kNormal, std::move(data));
   return {ProposeStatus::kAccepted, current_term_, log_.last_index()};
 }
@@ -1774,31 +1788,32 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
                                      std::vector<NodeId> learners) {
   std::sort(voters.begin(), voters.end());
   std::sort(learners.begin(), learners.end());
-  const Configuration& current = configuration();
+  const Configuration& current_config = configuration();
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
   if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
-  if (log_memory_is_full()) return {ProposeStatus::kLogFull, {}, {}};
+  if (is_log_memory_full()) return {ProposeStatus::kLogFull, {}, {}};
   // Allow one change at a time, and only after an entry of this term has committed. Until then, an
   // earlier leader's change that is missing from our log could still commit.
-  if (commit_index_ < std::max(term_start_index_, configuration_index()) || current.is_joint()) {
+  if (commit_index_ < std::max(term_start_index_, configuration_index()) ||
+      current_config.is_joint()) {
     return {ProposeStatus::kChanging, {}, {}};
   }
-  Configuration next{std::move(voters), {}, std::move(learners)};
+  Configuration new_config{std::move(voters), {}, std::move(learners)};
   const bool has_logged_configuration = configuration_index() != Index{};
-  if (next.voters.empty() || (has_logged_configuration && next == current)) {
+  if (new_config.voters.empty() || (has_logged_configuration && new_config == current_config)) {
     return {ProposeStatus::kUnchanged, {}, {}};
   }
-  if (next.voters != current.voters) next.outgoing = current.voters;
-  append_configuration(std::move(next));
+  if (new_config.voters != current_config.voters) new_config.outgoing = current_config.voters;
+  append_configuration(std::move(new_config));
   return {ProposeStatus::kAccepted, current_term_, log_.last_index()};
 }
 
 inline void Raft::append_configuration(Configuration configuration) {
   last_active_at_ms_ = timeout_clock_at_tick_ms_;
-  const auto shared = std::make_shared<const Configuration>(std::move(configuration));
-  log_.append(
-      Entry{current_term_, log_.last_index() + 1, EntryType::kConfigChange, nullptr, shared});
-  adopt_configuration(log_.last_index(), *shared);
+  const auto shared_config = std::make_shared<const Configuration>(std::move(configuration));
+  log_.append(Entry{current_term_, log_.last_index() + 1, EntryType::kConfigChange, nullptr,
+                    shared_config});
+  adopt_configuration(log_.last_index(), *shared_config);
 }
 
 inline void Raft::append_as_leader(EntryType type, Payload data) {
@@ -1807,7 +1822,7 @@ inline void Raft::append_as_leader(EntryType type, Payload data) {
 }
 
 inline void Raft::heartbeat(std::uint64_t now_ms) {
-  heartbeat_sent_at_ms_ = timer_ms(now_ms);
+  heartbeat_sent_at_ms_ = timeout_clock_ms(now_ms);
   unconfirmed_rounds_.push_back({++last_sent_round_, now_ms});
   auto read = waiting_reads_.rbegin();
   while (read != waiting_reads_.rend() && read->round == 0) (read++)->round = last_sent_round_;
@@ -1827,12 +1842,12 @@ inline void Raft::send_heartbeat(Peer& peer) {
   request.round = last_sent_round_;
   request.compactable_index = compactable_index();
   request.catch_up_index = peer.catch_up_index;
-  const Index prev = peer.next_index - 1;
-  if (log_.knows(prev)) {
-    request.prev_log_index = prev;
-    request.prev_log_term = log_.term_at(prev);
+  const Index prev_index = peer.next_index - 1;
+  if (log_.knows(prev_index)) {
+    request.prev_log_index = prev_index;
+    request.prev_log_term = log_.term_at(prev_index);
   } else if (peer.prev_term != Term{}) {
-    request.prev_log_index = prev;
+    request.prev_log_index = prev_index;
     request.prev_log_term = peer.prev_term;
   } else if (peer.match_term != Term{}) {  // checks that the peer still has what it acknowledged
     request.prev_log_index = peer.match_index;
@@ -1850,26 +1865,27 @@ inline void Raft::send_commit_index(NodeId peer_id) {
 
 // Sends the entries that `peer` lacks: pipelined, or one message at a time while probing.
 inline void Raft::replicate(Peer& peer) {
-  const Index last = last_sendable_index();
-  while (peer.next_index <= last && peer.fetch_from == Index{} && !peer.probe_pending &&
-         !peer.needs_snapshot && peer.inflight_size_bytes < config_.max_inflight_size_bytes) {
-    const Index prev = peer.next_index - 1;
-    if (!log_.knows(prev)) {
-      // Send a snapshot if the entry `prev` was compacted, because AppendEntries needs its term.
-      if (first_index_ > Index{1} && prev < first_index_) return request_snapshot(peer);
-      peer.fetch_from = peer.next_index;
-      peer.fetch_to = log_.base_index();
+  const Index last_index_to_send = last_sendable_index();
+  while (peer.next_index <= last_index_to_send && peer.fetch_first_index == Index{} &&
+         !peer.is_probe_pending && !peer.needs_snapshot &&
+         peer.inflight_size_bytes < config_.max_inflight_size_bytes) {
+    const Index prev_index = peer.next_index - 1;
+    if (!log_.knows(prev_index)) {
+      // Send a snapshot if the entry `prev_index` was compacted, because AppendEntries needs its term.
+      if (first_index_ > Index{1} && prev_index < first_index_) return request_snapshot(peer);
+      peer.fetch_first_index = peer.next_index;
+      peer.fetch_last_index = log_.base_index();
       log_fetch_requests_.push_back(
-          {peer.id, peer.fetch_from, config_.max_append_size_bytes, peer.fetch_to});
+          {peer.id, peer.fetch_first_index, config_.max_append_size_bytes, peer.fetch_last_index});
       return;
     }
-    send_entries(peer, prev, log_.term_at(prev),
-                 log_.slice(peer.next_index, last, config_.max_append_size_bytes));
+    send_entries(peer, prev_index, log_.term_at(prev_index),
+                 log_.slice(peer.next_index, last_index_to_send, config_.max_append_size_bytes));
   }
 }
 
 inline void Raft::request_snapshot(Peer& peer) {
-  probe(peer, peer.match_index + 1);
+  start_probing(peer, peer.match_index + 1);
   peer.needs_snapshot = true;
   peer.snapshot_index = last_applied_;
   peers_needing_snapshot_.push_back(peer.id);
@@ -1880,12 +1896,12 @@ inline void Raft::sending_snapshot(NodeId peer_id, Index last_included_index) {
   if (peer != nullptr && peer->needs_snapshot) peer->snapshot_index = last_included_index;
 }
 
-inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed) {
+inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed_index) {
   Peer* peer = find_peer(peer_id);
   if (role_ != Role::kLeader || peer == nullptr || !peer->needs_snapshot) return;
   peer->needs_snapshot = false;
   peer->snapshot_index = {};
-  probe(*peer, std::max(peer->match_index, installed) + 1);
+  start_probing(*peer, std::max(peer->match_index, installed_index) + 1);
 }
 
 // Returns the index up to which the log may be deleted. A leader keeps the entry at each member's
@@ -1896,26 +1912,27 @@ inline Index Raft::compactable_index() const {
   Index index = last_applied_;
   for (const Peer& peer : peers_) {
     if (timeout_clock_at_tick_ms_ - peer.last_contact_at_ms > config_.keep_log_for_ms) continue;
-    const Index last = peer.needs_snapshot ? peer.snapshot_index : peer.match_index;
-    index = std::min(index, last - (last == Index{} ? 0 : 1));
+    const Index peer_index = peer.needs_snapshot ? peer.snapshot_index : peer.match_index;
+    index = std::min(index, peer_index - (peer_index == Index{} ? 0 : 1));
   }
   return index;
 }
 
-inline void Raft::send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries) {
-  AppendEntries request{
-      prev, prev_term, commit_index_, last_sent_round_, compactable_index(), std::move(entries)};
+inline void Raft::send_entries(Peer& peer, Index prev_index, Term prev_term,
+                               std::vector<Entry> entries) {
+  AppendEntries request{prev_index,       prev_term,           commit_index_,
+                        last_sent_round_, compactable_index(), std::move(entries)};
   request.catch_up_index = peer.catch_up_index;
   peer.commit_index_sent = commit_index_;
   if (peer.is_pipelining) {
     std::size_t size_bytes = 0;
     for (const Entry& entry : request.entries) size_bytes += entry.size_bytes();
-    peer.inflight.push_back({request.entries.back().index, size_bytes});
+    peer.inflight_appends.push_back({request.entries.back().index, size_bytes});
     peer.inflight_size_bytes += size_bytes;
     peer.next_index = request.entries.back().index + 1;
     peer.prev_term = request.entries.back().term;
   } else {
-    peer.probe_pending = true;
+    peer.is_probe_pending = true;
   }
   send(peer.id, current_term_, std::move(request));
 }
@@ -1923,14 +1940,15 @@ inline void Raft::send_entries(Peer& peer, Index prev, Term prev_term, std::vect
 inline void Raft::fetched(std::uint64_t, NodeId peer_id, Term prev_log_term,
                           std::vector<Entry> entries) {
   Peer* peer = find_peer(peer_id);
-  if (peer == nullptr || peer->fetch_from == Index{}) return;
-  if (!entries.empty() && entries.front().index != peer->fetch_from) return;  // stale result
-  const Index from = std::exchange(peer->fetch_from, Index{});
+  if (peer == nullptr || peer->fetch_first_index == Index{}) return;
+  if (!entries.empty() && entries.front().index != peer->fetch_first_index) return;  // stale result
+  const Index from_index = std::exchange(peer->fetch_first_index, Index{});
   if (role_ != Role::kLeader || entries.empty() || peer->needs_snapshot) return;
   // The peer may have advanced in the meantime; send only what it still needs next.
-  if (from == peer->next_index) {
-    std::erase_if(entries, [&](const Entry& entry) { return entry.index > peer->fetch_to; });
-    send_entries(*peer, from - 1, prev_log_term, std::move(entries));
+  if (from_index == peer->next_index) {
+    std::erase_if(entries,
+                  [&](const Entry& entry) { return entry.index > peer->fetch_last_index; });
+    send_entries(*peer, from_index - 1, prev_log_term, std::move(entries));
   }
   replicate(*peer);
 }
@@ -1965,16 +1983,17 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
           "a follower acknowledged entries that its leader does not have");
   // Resume pipelining only if this reply answers the current probe. An older reply does not show
   // where the logs match, so the peer could reject all the pipelined entries again.
-  const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
-  if (!peer.is_pipelining && answers_probe && !peer.needs_snapshot) {
+  const bool is_reply_to_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
+  if (!peer.is_pipelining && is_reply_to_probe && !peer.needs_snapshot) {
     peer.is_pipelining = true;
-    peer.probe_pending = false;
+    peer.is_probe_pending = false;
     peer.next_index = std::max(peer.match_index, match_index) + 1;
     peer.prev_term = {};
   }
-  while (!peer.inflight.empty() && peer.inflight.front().last_index <= match_index) {
-    peer.inflight_size_bytes -= peer.inflight.front().size_bytes;
-    peer.inflight.pop_front();
+  while (!peer.inflight_appends.empty() &&
+         peer.inflight_appends.front().last_index <= match_index) {
+    peer.inflight_size_bytes -= peer.inflight_appends.front().size_bytes;
+    peer.inflight_appends.pop_front();
   }
   if (match_index <= peer.match_index) return;
   peer.match_index = match_index;
@@ -1990,10 +2009,10 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
 
 // Lowers the peer's next_index after a refused AppendEntries, using the conflict hint (§5.3).
 inline void Raft::lower_next_index(Peer& peer, const AppendEntriesReply& reply) {
-  const bool stale = peer.needs_snapshot || reply.rejected_index <= peer.match_index ||
-                     reply.rejected_index >= peer.next_index ||
-                     (!peer.is_pipelining && reply.rejected_index + 1 != peer.next_index);
-  if (stale) return;
+  const bool is_stale_reply = peer.needs_snapshot || reply.rejected_index <= peer.match_index ||
+                              reply.rejected_index >= peer.next_index ||
+                              (!peer.is_pipelining && reply.rejected_index + 1 != peer.next_index);
+  if (is_stale_reply) return;
   Index next_index = reply.conflict_index;
   if (reply.conflict_term != Term{}) {
     // Look for our last entry of conflict_term. The follower's log may match ours up to that entry.
@@ -2001,42 +2020,45 @@ inline void Raft::lower_next_index(Peer& peer, const AppendEntriesReply& reply) 
     while (index > log_.base_index() && log_.term_at(index) > reply.conflict_term) {
       index = index - 1;
     }
-    const bool same_term = log_.knows(index) && log_.term_at(index) == reply.conflict_term;
-    if (index >= next_index && same_term) next_index = index + 1;
+    const bool has_conflict_term = log_.knows(index) && log_.term_at(index) == reply.conflict_term;
+    if (index >= next_index && has_conflict_term) next_index = index + 1;
   }
-  probe(peer, std::clamp(next_index, peer.match_index + 1, reply.rejected_index));
+  start_probing(peer, std::clamp(next_index, peer.match_index + 1, reply.rejected_index));
 }
 
 // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
-inline void Raft::probe(Peer& peer, Index next_index) {
+inline void Raft::start_probing(Peer& peer, Index next_index) {
   peer.is_pipelining = false;
-  peer.probe_pending = false;
+  peer.is_probe_pending = false;
   peer.probe_round = last_sent_round_ + 1;
-  peer.fetch_from = {};
-  peer.inflight.clear();
+  peer.fetch_first_index = {};
+  peer.inflight_appends.clear();
   peer.inflight_size_bytes = 0;
   peer.next_index = next_index;
   peer.prev_term = {};
 }
 
 // Returns the highest value that a majority of the voters has reached. `own_value` is this node's value,
-// and `reached(peer)` is a peer's. A joint configuration needs a majority of both the old and the
+// and `value_of_peer(peer)` is a peer's. A joint configuration needs a majority of both the old and the
 // new voters (§6).
-template <class Reached>
-std::uint64_t Raft::reached_by_majority(std::uint64_t own_value, Reached reached) {
-  const Configuration& current = configuration();
-  const std::uint64_t number = reached_by_majority_of(current.voters, own_value, reached);
-  if (!current.is_joint()) return number;
-  return std::min(number, reached_by_majority_of(current.outgoing, own_value, reached));
+template <class ValueOfPeer>
+std::uint64_t Raft::reached_by_majority(std::uint64_t own_value, ValueOfPeer value_of_peer) {
+  const Configuration& current_config = configuration();
+  const std::uint64_t majority_value =
+      reached_by_majority_of(current_config.voters, own_value, value_of_peer);
+  if (!current_config.is_joint()) return majority_value;
+  return std::min(majority_value,
+                  reached_by_majority_of(current_config.outgoing, own_value, value_of_peer));
 }
 
-template <class Reached>
+template <class ValueOfPeer>
 std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters,
-                                           std::uint64_t own_value, Reached reached) {
+                                           std::uint64_t own_value, ValueOfPeer value_of_peer) {
   if (voters.empty()) return 0;
   majority_sort_buffer_.clear();
   for (const NodeId voter : voters) {
-    majority_sort_buffer_.push_back(voter == config_.id ? own_value : reached(*find_peer(voter)));
+    majority_sort_buffer_.push_back(voter == config_.id ? own_value
+                                                        : value_of_peer(*find_peer(voter)));
   }
   std::sort(majority_sort_buffer_.begin(), majority_sort_buffer_.end(), std::greater<>());
   return majority_sort_buffer_[voters.size() / 2];
@@ -2045,19 +2067,19 @@ std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters,
 // Advances the commit index to the last entry of this term that is on a majority of disks. This
 // commits all earlier entries, too (§5.3, §5.4.2).
 inline void Raft::advance_commit() {
-  const Index majority{reached_by_majority(durable_index_.value, [](const Peer& peer) {
+  const Index majority_index{reached_by_majority(durable_index_.value, [](const Peer& peer) {
     return peer.catch_up_index == Index{} ? peer.match_index.value : 0;
   })};
-  if (majority <= commit_index_ || majority < term_start_index_) return;
-  commit_index_ = majority;
+  if (majority_index <= commit_index_ || majority_index < term_start_index_) return;
+  commit_index_ = majority_index;
 }
 
 inline void Raft::unreachable(std::uint64_t now_ms, NodeId peer_id) {
   if (role_ == Role::kLeader) {
     Peer* peer = find_peer(peer_id);
-    if (peer != nullptr && !peer->needs_snapshot) probe(*peer, peer->match_index + 1);
+    if (peer != nullptr && !peer->needs_snapshot) start_probing(*peer, peer->match_index + 1);
   } else if (role_ == Role::kFollower && leader_ == peer_id && leader_ != NodeId{}) {
-    lost_leader_connection_ = true;
+    has_lost_leader_connection_ = true;
     // All followers notice the broken connection at the same moment; a random delay keeps them from
     // splitting the vote.
     early_election_at_ms_ =
@@ -2078,18 +2100,18 @@ inline void Raft::adopt_configuration(Index index, Configuration configuration) 
   update_peers();
 }
 
-inline void Raft::forget_configurations_from(Index from) {
-  if (configuration_index() < from) return;
-  while (configuration_index() >= from) configurations_.pop_back();
+inline void Raft::forget_configurations_from(Index from_index) {
+  if (configuration_index() < from_index) return;
+  while (configuration_index() >= from_index) configurations_.pop_back();
   update_peers();
 }
 
 // Makes peers_ match the current configuration. Remaining peers keep their progress.
 inline void Raft::update_peers() {
-  const Configuration& current = configuration();
-  std::erase_if(peers_, [&](const Peer& peer) { return !current.has(peer.id); });
+  const Configuration& current_config = configuration();
+  std::erase_if(peers_, [&](const Peer& peer) { return !current_config.has(peer.id); });
   for (const std::vector<NodeId>* members :
-       {&current.voters, &current.outgoing, &current.learners}) {
+       {&current_config.voters, &current_config.outgoing, &current_config.learners}) {
     for (const NodeId member : *members) {
       if (member == config_.id || find_peer(member) != nullptr) continue;
       Peer& peer = peers_.emplace_back();
@@ -2114,9 +2136,9 @@ inline bool Raft::is_configuration_step_due() const {
 // C_new. When C_new has committed, a leader that is not part of it steps down.
 inline void Raft::advance_configuration(std::uint64_t now_ms) {
   if (!configuration().is_joint()) return step_down_as_removed(now_ms);
-  Configuration next = configuration();
-  next.outgoing.clear();
-  append_configuration(std::move(next));
+  Configuration new_config = configuration();
+  new_config.outgoing.clear();
+  append_configuration(std::move(new_config));
 }
 
 // Steps down because this leader is no longer a voter (thesis 4.2.2). The leader gives up its lease
@@ -2130,16 +2152,16 @@ inline void Raft::step_down_as_removed(std::uint64_t now_ms) {
 // Returns the other voter with the highest match_index, or null if there is none. In a tie, the one
 // that answered the latest heartbeat round wins.
 inline Raft::Peer* Raft::most_advanced_voter() {
-  Peer* best = nullptr;
-  const auto progress = [](const Peer& peer) {
+  Peer* best_voter = nullptr;
+  const auto progress_of = [](const Peer& peer) {
     return std::pair(peer.match_index, peer.acked_round);
   };
   for (Peer& peer : peers_) {
     const std::vector<NodeId>& voters = configuration().voters;
     if (std::find(voters.begin(), voters.end(), peer.id) == voters.end()) continue;
-    if (best == nullptr || progress(*best) < progress(peer)) best = &peer;
+    if (best_voter == nullptr || progress_of(*best_voter) < progress_of(peer)) best_voter = &peer;
   }
-  return best;
+  return best_voter;
 }
 
 // ---- Snapshots (§7) -----------------------------------------------------------------------------
@@ -2147,7 +2169,7 @@ inline Raft::Peer* Raft::most_advanced_voter() {
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const InstallSnapshot& request) {
   require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
-  follow_leader(now_ms, message.from, round_received_);
+  follow_leader(now_ms, message.from, last_received_round_);
   // If our log contains the snapshot's last entry, only advance the commit index to that entry
   // (§5.3).
   const Snapshot& snapshot = request.snapshot;
@@ -2220,10 +2242,10 @@ inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
 inline void Raft::ask_for_snapshot(Index prev_log_index) {
   AppendEntriesReply reply;
   reply.is_empty = true;
-  reply.round = round_received_;
+  reply.round = last_received_round_;
   reply.withhold_ms = static_cast<std::uint32_t>(config_.vote_withhold_ms);
   reply.rejected_index = prev_log_index;
-  send_when_saved(leader_, reply);
+  send_when_durable(leader_, reply);
 }
 
 // Requests a snapshot for a peer that reports that its data was deleted. Ignores replies from
@@ -2266,21 +2288,22 @@ inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
   peer.match_index = {};
   peer.match_term = {};
   peer.first_valid_round = last_sent_round_ + 1;
-  probe(peer, reply.rejected_index + 1);
+  start_probing(peer, reply.rejected_index + 1);
   lower_next_index(peer, reply);
   heartbeat(now_ms);
 }
 
-inline void Raft::begin_catch_up(Position to) {
-  if (to <= std::max(catch_up_to_, durable_position())) return;  // a repeated or late message
-  catch_up_to_ = to;
+inline void Raft::begin_catch_up(Position target_position) {
+  if (target_position <= std::max(catch_up_position_, durable_position()))
+    return;  // a repeated or late message
+  catch_up_position_ = target_position;
   schedule_hard_state_write();
 }
 
 // Allows voting again if this node has recovered its lost entries. Recovery is complete when the
-// log on disk reaches catch_up_to_, or contains an entry of a later term.
+// log on disk reaches catch_up_position_, or contains an entry of a later term.
 inline void Raft::end_catch_up_if_done() {
-  if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
+  if (has_forgotten() && durable_position() >= catch_up_position_) catch_up_position_ = {};
 }
 
 inline std::vector<NodeId> Raft::members_that_forgot() const {
@@ -2307,10 +2330,11 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
     expect_busy_disk(pending_writes_.front().size_bytes);
     pending_writes_.pop_front();
   }
-  std::erase_if(messages_awaiting_sync_, [&](MessageAwaitingSync& held) {
-    if (held.write_id > write_id) return false;
+  std::erase_if(messages_awaiting_sync_, [&](MessageAwaitingSync& waiting_message) {
+    if (waiting_message.write_id > write_id) return false;
     // Drop messages of an older term, such as votes, which are useless by now.
-    if (held.message.term == current_term_) outbox_.push_back(std::move(held.message));
+    if (waiting_message.message.term == current_term_)
+      outbox_.push_back(std::move(waiting_message.message));
     return true;
   });
   if (role_ == Role::kCandidate) count_votes(now_ms);
@@ -2327,11 +2351,12 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 // writes add up to at most kMaxDiskBacklogMs. Without that cap, a hung disk would go unnoticed for
 // a long time after heavy load.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
-  const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
-  const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + needed_ms;
-  const std::uint64_t latest_ms =
-      timeout_clock_at_tick_ms_ + std::max(needed_ms, kMaxDiskBacklogMs);
-  disk_busy_until_ms_ = std::max(disk_busy_until_ms_, std::min(sum_ms, latest_ms));
+  const std::uint64_t write_duration_ms = size_bytes / kSlowDiskBytesPerMs;
+  const std::uint64_t extended_until_ms =
+      std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + write_duration_ms;
+  const std::uint64_t max_until_ms =
+      timeout_clock_at_tick_ms_ + std::max(write_duration_ms, kMaxDiskBacklogMs);
+  disk_busy_until_ms_ = std::max(disk_busy_until_ms_, std::min(extended_until_ms, max_until_ms));
 }
 
 inline void Raft::hand_out_again() { last_apply_dispatched_index_ = last_applied_; }
@@ -2350,7 +2375,7 @@ inline void Raft::applied(std::uint64_t, Index index) {
 // until this term's no-op has committed. Before that, a follower may lack the latest membership
 // change, and could win an election with the old voters.
 inline bool Raft::has_lease(std::uint64_t now_ms) const {
-  if (role_ != Role::kLeader || !config_.lease_reads || lease_forfeited_) return false;
+  if (role_ != Role::kLeader || !config_.lease_reads || is_lease_forfeited_) return false;
   if (commit_index_ < term_start_index_) return false;
   return is_only_voter() || now_ms < lease_until_ms_;
 }
@@ -2385,21 +2410,21 @@ inline void Raft::start_read_round(std::uint64_t now_ms) {
 // Renews the lease and confirms reads if a majority has answered a new heartbeat round. The lease
 // starts when that round was SENT (thesis 6.4.1).
 inline void Raft::count_heartbeat_acks(std::uint64_t now_ms) {
-  const std::uint64_t round =
+  const std::uint64_t majority_round =
       reached_by_majority(last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
   std::uint64_t withhold_ms = config_.vote_withhold_ms;
   for (const Peer& peer : peers_) {
     if (peer.acked_round != 0 && configuration().is_voter(peer.id))
       withhold_ms = std::min(withhold_ms, peer.withhold_ms);
   }
-  if (unconfirmed_rounds_.empty() || round < unconfirmed_rounds_.front().number) return;
-  while (unconfirmed_rounds_.front().number < round) unconfirmed_rounds_.pop_front();
-  confirmed_round_sent_at_ms_ = unconfirmed_rounds_.front().sent_ms;
+  if (unconfirmed_rounds_.empty() || majority_round < unconfirmed_rounds_.front().number) return;
+  while (unconfirmed_rounds_.front().number < majority_round) unconfirmed_rounds_.pop_front();
+  confirmed_round_sent_at_ms_ = unconfirmed_rounds_.front().sent_at_ms;
   unconfirmed_rounds_.pop_front();
   lease_until_ms_ =
       confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, withhold_ms * 85 / 100);
-  election_timer_started_at_ms_ = timer_ms(now_ms);
-  confirm_reads(now_ms, round);
+  election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
+  confirm_reads(now_ms, majority_round);
 }
 
 inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t round) {
@@ -2430,17 +2455,17 @@ inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;
   leadership_transfer_->elapsed_ms += elapsed_ms;
   if (leadership_transfer_->elapsed_ms >= config_.election_timeout_max_ms) {
-    transfer_failed_ = true;
+    has_transfer_failed_ = true;
     return leadership_transfer_.reset();
   }
   const Peer* peer = find_peer(leadership_transfer_->to);
-  if (leadership_transfer_->timeout_now_sent || peer->match_index < log_.last_index()) return;
+  if (leadership_transfer_->has_sent_timeout_now || peer->match_index < log_.last_index()) return;
   const bool may_still_wait =
       leadership_transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
   if (leadership_transfer_->waits_for_apply && may_still_wait && last_applied_ < log_.last_index())
     return;
-  leadership_transfer_->timeout_now_sent = true;
-  lease_forfeited_ = true;
+  leadership_transfer_->has_sent_timeout_now = true;
+  is_lease_forfeited_ = true;
   lease_until_ms_ = 0;
   send(peer->id, current_term_, TimeoutNow{});
 }

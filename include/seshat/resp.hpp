@@ -164,9 +164,9 @@ class RequestParser {
   Status parse_bulk_header(std::string_view request);
   Status parse_bulk_body(std::string_view request);
   // Splits an inline command into args_. Returns false if its quotes are unbalanced.
-  bool split_inline(std::string_view line);
-  bool parse_inline_argument(std::string_view line, std::size_t& at);
-  void append_quoted_char(std::string_view line, std::size_t& at, char quote);
+  bool try_split_inline(std::string_view line);
+  bool try_parse_inline_argument(std::string_view line, std::size_t& offset);
+  void append_quoted_char(std::string_view line, std::size_t& offset, char quote);
   void build_argument_views(std::string_view request) {
     args_.resize(arg_ranges_.size());
     for (std::size_t i = 0; i < arg_ranges_.size(); ++i) {
@@ -197,8 +197,8 @@ class RequestParser {
   ParseState state_ = ParseState::kFirstByte;
   std::size_t position_ = 0;          // the next byte to parse
   std::size_t line_scan_offset_ = 0;  // where the search for the end of the line continues
-  std::size_t remaining_args_ = 0;
-  std::size_t bulk_size_ = 0;
+  std::size_t remaining_arg_count_ = 0;
+  std::size_t bulk_size_bytes_ = 0;
   // The total length of the request's arguments so far.
   std::size_t total_argument_bytes_ = 0;
   std::vector<ByteRange> arg_ranges_;
@@ -293,9 +293,9 @@ class Writer {
   // Writes a one-line reply: the `type` byte, `text` and CRLF. CR and LF in `text` become spaces.
   void write_line(char type, std::string_view text) {
     out_ += type;
-    const std::size_t begin = out_.size();
+    const std::size_t text_start = out_.size();
     out_ += text;
-    for (char& c : std::span(out_).subspan(begin)) c = c == '\r' || c == '\n' ? ' ' : c;
+    for (char& c : std::span(out_).subspan(text_start)) c = c == '\r' || c == '\n' ? ' ' : c;
     out_ += "\r\n";
   }
   void write_header(char type, std::int64_t number) {
@@ -380,7 +380,7 @@ class ReplyParser {
   // An aggregate (such as an array or a map) whose elements have not all been parsed yet.
   struct OpenAggregate {
     Value value = {};
-    std::size_t remaining_elements = 0;
+    std::size_t remaining_element_count = 0;
     bool is_attribute = false;
     std::vector<Value> attributes = {};  // attributes received for the next element
   };
@@ -399,7 +399,7 @@ class ReplyParser {
     if (type == '$' && size == -1) return add_element({});
     if (!size || *size < (type == '=' ? 4 : 0)) return fail("invalid bulk length");
     if (!try_add_to_reply_size(static_cast<std::uint64_t>(*size))) return fail("reply too large");
-    bulk_size_ = static_cast<std::size_t>(*size);
+    bulk_size_bytes_ = static_cast<std::size_t>(*size);
     bulk_type_ = type;
     return Status::kComplete;
   }
@@ -411,17 +411,18 @@ class ReplyParser {
     OpenAggregate& parent = open_aggregates_.back();
     value.attributes = std::exchange(parent.attributes, {});
     parent.value.elements.push_back(std::move(value));
-    --parent.remaining_elements;
+    --parent.remaining_element_count;
     return close_finished_aggregate();
   }
   // If the innermost open aggregate has all its elements, closes it and adds it to its parent.
   Status close_finished_aggregate() {
-    if (open_aggregates_.size() == 1 || open_aggregates_.back().remaining_elements > 0)
+    if (open_aggregates_.size() == 1 || open_aggregates_.back().remaining_element_count > 0)
       return Status::kComplete;
-    OpenAggregate done = std::move(open_aggregates_.back());
+    OpenAggregate finished_aggregate = std::move(open_aggregates_.back());
     open_aggregates_.pop_back();
-    if (!done.is_attribute) return add_element(std::move(done.value));
-    std::ranges::move(done.value.elements, std::back_inserter(open_aggregates_.back().attributes));
+    if (!finished_aggregate.is_attribute) return add_element(std::move(finished_aggregate.value));
+    std::ranges::move(finished_aggregate.value.elements,
+                      std::back_inserter(open_aggregates_.back().attributes));
     return Status::kComplete;
   }
   // Adds `size_bytes` to the size of the reply. Returns false if that would exceed the limit.
@@ -441,10 +442,10 @@ class ReplyParser {
   // placeholder whose only element will be the reply.
   std::vector<OpenAggregate> open_aggregates_;
   std::size_t line_scan_offset_ = 0;
-  std::optional<std::size_t> bulk_size_;
+  std::optional<std::size_t> bulk_size_bytes_;
   char bulk_type_ = 0;
   std::size_t total_string_bytes_ = 0;
-  std::size_t total_elements_ = 0;
+  std::size_t total_element_count_ = 0;
   // The results of the last parse().
   std::size_t consumed_bytes_ = 0;
   Value value_;
@@ -478,44 +479,46 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
   number = std::abs(number);
   if (number <= 0x1p62 && number == std::trunc(number))
     return sign + std::to_string(static_cast<std::int64_t>(number));
-  std::array<char, 32> bytes{};
-  std::to_chars(bytes.data(), &bytes.back(), number, std::chars_format::scientific);
-  const std::string text = bytes.data();
-  const std::size_t e = text.find('e');
-  const int exponent = std::stoi(text.substr(e + 1));
-  const auto size = static_cast<std::size_t>(std::abs(exponent));
-  std::string digits = text.substr(0, e);
+  std::array<char, 32> buffer{};
+  std::to_chars(buffer.data(), &buffer.back(), number, std::chars_format::scientific);
+  const std::string text = buffer.data();
+  const std::size_t e_position = text.find('e');
+  const int exponent = std::stoi(text.substr(e_position + 1));
+  const auto abs_exponent = static_cast<std::size_t>(std::abs(exponent));
+  std::string digits = text.substr(0, e_position);
   std::erase(digits, '.');
-  // The number equals `digits` * 10^zeros. For example, `zeros` is 2 for 1500, and -1 for 1.5.
-  const int zeros = exponent + 1 - static_cast<int>(digits.size());
-  if (zeros > 7 || (zeros <= -7 && size >= 4))
-    return sign + text.substr(0, e + 2) + std::to_string(size);
-  if (zeros >= 0) return sign + digits.append(static_cast<std::size_t>(zeros), '0');
-  return sign +
-         (exponent < 0 ? "0." + digits.insert(0, size - 1, '0') : digits.insert(size + 1, "."));
+  // The number equals `digits` * 10^power_of_ten. For example, `power_of_ten` is 2 for 1500, and -1 for 1.5.
+  const int power_of_ten = exponent + 1 - static_cast<int>(digits.size());
+  if (power_of_ten > 7 || (power_of_ten <= -7 && abs_exponent >= 4))
+    return sign + text.substr(0, e_position + 2) + std::to_string(abs_exponent);
+  if (power_of_ten >= 0) return sign + digits.append(static_cast<std::size_t>(power_of_ten), '0');
+  return sign + (exponent < 0 ? "0." + digits.insert(0, abs_exponent - 1, '0')
+                              : digits.insert(abs_exponent + 1, "."));
 }
 
 // The result of searching for the CR LF that ends a line.
 enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoLineFeed };
 
-// Finds the CR LF at the end of a line. The line begins at offset `start`. The search resumes at
-// offset `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too
+// Finds the CR LF at the end of a line. The line begins at offset `line_start`. The search resumes at
+// offset `scan_offset`, and advances `scan_offset` to the CR. A line of more than `max_line_bytes` bytes is too
 // long, whether or not its end has arrived.
-[[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t start,
-                                                std::size_t max_size, std::size_t& scanned) {
-  const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
-  while (scanned < end && bytes[scanned] != '\r') ++scanned;
-  if (scanned - start > max_size) return CrlfSearchResult::kTooLong;
-  if (bytes.size() - scanned < 2) return CrlfSearchResult::kIncomplete;
-  return bytes[scanned + 1] == '\n' ? CrlfSearchResult::kFound : CrlfSearchResult::kNoLineFeed;
+[[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t line_start,
+                                                std::size_t max_line_bytes,
+                                                std::size_t& scan_offset) {
+  const std::size_t scan_end =
+      bytes.size() - line_start <= max_line_bytes ? bytes.size() : line_start + max_line_bytes + 1;
+  while (scan_offset < scan_end && bytes[scan_offset] != '\r') ++scan_offset;
+  if (scan_offset - line_start > max_line_bytes) return CrlfSearchResult::kTooLong;
+  if (bytes.size() - scan_offset < 2) return CrlfSearchResult::kIncomplete;
+  return bytes[scan_offset + 1] == '\n' ? CrlfSearchResult::kFound : CrlfSearchResult::kNoLineFeed;
 }
 
 // Returns `byte` in single quotes, for error texts. An unprintable byte is written as \xHH.
 [[nodiscard]] inline std::string quoted_byte(char byte) {
   const auto code = static_cast<unsigned char>(byte);
   if (code >= 0x20 && code < 0x7F) return {'\'', byte, '\''};
-  constexpr std::string_view hex = "0123456789abcdef";
-  return {'\'', '\\', 'x', hex[code >> 4U], hex[code & 0xFU], '\''};
+  constexpr std::string_view kHexDigits = "0123456789abcdef";
+  return {'\'', '\\', 'x', kHexDigits[code >> 4U], kHexDigits[code & 0xFU], '\''};
 }
 
 // ---- Bodies: RequestParser ------------------------------------------------------------------
@@ -542,9 +545,9 @@ inline Status RequestParser::parse_request(std::string_view request) {
     const Status status = parse_argument_count(request);
     if (status != Status::kComplete) return status;
   }
-  while (remaining_args_ > 0) {
-    const bool in_header = state_ == ParseState::kBulkHeader;
-    const Status status = in_header ? parse_bulk_header(request) : parse_bulk_body(request);
+  while (remaining_arg_count_ > 0) {
+    const bool is_in_header = state_ == ParseState::kBulkHeader;
+    const Status status = is_in_header ? parse_bulk_header(request) : parse_bulk_body(request);
     if (status != Status::kComplete) return status;
   }
   build_argument_views(request);
@@ -552,22 +555,23 @@ inline Status RequestParser::parse_request(std::string_view request) {
 }
 
 inline Status RequestParser::parse_argument_count(std::string_view request) {
-  const CrlfSearchResult end =
+  const CrlfSearchResult crlf_search =
       find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
-  if (end == CrlfSearchResult::kTooLong)
+  if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
+  if (crlf_search == CrlfSearchResult::kTooLong)
     return fail("ERR Protocol error: too big mbulk count string");
-  if (end == CrlfSearchResult::kNoLineFeed)
+  if (crlf_search == CrlfSearchResult::kNoLineFeed)
     return fail("ERR Protocol error: invalid multibulk length");
-  const auto count = parse_integer(request.substr(1, line_scan_offset_ - 1));
-  if (!count || *count > std::numeric_limits<std::int32_t>::max()) {
+  const auto argument_count = parse_integer(request.substr(1, line_scan_offset_ - 1));
+  if (!argument_count || *argument_count > std::numeric_limits<std::int32_t>::max()) {
     return fail("ERR Protocol error: invalid multibulk length");
   }
-  if (!is_trusted_ && *count > kMaxUntrustedArguments) {
+  if (!is_trusted_ && *argument_count > kMaxUntrustedArguments) {
     return fail("ERR Protocol error: unauthenticated multibulk length");
   }
-  if (std::cmp_greater(*count, limits_.max_arguments)) return fail("ERR request too large");
-  remaining_args_ = *count > 0 ? static_cast<std::size_t>(*count) : 0;
+  if (std::cmp_greater(*argument_count, limits_.max_arguments))
+    return fail("ERR request too large");
+  remaining_arg_count_ = *argument_count > 0 ? static_cast<std::size_t>(*argument_count) : 0;
   position_ = line_scan_offset_ += 2;
   state_ = ParseState::kBulkHeader;
   return Status::kComplete;
@@ -578,12 +582,13 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   if (request[position_] != '$') {
     return fail("ERR Protocol error: expected '$', got " + quoted_byte(request[position_]));
   }
-  const CrlfSearchResult end =
+  const CrlfSearchResult crlf_search =
       find_crlf(request, position_, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
-  if (end == CrlfSearchResult::kTooLong)
+  if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
+  if (crlf_search == CrlfSearchResult::kTooLong)
     return fail("ERR Protocol error: too big bulk count string");
-  if (end == CrlfSearchResult::kNoLineFeed) return fail("ERR Protocol error: invalid bulk length");
+  if (crlf_search == CrlfSearchResult::kNoLineFeed)
+    return fail("ERR Protocol error: invalid bulk length");
   const auto size = parse_integer(request.substr(position_ + 1, line_scan_offset_ - position_ - 1));
   if (!size || *size < 0) return fail("ERR Protocol error: invalid bulk length");
   if (!is_trusted_ && *size > kMaxUntrustedBulkBytes) {
@@ -592,8 +597,8 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   if (total_argument_bytes_ + static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes) {
     return fail("ERR request too large");
   }
-  bulk_size_ = static_cast<std::size_t>(*size);
-  total_argument_bytes_ += bulk_size_;
+  bulk_size_bytes_ = static_cast<std::size_t>(*size);
+  total_argument_bytes_ += bulk_size_bytes_;
   position_ = line_scan_offset_ + 2;
   state_ = ParseState::kBulkBody;
   return Status::kComplete;
@@ -602,13 +607,13 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
 // Parses the bytes of one argument. Checks that CR LF follows them, so that a wrong length is
 // detected at once. Redis omits this check.
 inline Status RequestParser::parse_bulk_body(std::string_view request) {
-  const std::size_t end = position_ + bulk_size_;
-  const std::string_view line_end = request.substr(std::min(end, request.size()), 2);
+  const std::size_t body_end = position_ + bulk_size_bytes_;
+  const std::string_view line_end = request.substr(std::min(body_end, request.size()), 2);
   if (line_end.empty() || line_end == "\r") return Status::kIncomplete;
   if (line_end != "\r\n") return fail("ERR Protocol error: expected CRLF after bulk string");
-  arg_ranges_.push_back({position_, bulk_size_});
-  position_ = line_scan_offset_ = end + 2;
-  --remaining_args_;
+  arg_ranges_.push_back({position_, bulk_size_bytes_});
+  position_ = line_scan_offset_ = body_end + 2;
+  --remaining_arg_count_;
   state_ = ParseState::kBulkHeader;
   return Status::kComplete;
 }
@@ -616,92 +621,95 @@ inline Status RequestParser::parse_bulk_body(std::string_view request) {
 // Parses an inline command, which ends with LF or CR LF (processInlineBuffer in Redis).
 inline Status RequestParser::parse_inline(std::string_view request) {
   const std::string_view line = request.substr(0, limits_.max_inline_size_bytes + 1);
-  const std::size_t end = line.find('\n', line_scan_offset_);
-  if (end == std::string_view::npos) {
+  const std::size_t newline_offset = line.find('\n', line_scan_offset_);
+  if (newline_offset == std::string_view::npos) {
     line_scan_offset_ = line.size();
     if (line.size() <= limits_.max_inline_size_bytes) return Status::kIncomplete;
     return fail("ERR Protocol error: too big inline request");
   }
-  const bool has_cr = end > 0 && line[end - 1] == '\r';
-  if (!split_inline(line.substr(0, has_cr ? end - 1 : end))) {
+  const bool has_cr = newline_offset > 0 && line[newline_offset - 1] == '\r';
+  if (!try_split_inline(line.substr(0, has_cr ? newline_offset - 1 : newline_offset))) {
     return fail("ERR Protocol error: unbalanced quotes in request");
   }
   if (args_.size() > limits_.max_arguments) return fail("ERR request too large");
   for (const std::string_view arg : args_) total_argument_bytes_ += arg.size();
   if (total_argument_bytes_ > limits_.max_request_size_bytes) return fail("ERR request too large");
-  position_ = end + 1;
+  position_ = newline_offset + 1;
   return Status::kComplete;
 }
 
 // Splits an inline command into args_. Returns false if its quotes are unbalanced. Follows
 // sdssplitargs in Redis, except that NUL is an ordinary character. Space for the whole line is
 // reserved in unquoted_text_ first, so appending to it never invalidates the views in args_.
-inline bool RequestParser::split_inline(std::string_view line) {
+inline bool RequestParser::try_split_inline(std::string_view line) {
   args_.clear();
   unquoted_text_.clear();
-  const bool quoted = line.find_first_of("\"'") != std::string_view::npos;
-  if (quoted) unquoted_text_.reserve(line.size());
-  std::size_t at = line.find_first_not_of(kWhitespace);
-  while (at != std::string_view::npos) {
-    if (quoted) {
-      const std::size_t first = unquoted_text_.size();
-      if (!parse_inline_argument(line, at)) return false;
-      args_.push_back(std::string_view(unquoted_text_).substr(first));
+  const bool has_quotes = line.find_first_of("\"'") != std::string_view::npos;
+  if (has_quotes) unquoted_text_.reserve(line.size());
+  std::size_t offset = line.find_first_not_of(kWhitespace);
+  while (offset != std::string_view::npos) {
+    if (has_quotes) {
+      const std::size_t argument_start = unquoted_text_.size();
+      if (!try_parse_inline_argument(line, offset)) return false;
+      args_.push_back(std::string_view(unquoted_text_).substr(argument_start));
     } else {
-      const std::size_t end = std::min(line.find_first_of(kArgumentDelimiters, at), line.size());
-      args_.push_back(line.substr(at, end - at));
-      at = end;
+      const std::size_t end =
+          std::min(line.find_first_of(kArgumentDelimiters, offset), line.size());
+      args_.push_back(line.substr(offset, end - offset));
+      offset = end;
     }
-    at = line.find_first_not_of(kWhitespace, at);
+    offset = line.find_first_not_of(kWhitespace, offset);
   }
   return true;
 }
 
-// Parses one argument with quotes, starting at `at`. Returns false if a quote is not closed, or if
+// Parses one argument with quotes, starting at `offset`. Returns false if a quote is not closed, or if
 // the closing quote is not followed by a space.
-inline bool RequestParser::parse_inline_argument(std::string_view line, std::size_t& at) {
-  char quote = 0;
-  for (; at < line.size(); ++at) {
-    const char c = line[at];
-    if (quote == 0 && kArgumentDelimiters.find(c) != std::string_view::npos) return true;
-    if (quote == 0 && (c == '"' || c == '\'')) {
-      quote = c;
-    } else if (quote == 0) {
+inline bool RequestParser::try_parse_inline_argument(std::string_view line, std::size_t& offset) {
+  char open_quote = 0;
+  for (; offset < line.size(); ++offset) {
+    const char c = line[offset];
+    if (open_quote == 0 && kArgumentDelimiters.find(c) != std::string_view::npos) return true;
+    if (open_quote == 0 && (c == '"' || c == '\'')) {
+      open_quote = c;
+    } else if (open_quote == 0) {
       unquoted_text_ += c;
-    } else if (c != quote) {
-      append_quoted_char(line, at, quote);
+    } else if (c != open_quote) {
+      append_quoted_char(line, offset, open_quote);
     } else {
-      ++at;
-      return at == line.size() || kWhitespace.find(line[at]) != std::string_view::npos;
+      ++offset;
+      return offset == line.size() || kWhitespace.find(line[offset]) != std::string_view::npos;
     }
   }
-  return quote == 0;
+  return open_quote == 0;
 }
 
-// Parses one character inside quotes, and moves `at` to the last byte parsed. Double quotes allow
+// Parses one character inside quotes, and moves `offset` to the last byte parsed. Double quotes allow
 // the escapes \n \r \t \b \a \xHH; a backslash before any other character stands for that
 // character. Single quotes allow only \'.
-inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& at, char quote) {
+inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& offset,
+                                              char quote) {
   constexpr std::string_view escape_letters = "nrtba";
-  constexpr std::string_view bytes = "\n\r\t\b\a";
-  const bool is_escape = line[at] == '\\' && at + 1 < line.size();
-  if (!is_escape || (quote == '\'' && line[at + 1] != '\'')) {
-    unquoted_text_ += line[at];
+  constexpr std::string_view escaped_bytes = "\n\r\t\b\a";
+  const bool is_escape = line[offset] == '\\' && offset + 1 < line.size();
+  if (!is_escape || (quote == '\'' && line[offset + 1] != '\'')) {
+    unquoted_text_ += line[offset];
     return;
   }
-  const char name = line[++at];
-  if (quote == '"' && name == 'x' && line.size() - at > 2) {
+  const char escape_letter = line[++offset];
+  if (quote == '"' && escape_letter == 'x' && line.size() - offset > 2) {
     unsigned code = 0;
-    const char* const digits = line.data() + at + 1;
+    const char* const digits = line.data() + offset + 1;
     if (std::from_chars(digits, digits + 2, code, 16).ptr == digits + 2) {
       unquoted_text_ += static_cast<char>(code);
-      at += 2;
+      offset += 2;
       return;
     }
   }
   const std::size_t escape_index =
-      quote == '"' ? escape_letters.find(name) : std::string_view::npos;
-  unquoted_text_ += escape_index == std::string_view::npos ? name : bytes[escape_index];
+      quote == '"' ? escape_letters.find(escape_letter) : std::string_view::npos;
+  unquoted_text_ +=
+      escape_index == std::string_view::npos ? escape_letter : escaped_bytes[escape_index];
 }
 
 inline void RequestParser::free_large_buffers() {
@@ -766,30 +774,30 @@ inline void append_command(std::string& out, std::initializer_list<std::string_v
 inline Status ReplyParser::parse(std::string_view unconsumed) {
   consumed_bytes_ = 0;
   if (!error_.empty()) return Status::kError;
-  if (open_aggregates_.empty()) open_aggregates_.push_back({.remaining_elements = 1});
-  while (open_aggregates_.front().remaining_elements > 0) {
+  if (open_aggregates_.empty()) open_aggregates_.push_back({.remaining_element_count = 1});
+  while (open_aggregates_.front().remaining_element_count > 0) {
     const Status status = parse_element(unconsumed.substr(consumed_bytes_));
     if (status != Status::kComplete) return status;
   }
   value_ = std::move(open_aggregates_.front().value.elements.front());
   open_aggregates_.clear();
-  total_string_bytes_ = total_elements_ = 0;
+  total_string_bytes_ = total_element_count_ = 0;
   return Status::kComplete;
 }
 
 // Parses one line, or the bytes of one bulk string.
 inline Status ReplyParser::parse_element(std::string_view unconsumed) {
-  if (bulk_size_) return parse_bulk_body(unconsumed);
+  if (bulk_size_bytes_) return parse_bulk_body(unconsumed);
   if (unconsumed.empty()) return Status::kIncomplete;
   if (unconsumed[0] == ';' || unconsumed[0] == '.') return fail("streamed types are not supported");
   if (std::string_view("+-:$*_#,(!=%~>|").find(unconsumed[0]) == std::string_view::npos) {
     return fail("unknown reply type " + quoted_byte(unconsumed[0]));
   }
-  const CrlfSearchResult end =
+  const CrlfSearchResult crlf_search =
       find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
-  if (end == CrlfSearchResult::kTooLong) return fail("too big line");
-  if (end == CrlfSearchResult::kNoLineFeed) return fail("expected LF after CR");
+  if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
+  if (crlf_search == CrlfSearchResult::kTooLong) return fail("too big line");
+  if (crlf_search == CrlfSearchResult::kNoLineFeed) return fail("expected LF after CR");
   const std::string_view text = unconsumed.substr(1, line_scan_offset_ - 1);
   consumed_bytes_ += line_scan_offset_ + 2;
   line_scan_offset_ = 0;
@@ -825,26 +833,29 @@ inline Status ReplyParser::parse_double(std::string_view text) {
 #ifdef __cpp_lib_to_chars
   double number = 0;
   const char* const end = digits.data() + digits.size();
-  const auto [stop, code] = std::from_chars(digits.data(), end, number);
-  if (code != std::errc{} || stop != end) return fail("invalid double");
+  const auto [parsed_end, error_code] = std::from_chars(digits.data(), end, number);
+  if (error_code != std::errc{} || parsed_end != end) return fail("invalid double");
 #else  // from_chars() can't parse doubles (macOS). This code assumes a locale with a decimal dot.
-  const std::string copy(digits);
-  char* stop = nullptr;
-  const double number = std::strtod(copy.c_str(), &stop);
-  if (copy.empty() || stop != copy.c_str() + copy.size()) return fail("invalid double");
+  const std::string terminated_digits(digits);
+  char* parsed_end = nullptr;
+  const double number = std::strtod(terminated_digits.c_str(), &parsed_end);
+  if (terminated_digits.empty() ||
+      parsed_end != terminated_digits.c_str() + terminated_digits.size())
+    return fail("invalid double");
 #endif
   return add_element({.kind = Kind::kDouble, .number = number});
 }
 
 inline Status ReplyParser::parse_bulk_body(std::string_view unconsumed) {
-  const std::string_view line_end = "\r\n";
-  if (unconsumed.size() > *bulk_size_ && !line_end.starts_with(unconsumed.substr(*bulk_size_, 2))) {
+  const std::string_view crlf = "\r\n";
+  if (unconsumed.size() > *bulk_size_bytes_ &&
+      !crlf.starts_with(unconsumed.substr(*bulk_size_bytes_, 2))) {
     return fail("expected CRLF after bulk string");
   }
-  if (unconsumed.size() < *bulk_size_ + 2) return Status::kIncomplete;
-  const std::string_view bytes = unconsumed.substr(0, *bulk_size_);
+  if (unconsumed.size() < *bulk_size_bytes_ + 2) return Status::kIncomplete;
+  const std::string_view bytes = unconsumed.substr(0, *bulk_size_bytes_);
   consumed_bytes_ += bytes.size() + 2;
-  bulk_size_.reset();
+  bulk_size_bytes_.reset();
   if (bulk_type_ != '=') {
     return add_element({.kind = static_cast<Kind>(bulk_type_), .text = std::string(bytes)});
   }
@@ -860,15 +871,16 @@ inline Status ReplyParser::open_aggregate(char type, std::string_view text) {
   if (type == '*' && count == -1) return add_element({.kind = Kind::kNullArray});
   if (!count || *count < 0) return fail("invalid aggregate length");
   const std::uint64_t elements_per_item = type == '%' || type == '|' ? 2 : 1;
-  const std::size_t elements_left = limits_.max_arguments - total_elements_;
-  if (static_cast<std::uint64_t>(*count) > elements_left / elements_per_item)
+  const std::size_t allowed_element_count = limits_.max_arguments - total_element_count_;
+  if (static_cast<std::uint64_t>(*count) > allowed_element_count / elements_per_item)
     return fail("too many elements");
   if (open_aggregates_.size() > limits_.max_nesting) return fail("aggregates nested too deeply");
-  OpenAggregate open{.remaining_elements = static_cast<std::size_t>(*count) * elements_per_item,
-                     .is_attribute = type == '|'};
-  open.value.kind = static_cast<Kind>(type);
-  total_elements_ += open.remaining_elements;
-  open_aggregates_.push_back(std::move(open));
+  OpenAggregate aggregate{
+      .remaining_element_count = static_cast<std::size_t>(*count) * elements_per_item,
+      .is_attribute = type == '|'};
+  aggregate.value.kind = static_cast<Kind>(type);
+  total_element_count_ += aggregate.remaining_element_count;
+  open_aggregates_.push_back(std::move(aggregate));
   return close_finished_aggregate();
 }
 

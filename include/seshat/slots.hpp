@@ -81,11 +81,11 @@ constexpr std::uint16_t crc16(std::string_view bytes) {
 }
 
 constexpr std::string_view hash_tag(std::string_view key) {
-  const std::size_t open = key.find('{');
-  if (open == std::string_view::npos) return key;
-  const std::size_t close = key.find('}', open + 1);
-  if (close == std::string_view::npos || close == open + 1) return key;
-  return key.substr(open + 1, close - open - 1);
+  const std::size_t open_brace = key.find('{');
+  if (open_brace == std::string_view::npos) return key;
+  const std::size_t close_brace = key.find('}', open_brace + 1);
+  if (close_brace == std::string_view::npos || close_brace == open_brace + 1) return key;
+  return key.substr(open_brace + 1, close_brace - open_brace - 1);
 }
 
 constexpr Slot slot_of(std::string_view key) {

@@ -124,7 +124,9 @@ class Store final : public Storage {
   // Returns the ids of this node, its data directory and its cluster.
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
-  [[nodiscard]] bool is_new() const override { return is_new_.load(std::memory_order_relaxed); }
+  [[nodiscard]] bool is_new_node() const override {
+    return is_new_.load(std::memory_order_relaxed);
+  }
   // Records whether this node founds or joins a cluster. Call this function before start(). Blocks
   // until the record is durable, and returns an Error if it can't be written.
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override {
@@ -144,7 +146,7 @@ class Store final : public Storage {
     work_queue_.add(identity_);
   }
   // Queues a durable record that this node was removed from its cluster.
-  void set_removed() override {
+  void mark_node_removed() override {
     identity_.removed = true;
     database_.data_dir().create_node_removed_marker();
     work_queue_.add(identity_);
@@ -158,10 +160,10 @@ class Store final : public Storage {
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
   void set_stops_on_corruption(bool is_fatal) override { is_corruption_fatal_ = is_fatal; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
-  // Returns a message for the operator: the text of `why`, plus advice. If marking failed, the
+  // Returns a message for the operator: the text of `reason`, plus advice. If marking failed, the
   // message includes that error.
-  [[nodiscard]] std::string mark_data_unusable(const std::string& why) override {
-    return database_.mark_data_dir_unusable(why);
+  [[nodiscard]] std::string mark_data_unusable(const std::string& reason) override {
+    return database_.mark_data_dir_unusable(reason);
   }
   // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
   // it. Returns an Error if a group can't be created or loaded, or if the store is stopping.
@@ -176,7 +178,7 @@ class Store final : public Storage {
   void start(StoreEvents& events) override;
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   // Any thread may call it.
-  [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
+  [[nodiscard]] const OrderedMap& nonblocking_view(GroupId group) const override {
     return group_by_id(group).data;
   }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind` says
@@ -194,8 +196,9 @@ class Store final : public Storage {
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.current_stats();
     stats.free_disk_bytes = database_.disk_space().free_bytes();
-    const std::uint64_t since_ms = oldest_unsynced_write_at_ms_;
-    if (since_ms != 0) stats.oldest_unsynced_write_age_ms = BootClock().now_ms() - since_ms;
+    const std::uint64_t unsynced_since_ms = oldest_unsynced_write_at_ms_;
+    if (unsynced_since_ms != 0)
+      stats.oldest_unsynced_write_age_ms = BootClock().now_ms() - unsynced_since_ms;
     return stats;
   }
   // Returns the approximate size of the group's applied data.
@@ -234,11 +237,11 @@ class Store final : public Storage {
 
   // ---- SnapshotStore (cluster/snapshot_io.hpp)
 
-  // Queues a log compaction (§7) that deletes the applied entries up to and including `to`. The
+  // Queues a log compaction (§7) that deletes the applied entries up to and including `last_index`. The
   // compaction waits until the changes made by those entries are in RocksDB. The store calls
   // on_log_compacted() when it is done.
-  void compact_log(GroupId id, Index to) override {
-    work_queue_.add(LogCompaction{&group_by_id(id), to});
+  void compact_log(GroupId id, Index last_index) override {
+    work_queue_.add(LogCompaction{&group_by_id(id), last_index});
   }
   // Requests an early write of the group's applied changes, so that its log can be compacted.
   void request_flush(GroupId group) override {
@@ -253,14 +256,14 @@ class Store final : public Storage {
                                                 std::uint64_t keep_size_bytes) const override {
     return group_by_id(group).log.last_index_to_compact(keep_size_bytes);
   }
-  // Returns the approximate size in bytes of the log entries up to and including `last`.
-  [[nodiscard]] std::uint64_t log_size_until(GroupId group, Index last) const override {
-    return group_by_id(group).log.bytes_through_index(last);
+  // Returns the approximate size in bytes of the log entries up to and including `last_index`.
+  [[nodiscard]] std::uint64_t log_bytes_up_to(GroupId group, Index last_index) const override {
+    return group_by_id(group).log.bytes_through_index(last_index);
   }
   // Returns whether less than limits.min_free_disk_mb is free. Any thread may call it.
   [[nodiscard]] bool disk_low() const override { return database_.disk_space().is_below_reserve(); }
   // Returns whether less than twice limits.min_free_disk_mb is free.
-  [[nodiscard]] bool disk_nearly_low() const override {
+  [[nodiscard]] bool is_disk_nearly_low() const override {
     return database_.disk_space().is_below_twice_reserve();
   }
   // Builds a snapshot of the group's applied data and `membership` (§7), replacing the previous
@@ -306,7 +309,7 @@ class Store final : public Storage {
 
   // restore() loads this many bytes of already applied entries into memory, for lagging followers.
   static constexpr std::size_t kPreloadedLogTailBytes = 4 << 20;
-  static constexpr std::size_t kIoPoolThreads = 2;
+  static constexpr std::size_t kIoPoolThreadCount = 2;
   // How many shards may apply entries at once. The limit bounds memory use, because each shard may
   // run a script that takes an eighth of the node's memory.
   static constexpr std::size_t kMaxConcurrentShardApplies = 4;
@@ -338,9 +341,9 @@ class Store final : public Storage {
   // Marks the store as failed after a write error. Waits for any running sync first, because a
   // failed sync may be the real cause of the write error. The sync's error is then reported
   // instead.
-  void fail_after_write_error(const std::string& what) {
+  void fail_after_write_error(const std::string& error_message) {
     const std::lock_guard lock(wal_sync_mutex_);
-    report_fatal_error(what);
+    report_fatal_error(error_message);
   }
   // Adds the log compactions in `work` to `batch`. Deleting the entries is safe, because the
   // changes that they made were written to RocksDB before `batch`. The sync that makes `batch`
@@ -372,21 +375,22 @@ class Store final : public Storage {
   // compaction is ready when RocksDB holds the effects of all log entries that it would delete.
   [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
       std::vector<LogCompaction> new_compactions) {
-    for (LogCompaction& added : new_compactions) {
-      added.last_index = std::min(added.last_index, Index{added.group->applied_index});
-      pending_log_compactions_.push_back(added);
+    for (LogCompaction& compaction : new_compactions) {
+      compaction.last_index =
+          std::min(compaction.last_index, Index{compaction.group->applied_index});
+      pending_log_compactions_.push_back(compaction);
     }
     const auto is_awaiting_flush = [](const LogCompaction& compaction) {
       return compaction.last_index > Index{compaction.group->flushed_applied_index};
     };
-    const auto ready = std::stable_partition(pending_log_compactions_.begin(),
-                                             pending_log_compactions_.end(), is_awaiting_flush);
-    std::vector<LogCompaction> ready_compactions(ready, pending_log_compactions_.end());
-    pending_log_compactions_.erase(ready, pending_log_compactions_.end());
+    const auto first_ready = std::stable_partition(
+        pending_log_compactions_.begin(), pending_log_compactions_.end(), is_awaiting_flush);
+    std::vector<LogCompaction> ready_compactions(first_ready, pending_log_compactions_.end());
+    pending_log_compactions_.erase(first_ready, pending_log_compactions_.end());
     return ready_compactions;
   }
   // Replaces a group's data by a received snapshot.
-  void switch_to_snapshot(SnapshotInstall& work);
+  void switch_to_snapshot(SnapshotInstall& install);
 
   // The applier thread of a group
 
@@ -397,7 +401,7 @@ class Store final : public Storage {
                               const AwaitedEntries& awaited) {
     std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
     if (group.kind == GroupKind::kData) apply_permit.lock();
-    const Stopwatch watch;
+    const Stopwatch stopwatch;
     Result<std::vector<Outcome>> outcomes =
         group.apply_with_disk_reads(entries, awaited, key_lookup_pool_,
                                     [&] { return write_behind_flusher_.flush_and_wait(group); });
@@ -405,23 +409,26 @@ class Store final : public Storage {
     // Shrink the caches if the changes are large. They exist in 3 copies: in the batch, the write
     // buffer and the row cache.
     cache_resizer_.make_room_for_write(group.last_batch_changed_bytes, 3);
-    const auto delay = StoreCompactor::apply_throttle_delay(group, group.last_batch_changed_bytes);
+    const auto throttle_delay =
+        StoreCompactor::apply_throttle_delay(group, group.last_batch_changed_bytes);
     if (!outcomes) return report_fatal_error(outcomes.error().text);
-    on_batch_applied(group, watch);
-    const Index last = entries[outcomes->size() - 1].index;
+    on_batch_applied(group, stopwatch);
+    const Index last_applied_index = entries[outcomes->size() - 1].index;
     entries.clear();  // frees the entries' memory before this thread waits
-    event_dispatcher_.dispatch(
-        [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
+    event_dispatcher_.dispatch([&](StoreEvents& events) {
+      events.on_applied(group.id, last_applied_index, std::move(*outcomes));
+    });
     event_dispatcher_.end_event_batch(false);
     write_behind_flusher_.wait_for_buffer_space(database_, group);
-    counters_.update(
-        [&](StoreStats& stats) { stats.apply_delay_us += std::uint64_t(delay.count()); });
-    std::this_thread::sleep_for(delay);
+    counters_.update([&](StoreStats& stats) {
+      stats.apply_throttle_delay_us += std::uint64_t(throttle_delay.count());
+    });
+    std::this_thread::sleep_for(throttle_delay);
   }
   // Records how long a batch of entries took to apply, and tells the writer thread about the new
   // changes.
-  void on_batch_applied(Group& group, const Stopwatch& watch) {
-    counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
+  void on_batch_applied(Group& group, const Stopwatch& stopwatch) {
+    counters_.update([&](StoreStats& stats) { stats.apply_durations.add(stopwatch.elapsed_us()); });
     write_behind_flusher_.on_entries_applied(group);
   }
 
@@ -447,10 +454,11 @@ class Store final : public Storage {
   // Syncs RocksDB's WAL, and returns whether that succeeded. The caller holds wal_sync_mutex_.
   [[nodiscard]] bool sync_wal_locked() {
     if (has_failed()) return false;  // a failed sync is never repeated
-    const Stopwatch watch;
+    const Stopwatch stopwatch;
     const rocksdb::Status status = db().SyncWAL();
     if (status.ok()) {
-      counters_.update([&](StoreStats& stats) { stats.sync_times.add(watch.elapsed_us()); });
+      counters_.update(
+          [&](StoreStats& stats) { stats.sync_durations.add(stopwatch.elapsed_us()); });
     } else {
       report_fatal_error("the log could not be synced: " + status.ToString());
     }
@@ -458,11 +466,12 @@ class Store final : public Storage {
   }
   // Reports that a log compaction is durable, and queues the freeing of its disk space.
   void finish_log_compaction(const LogCompaction& compaction) {
-    const Index first = compaction.last_index + 1;
-    compaction.group->log.on_compaction_durable(first);
-    counters_.increment(&StoreStats::log_compactions);
-    event_dispatcher_.dispatch(
-        [&](StoreEvents& events) { events.on_log_compacted(compaction.group->id, first); });
+    const Index first_kept_index = compaction.last_index + 1;
+    compaction.group->log.on_compaction_durable(first_kept_index);
+    counters_.increment(&StoreStats::log_compaction_count);
+    event_dispatcher_.dispatch([&](StoreEvents& events) {
+      events.on_log_compacted(compaction.group->id, first_kept_index);
+    });
     queue_log_space_reclaim(*compaction.group);
   }
   // Queues a job that frees the disk space of compacted log entries. At most one job per group is
@@ -472,7 +481,7 @@ class Store final : public Storage {
     background_pool_.post([this, &group] {
       group.is_log_reclaim_queued = false;
       if (has_failed() || is_stopping_) return;
-      counters_.increment(&StoreStats::log_reclaim_passes);
+      counters_.increment(&StoreStats::log_reclaim_count);
       group.reclaim_log_space();
     });
   }
@@ -506,8 +515,8 @@ class Store final : public Storage {
     return *group;
   }
   // Reports a fatal storage error, and cancels all waits for the writer thread.
-  void report_fatal_error(const std::string& what) {
-    if (event_dispatcher_.report_first_failure(what + " (" + database_.path() + ")"))
+  void report_fatal_error(const std::string& error_message) {
+    if (event_dispatcher_.report_first_failure(error_message + " (" + database_.path() + ")"))
       write_behind_flusher_.cancel_waits();
   }
   [[nodiscard]] bool has_failed() const { return event_dispatcher_.has_failed(); }
@@ -594,8 +603,8 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   std::unique_ptr<Store> new_store(new Store(std::move(options)));
   Store& store = *new_store;
   StoreDatabase& database = store.database_;
-  Result<void> opened =
-      database.open([&store](const std::string& what) { store.report_fatal_error(what); });
+  Result<void> opened = database.open(
+      [&store](const std::string& error_message) { store.report_fatal_error(error_message); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
   store.is_corruption_fatal_ = database.options().stops_on_corruption;
@@ -616,23 +625,23 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
 inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   const std::lock_guard lock(open_groups_mutex_);
   if (is_stopping_) return Error{"the storage is stopping"};
-  std::vector<GroupId> missing;
-  std::size_t shards = 0;
+  std::vector<GroupId> missing_group_ids;
+  std::size_t shard_count = 0;
   for (const GroupInfo& group : groups) {
-    if (!database_.has_group(group.id)) missing.push_back(group.id);
-    if (group.owns_keys()) ++shards;
+    if (!database_.has_group(group.id)) missing_group_ids.push_back(group.id);
+    if (group.owns_keys()) ++shard_count;
   }
   const StoreOptions& options = database_.options();
-  if (shards != 0) database_.set_shard_count(shards);
+  if (shard_count != 0) database_.set_shard_count(shard_count);
   write_behind_flusher_.set_flush_threshold_bytes(
       std::min(options.write_buffer_size_bytes / 4,
                WriteBehindFlusher::flush_threshold_for_budget(options.write_behind_size_bytes /
                                                               database_.shard_count())));
-  if (!missing.empty()) {
+  if (!missing_group_ids.empty()) {
     const std::lock_guard sync_lock(wal_sync_mutex_);
     Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
     if (!upgraded) return upgraded;
-    if (Result<void> created = database_.create_groups(missing); !created) return created;
+    if (Result<void> created = database_.create_groups(missing_group_ids); !created) return created;
   }
   for (const GroupInfo& info : groups) {
     if (Group* open_group = groups_.find(info.id)) {
@@ -669,20 +678,20 @@ inline void Store::start(StoreEvents& events) {
       {[this] { work_queue_.wake_storage_thread(); },
        // Called when applied rows are in RocksDB. The rows become durable with the next WAL sync. A
        // log write or the housekeeping thread starts that sync.
-       [this](std::size_t rows) {
-         counters_.update([rows](StoreStats& stats) { stats.written_rows += rows; });
+       [this](std::size_t row_count) {
+         counters_.update([row_count](StoreStats& stats) { stats.written_row_count += row_count; });
          has_unsynced_data_ = true;
          work_queue_.wake_storage_thread();
        },
        [this](const rocksdb::Status& status) {
          fail_after_write_error("applied changes could not be written: " + status.ToString());
        }});
-  key_lookup_pool_.start(database_.options().reader_threads, "seshat-reader");
+  key_lookup_pool_.start(database_.options().reader_pool_size, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage_thread(); });
   for (Group& group : groups_) group.apply_thread.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
                              [this] { run_housekeeping(); });
-  io_pool_.start(kIoPoolThreads, "seshat-pool");
+  io_pool_.start(kIoPoolThreadCount, "seshat-pool");
   background_pool_.start(1, "seshat-slow");
   compactor_.start();
 }
@@ -699,7 +708,7 @@ inline Store::~Store() {
 // Stops the threads in the order of the data flow, so that each can finish its queue.
 inline void Store::stop() {
   {
-    const std::lock_guard no_new_groups(open_groups_mutex_);
+    const std::lock_guard open_groups_lock(open_groups_mutex_);
     is_stopping_ = true;
   }
   for (Group& group : groups_) group.apply_thread.stop();
@@ -727,17 +736,17 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
   if (id == kSystemGroup || has_failed() || write_behind_flusher_.is_buffer_full(group) ||
       StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
-  const Stopwatch watch;
+  const Stopwatch stopwatch;
   std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);
-  if (outcomes) on_batch_applied(group, watch);
+  if (outcomes) on_batch_applied(group, stopwatch);
   return outcomes;
 }
 
 inline void Store::read_from_disk(GroupId id, DiskReadKind read_kind,
                                   std::function<void(const OrderedMap&)> work) {
   if (read_kind == DiskReadKind::kSnapshotScan) {
-    return open_point_in_time_view(id, [work = std::move(work)](const auto& map) {
-      map ? work(*map) : work(AlwaysFailingMap());
+    return open_point_in_time_view(id, [work = std::move(work)](const auto& snapshot_view) {
+      snapshot_view ? work(*snapshot_view) : work(AlwaysFailingMap());
     });
   }
   (read_kind == DiskReadKind::kFewLookups ? key_lookup_pool_ : io_pool_)
@@ -752,12 +761,12 @@ inline void Store::read_from_disk(GroupId id, DiskReadKind read_kind,
 inline void Store::open_point_in_time_view(GroupId id, const ViewCallback& done) {
   io_pool_.post([this, &group = group_by_id(id), done] {
     std::shared_ptr<const OrderedMap> view;
-    const bool is_written = write_behind_flusher_.flush_and_wait(group, [&] {
+    const bool is_flushed = write_behind_flusher_.flush_and_wait(group, [&] {
       view = point_in_time_view(
           db(), group.data.current_generation(),
           database_.column_families_of(group.id).emptied_database_tracker->pause_row_cleanup());
     });
-    done(is_written && !has_failed() ? std::move(view) : nullptr);
+    done(is_flushed && !has_failed() ? std::move(view) : nullptr);
   });
 }
 
@@ -797,8 +806,8 @@ inline void Store::process_queued_work(WorkBatch& work) {
 
 // Writes `work` as one RocksDB batch, without a sync. Returns false on failure.
 inline bool Store::write_log_batch(WorkBatch& work) {
-  for (const LogWrite& queued : work.log_writes) {
-    for (const raft::Entry& entry : queued.write.entries)
+  for (const LogWrite& log_write : work.log_writes) {
+    for (const raft::Entry& entry : log_write.write.entries)
       cache_resizer_.make_room_for_write(entry.size_bytes(), kRequestMemoryFactor);
   }
   rocksdb::WriteBatch batch(work.size_bytes());
@@ -808,55 +817,58 @@ inline bool Store::write_log_batch(WorkBatch& work) {
     return false;
   }
   // Record the start time of this write, unless an older write is still unsynced.
-  std::uint64_t none = 0;
-  oldest_unsynced_write_at_ms_.compare_exchange_strong(none, BootClock().now_ms());
-  for (const LogWrite& queued : work.log_writes) {
-    if (status.ok()) status = queued.group->log.append(queued.write, batch);
+  std::uint64_t expected_unset_time_ms = 0;
+  oldest_unsynced_write_at_ms_.compare_exchange_strong(expected_unset_time_ms,
+                                                       BootClock().now_ms());
+  for (const LogWrite& log_write : work.log_writes) {
+    if (status.ok()) status = log_write.group->log.append(log_write.write, batch);
   }
   if (status.ok() && work.identity_to_write) {
-    status = batch.Put(&database_.shared_family(store_detail::kDefault),
+    status = batch.Put(&database_.shared_family(store_detail::kDefaultFamily),
                        StoreDatabase::kNodeIdentityKey, codec::encode(*work.identity_to_write));
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;  // entries are in key order
   if (status.ok()) status = database_.write(options, batch);
   if (!status.ok()) fail_after_write_error("the log could not be written: " + status.ToString());
-  counters_.increment(&StoreStats::log_write_batches);
+  counters_.increment(&StoreStats::log_write_batch_count);
   return status.ok();
 }
 
 // Switches a group to a received snapshot with a single synced write. After a crash, either the old
 // state and its log exist, or the new state and an empty log.
-inline void Store::switch_to_snapshot(SnapshotInstall& work) {
-  Group& group = *work.group;
+inline void Store::switch_to_snapshot(SnapshotInstall& install) {
+  Group& group = *install.group;
   write_behind_flusher_.wait_for_running_flush(group);
   if (has_failed()) return;
-  Result<MachineState> state = group.machine->restore(work.generation->blocking_disk_view());
-  if (!state)
+  Result<MachineState> machine_state =
+      group.machine->restore(install.generation->blocking_disk_view());
+  if (!machine_state)
     return report_fatal_error("group " + std::to_string(group.id.value) + ": " +
-                              state.error().text);
-  raft::require(state->applied_index.value >= group.applied_index,
+                              machine_state.error().text);
+  raft::require(machine_state->applied_index.value >= group.applied_index,
                 "an older snapshot was to be installed");
   rocksdb::WriteBatch batch;
-  rocksdb::Status status = group.stage_snapshot_install(*work.generation, *state, batch);
+  rocksdb::Status status = group.stage_snapshot_install(*install.generation, *machine_state, batch);
   if (status.ok()) status = database_.write(rocksdb::WriteOptions(), batch);
   if (!status.ok())
     return fail_after_write_error("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
-  group.log.on_snapshot_reset_durable(state->applied_index + 1);
-  group.applied_index = group.durable_applied_index = state->applied_index.value;
-  write_behind_flusher_.set_flushed_applied_index(group, state->applied_index);
+  group.log.on_snapshot_reset_durable(machine_state->applied_index + 1);
+  group.applied_index = group.durable_applied_index = machine_state->applied_index.value;
+  write_behind_flusher_.set_flushed_applied_index(group, machine_state->applied_index);
   is_new_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
-  post_background_work([this, old = group.data.switch_to_generation(std::move(work.generation))] {
-    database_.drop_column_family(old->column_family());
-  });
+  post_background_work(
+      [this, old_generation = group.data.switch_to_generation(std::move(install.generation))] {
+        database_.drop_column_family(old_generation->column_family());
+      });
   group.machine->on_batch_visible();
   queue_log_space_reclaim(group);
-  counters_.increment(&StoreStats::snapshots_installed);
+  counters_.increment(&StoreStats::installed_snapshot_count);
   has_unsynced_data_ = true;  // the housekeeping thread will sync and record the WAL position
   event_dispatcher_.dispatch(
-      [&](StoreEvents& events) { events.on_snapshot_installed(group.id, *state); });
+      [&](StoreEvents& events) { events.on_snapshot_installed(group.id, *machine_state); });
 }
 
 // ---- Syncing ------------------------------------------------------------------------------------
@@ -866,19 +878,21 @@ inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work) {
   // Everything written before this point is included in the sync.
   has_unsynced_data_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
-  std::array<std::uint64_t, kMaxGroups> applied{};
-  for (const Group& group : groups_) applied[group.id.value] = group.flushed_applied_index;
+  std::array<std::uint64_t, kMaxGroups> flushed_index_by_group{};
+  for (const Group& group : groups_)
+    flushed_index_by_group[group.id.value] = group.flushed_applied_index;
   if (!sync_wal_locked()) return 0;
   if (!work.log_writes.empty() || !work.log_compactions.empty()) oldest_unsynced_write_at_ms_ = 0;
-  counters_.increment(&StoreStats::wal_syncs);
+  counters_.increment(&StoreStats::wal_sync_count);
   for (Group& group : groups_) {
-    if (applied[group.id.value] > group.durable_applied_index)
-      group.durable_applied_index = applied[group.id.value];
+    if (flushed_index_by_group[group.id.value] > group.durable_applied_index)
+      group.durable_applied_index = flushed_index_by_group[group.id.value];
   }
   if (!work.log_writes.empty()) is_new_ = false;
-  for (const auto& last : work.last_write_ids()) {
-    event_dispatcher_.dispatch(
-        [&](StoreEvents& events) { events.on_synced(last.first, last.second); });
+  for (const auto& group_and_write_id : work.last_write_ids()) {
+    event_dispatcher_.dispatch([&](StoreEvents& events) {
+      events.on_synced(group_and_write_id.first, group_and_write_id.second);
+    });
   }
   for (const LogCompaction& compaction : work.log_compactions) finish_log_compaction(compaction);
   return sequence;
@@ -909,7 +923,7 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
       [this, &group = group_by_id(id), membership = std::move(membership), done = std::move(done)] {
         if (has_failed())
           return done(Error{"no snapshot was built, because the storage has failed"});
-        const Stopwatch watch;
+        const Stopwatch stopwatch;
         if (!write_behind_flusher_.flush_and_wait(group)) {
           return done(Error{"the storage ends: no snapshot is built"});
         }
@@ -918,9 +932,9 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
             db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
         if (built) {
           counters_.update([&](StoreStats& stats) {
-            ++stats.snapshots_built;
-            stats.last_snapshot_build_duration_ms = watch.elapsed_us() / 1000;
-            stats.snapshot_build_times.add(watch.elapsed_us());
+            ++stats.built_snapshot_count;
+            stats.last_snapshot_build_duration_ms = stopwatch.elapsed_us() / 1000;
+            stats.snapshot_build_durations.add(stopwatch.elapsed_us());
           });
         }
         done(std::move(built));
@@ -928,25 +942,29 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
 }
 
 inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> snapshot) {
-  auto incoming = std::dynamic_pointer_cast<IncomingSnapshot>(std::move(snapshot));
-  raft::require(incoming != nullptr && incoming->is_finished() &&
-                    incoming->metadata().group == id && group_by_id(id).machine != nullptr,
+  auto incoming_snapshot = std::dynamic_pointer_cast<IncomingSnapshot>(std::move(snapshot));
+  raft::require(incoming_snapshot != nullptr && incoming_snapshot->is_finished() &&
+                    incoming_snapshot->metadata().group == id && group_by_id(id).machine != nullptr,
                 "a snapshot was to be installed that is not finished, or not the group's");
   // Load the snapshot into a new column family, which replaces the group's data later. Sync the WAL
   // before loading. Otherwise, after a crash, the new table files could be newer than the end of
   // the WAL, and RocksDB would refuse to open.
-  io_pool_.post([this, &group = group_by_id(id), incoming = std::move(incoming)] {
+  io_pool_.post([this, &group = group_by_id(id), incoming_snapshot = std::move(incoming_snapshot)] {
     if (has_failed()) return;
-    counters_.increment(&StoreStats::snapshots_received);
-    auto next = group.create_data_generation();
-    if (!next) return report_fatal_error("a snapshot could not be installed: " + next.error().text);
+    counters_.increment(&StoreStats::received_snapshot_count);
+    auto new_generation = group.create_data_generation();
+    if (!new_generation)
+      return report_fatal_error("a snapshot could not be installed: " +
+                                new_generation.error().text);
     if (!sync_wal()) return;
-    const rocksdb::Status status = incoming->ingest(db(), (*next)->column_family());
+    const rocksdb::Status status =
+        incoming_snapshot->ingest(db(), (*new_generation)->column_family());
     if (!status.ok())
       return report_fatal_error("a snapshot could not be installed: " + status.ToString());
     // Queue the installation from the apply thread, so that entries in progress are applied first.
-    group.apply_thread.post(
-        [this, work = SnapshotInstall{&group, std::move(*next)}] { work_queue_.add(work); });
+    group.apply_thread.post([this, install = SnapshotInstall{&group, std::move(*new_generation)}] {
+      work_queue_.add(install);
+    });
   });
 }
 

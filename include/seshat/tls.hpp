@@ -88,7 +88,7 @@ class Context {
   // Loads the certificate, key and CA files. Checks that they exist, are PEM files, belong
   // together, and are valid today. Returns the first problem. A client needs no certificate.
   [[nodiscard]] std::optional<PemFileProblem> load(const PemFiles& files, Role role,
-                                                   PeerVerification verify);
+                                                   PeerVerification peer_verification);
   // Makes a server refuse clients whose list of ALPN protocols lacks `name`. Clients without ALPN
   // are accepted. Call this function after load(). `name` must outlive the context.
   void require_alpn_protocol(const char* name);
@@ -111,8 +111,8 @@ class Context {
  private:
   [[nodiscard]] std::optional<PemFileProblem> load_certificate_and_key(const PemFiles& files);
   // Loads the CA certificates from `file`, and sets how the peer's certificate is verified.
-  [[nodiscard]] std::optional<PemFileProblem> load_ca_certificates(const PemFile& file,
-                                                                   PeerVerification verify);
+  [[nodiscard]] std::optional<PemFileProblem> load_ca_certificates(
+      const PemFile& file, PeerVerification peer_verification);
 
   std::shared_ptr<NativeContext> native_handle_;
   Role role_ = Role::kServer;
@@ -136,11 +136,12 @@ class Session {
     kFailed,  // the session has failed; failure_reason() says why
   };
 
-  // Decrypts the received bytes `encrypted`. Writes the plain text to `plain` at offset `end`, and
-  // advances `end`. `plain` is a buffer such as std::string, and grows if necessary. `encrypted` may
-  // point into `plain`. A client begins the handshake by passing an empty `encrypted`.
+  // Decrypts the received bytes `encrypted`. Writes the plain text to `plaintext` at offset `plaintext_end`, and
+  // advances `plaintext_end`. `plaintext` is a buffer such as std::string, and grows if necessary. `encrypted` may
+  // point into `plaintext`. A client begins the handshake by passing an empty `encrypted`.
   template <class Bytes>
-  [[nodiscard]] Status decrypt(std::string_view encrypted, Bytes& plain, std::size_t& end);
+  [[nodiscard]] Status decrypt(std::string_view encrypted, Bytes& plaintext,
+                               std::size_t& plaintext_end);
   // Replaces `bytes` by what must be sent: any pending_output(), followed by the encrypted `bytes`.
   // Requires is_established(). Returns false if the session has failed.
   [[nodiscard]] bool encrypt(std::string& bytes);
@@ -216,22 +217,22 @@ inline std::optional<PemFileProblem> why_not_readable(const PemFile& file) {
 
 // Formats `time` like "2027-01-31 12:00:00 UTC".
 inline std::string format_utc_time(const ASN1_TIME* time) {
-  std::tm parts{};
-  if (ASN1_TIME_to_tm(time, &parts) != 1) return "a time that can't be read";
+  std::tm calendar_time{};
+  if (ASN1_TIME_to_tm(time, &calendar_time) != 1) return "a time that can't be read";
   char text[32] = {};
-  std::strftime(text, sizeof text, "%Y-%m-%d %H:%M:%S UTC", &parts);
+  std::strftime(text, sizeof text, "%Y-%m-%d %H:%M:%S UTC", &calendar_time);
   return text;
 }
 
 // Returns an error text if the certificate has expired or is not valid yet, and nullopt otherwise.
 inline std::optional<std::string> why_outside_validity_period(const X509* certificate) {
-  const ASN1_TIME* from = X509_get0_notBefore(certificate);
-  const ASN1_TIME* until = X509_get0_notAfter(certificate);
-  if (X509_cmp_current_time(until) < 0) {
-    return "the certificate expired on " + format_utc_time(until) + "; replace it";
+  const ASN1_TIME* not_before = X509_get0_notBefore(certificate);
+  const ASN1_TIME* not_after = X509_get0_notAfter(certificate);
+  if (X509_cmp_current_time(not_after) < 0) {
+    return "the certificate expired on " + format_utc_time(not_after) + "; replace it";
   }
-  if (X509_cmp_current_time(from) > 0) {
-    return "the certificate is not valid before " + format_utc_time(from) +
+  if (X509_cmp_current_time(not_before) > 0) {
+    return "the certificate is not valid before " + format_utc_time(not_before) +
            ": check the clock of this machine";
   }
   return std::nullopt;
@@ -243,7 +244,7 @@ inline int empty_passphrase_callback(char*, int, int, void*) { return 0; }
 }  // namespace detail
 
 inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role role,
-                                                   PeerVerification verify) {
+                                                   PeerVerification peer_verification) {
   role_ = role;
   native_handle_.reset(
       SSL_CTX_new(role == Role::kServer ? TLS_server_method() : TLS_client_method()), SSL_CTX_free);
@@ -264,31 +265,34 @@ inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role r
   SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20");
   const bool has_certificate = !files.certificate.path.empty() && !files.private_key.path.empty();
   if (role == Role::kServer || has_certificate) {
-    if (auto fault = load_certificate_and_key(files)) return fault;
+    if (auto problem = load_certificate_and_key(files)) return problem;
   }
-  return load_ca_certificates(files.ca_certificates, verify);
+  return load_ca_certificates(files.ca_certificates, peer_verification);
 }
 
 // Installs the ALPN callback. In the client's list, a length byte precedes each name (RFC 7301).
 inline void Context::require_alpn_protocol(const char* name) {
-  const auto select = [](SSL*, const unsigned char** chosen, unsigned char* chosen_size,
-                         const unsigned char* list, unsigned size, void* wanted) {
-    for (unsigned at = 0; at < size && list[at] < size - at; at += 1 + list[at]) {
-      *chosen = list + at + 1;
-      *chosen_size = list[at];
-      const std::string_view offered(reinterpret_cast<const char*>(*chosen), *chosen_size);
-      if (offered == static_cast<const char*>(wanted)) return SSL_TLSEXT_ERR_OK;
+  const auto select_protocol = [](SSL*, const unsigned char** chosen_protocol,
+                                  unsigned char* chosen_size, const unsigned char* client_protocols,
+                                  unsigned list_bytes, void* required_protocol) {
+    for (unsigned offset = 0; offset < list_bytes && client_protocols[offset] < list_bytes - offset;
+         offset += 1 + client_protocols[offset]) {
+      *chosen_protocol = client_protocols + offset + 1;
+      *chosen_size = client_protocols[offset];
+      const std::string_view offered_protocol(reinterpret_cast<const char*>(*chosen_protocol),
+                                              *chosen_size);
+      if (offered_protocol == static_cast<const char*>(required_protocol)) return SSL_TLSEXT_ERR_OK;
     }
     return SSL_TLSEXT_ERR_ALERT_FATAL;
   };
-  SSL_CTX_set_alpn_select_cb(native_handle_.get(), select, const_cast<char*>(name));
+  SSL_CTX_set_alpn_select_cb(native_handle_.get(), select_protocol, const_cast<char*>(name));
 }
 
 inline std::optional<PemFileProblem> Context::load_certificate_and_key(const PemFiles& files) {
   const auto& [certificate, private_key, ca_certificates] = files;
   SSL_CTX* context = native_handle_.get();
-  if (auto fault = detail::why_not_readable(certificate)) return fault;
-  if (auto fault = detail::why_not_readable(private_key)) return fault;
+  if (auto problem = detail::why_not_readable(certificate)) return problem;
+  if (auto problem = detail::why_not_readable(private_key)) return problem;
   ERR_clear_error();
   if (SSL_CTX_use_certificate_chain_file(context, certificate.path.c_str()) != 1) {
     return PemFileProblem{
@@ -298,10 +302,12 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
   if (auto why = detail::why_outside_validity_period(own_certificate)) {
     return PemFileProblem{certificate, *why};
   }
-  int days = 0;
-  int secs = 0;
-  if (ASN1_TIME_diff(&days, &secs, nullptr, X509_get0_notAfter(own_certificate)) == 1) {
-    certificate_expires_at_secs_ = std::time(nullptr) + std::int64_t{days} * 86'400 + secs;
+  int remaining_days = 0;
+  int remaining_secs = 0;
+  if (ASN1_TIME_diff(&remaining_days, &remaining_secs, nullptr,
+                     X509_get0_notAfter(own_certificate)) == 1) {
+    certificate_expires_at_secs_ =
+        std::time(nullptr) + std::int64_t{remaining_days} * 86'400 + remaining_secs;
   }
   std::time_t warn_if_expires_before =
       std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
@@ -312,36 +318,37 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
                          "; replace it, and send SIGHUP to this node"};
   }
   ERR_clear_error();
-  const bool is_loaded =
+  const bool is_key_loaded =
       SSL_CTX_use_PrivateKey_file(context, private_key.path.c_str(), SSL_FILETYPE_PEM) == 1;
   // OpenSSL loads a key of another algorithm than the certificate's without comparing the two.
-  if (is_loaded && SSL_CTX_check_private_key(context) == 1) return std::nullopt;
-  if (is_loaded || ERR_GET_REASON(ERR_peek_last_error()) == X509_R_KEY_VALUES_MISMATCH) {
+  if (is_key_loaded && SSL_CTX_check_private_key(context) == 1) return std::nullopt;
+  if (is_key_loaded || ERR_GET_REASON(ERR_peek_last_error()) == X509_R_KEY_VALUES_MISMATCH) {
     return PemFileProblem{private_key, "is not the key of the certificate in " + certificate.path};
   }
   return PemFileProblem{private_key, "must be a private key in PEM format, without a passphrase (" +
                                          detail::last_openssl_error() + ")"};
 }
 
-inline std::optional<PemFileProblem> Context::load_ca_certificates(const PemFile& file,
-                                                                   PeerVerification verify) {
+inline std::optional<PemFileProblem> Context::load_ca_certificates(
+    const PemFile& file, PeerVerification peer_verification) {
   SSL_CTX* context = native_handle_.get();
   if (!file.path.empty()) {
-    if (auto fault = detail::why_not_readable(file)) return fault;
+    if (auto problem = detail::why_not_readable(file)) return problem;
     ERR_clear_error();
     if (SSL_CTX_load_verify_locations(context, file.path.c_str(), nullptr) != 1) {
       return PemFileProblem{file, "must be certificates of authorities in PEM format (" +
                                       detail::last_openssl_error() + ")"};
     }
     // The server sends the CA names, so that a client with several certificates can choose one.
-    if (role_ == Role::kServer && verify != PeerVerification::kNone) {
+    if (role_ == Role::kServer && peer_verification != PeerVerification::kNone) {
       SSL_CTX_set_client_CA_list(context, SSL_load_client_CA_file(file.path.c_str()));
     }
   }
-  int mode = SSL_VERIFY_NONE;
-  if (verify != PeerVerification::kNone) mode = SSL_VERIFY_PEER;
-  if (verify == PeerVerification::kRequired) mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
-  SSL_CTX_set_verify(context, mode, nullptr);
+  int verify_mode = SSL_VERIFY_NONE;
+  if (peer_verification != PeerVerification::kNone) verify_mode = SSL_VERIFY_PEER;
+  if (peer_verification == PeerVerification::kRequired)
+    verify_mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
+  SSL_CTX_set_verify(context, verify_mode, nullptr);
   // Let a client trust a server's certificate directly, even if it is not a CA certificate.
   if (role_ == Role::kClient) {
     X509_VERIFY_PARAM_set_flags(SSL_CTX_get0_param(context), X509_V_FLAG_PARTIAL_CHAIN);
@@ -353,12 +360,12 @@ inline std::optional<PemFileProblem> Context::load_ca_certificates(const PemFile
 inline std::optional<std::string> Context::why_not_signed_by_authority() const {
   STACK_OF(X509)* intermediates = nullptr;
   SSL_CTX_get0_chain_certs(native_handle_.get(), &intermediates);
-  const std::unique_ptr<X509_STORE_CTX, void (*)(X509_STORE_CTX*)> check(X509_STORE_CTX_new(),
-                                                                         X509_STORE_CTX_free);
-  X509_STORE_CTX_init(check.get(), SSL_CTX_get_cert_store(native_handle_.get()),
+  const std::unique_ptr<X509_STORE_CTX, void (*)(X509_STORE_CTX*)> verify_context(
+      X509_STORE_CTX_new(), X509_STORE_CTX_free);
+  X509_STORE_CTX_init(verify_context.get(), SSL_CTX_get_cert_store(native_handle_.get()),
                       SSL_CTX_get0_certificate(native_handle_.get()), intermediates);
-  if (X509_verify_cert(check.get()) == 1) return std::nullopt;
-  return X509_verify_cert_error_string(X509_STORE_CTX_get_error(check.get()));
+  if (X509_verify_cert(verify_context.get()) == 1) return std::nullopt;
+  return X509_verify_cert_error_string(X509_STORE_CTX_get_error(verify_context.get()));
 }
 
 // ---- A session ----------------------------------------------------------------------------------
@@ -367,30 +374,30 @@ inline std::optional<std::string> Context::why_not_signed_by_authority() const {
 struct SessionBio {
   static Session& session_of(BIO* bio) { return *static_cast<Session*>(BIO_get_data(bio)); }
 
-  static int read(BIO* bio, char* into, std::size_t size, std::size_t* bytes_read) {
-    Session& owner = session_of(bio);
+  static int read(BIO* bio, char* destination, std::size_t size, std::size_t* bytes_read) {
+    Session& session = session_of(bio);
     BIO_clear_retry_flags(bio);
-    *bytes_read = std::min(size, owner.encrypted_input_.size() - owner.input_offset_);
+    *bytes_read = std::min(size, session.encrypted_input_.size() - session.input_offset_);
     if (*bytes_read == 0) {
       BIO_set_retry_read(bio);
       return 0;
     }
-    std::memcpy(into, owner.encrypted_input_.data() + owner.input_offset_, *bytes_read);
-    owner.input_offset_ += *bytes_read;
+    std::memcpy(destination, session.encrypted_input_.data() + session.input_offset_, *bytes_read);
+    session.input_offset_ += *bytes_read;
     return 1;
   }
 
   // Implements OpenSSL's BIO write callback: appends the bytes to the session's output.
-  static int write(BIO* bio, const char* from, std::size_t size, std::size_t* bytes_written) {
+  static int write(BIO* bio, const char* source, std::size_t size, std::size_t* bytes_written) {
     BIO_clear_retry_flags(bio);
-    session_of(bio).pending_output_.append(from, size);
+    session_of(bio).pending_output_.append(source, size);
     *bytes_written = size;
     return 1;
   }
 
   // Handles OpenSSL's control requests for the BIO. Only a flush succeeds, and it does nothing.
-  static long handle_control_request(BIO*, int what, long, void*) {
-    return what == BIO_CTRL_FLUSH ? 1 : 0;
+  static long handle_control_request(BIO*, int command, long, void*) {
+    return command == BIO_CTRL_FLUSH ? 1 : 0;
   }
 
   // Returns the OpenSSL BIO type that calls read(), write() and handle_control_request() above.
@@ -433,25 +440,27 @@ inline Session::Session(const Context& context, const std::string& host)
 inline Session::~Session() = default;
 
 template <class Bytes>
-Session::Status Session::decrypt(std::string_view encrypted, Bytes& plain, std::size_t& end) {
+Session::Status Session::decrypt(std::string_view encrypted, Bytes& plaintext,
+                                 std::size_t& plaintext_end) {
   if (has_failed_) return Status::kFailed;
   encrypted_input_.assign(encrypted);
   input_offset_ = 0;
   const bool was_established = is_established();
   bool is_ok = was_established || continue_handshake();
   while (is_ok && is_established()) {
-    if (end == plain.size()) plain.resize(end + kMaxRecordPlaintextBytes);
+    if (plaintext_end == plaintext.size())
+      plaintext.resize(plaintext_end + kMaxRecordPlaintextBytes);
     std::size_t size = 0;
     ERR_clear_error();
-    const int result =
-        SSL_read_ex(native_handle_.get(), plain.data() + end, plain.size() - end, &size);
+    const int result = SSL_read_ex(native_handle_.get(), plaintext.data() + plaintext_end,
+                                   plaintext.size() - plaintext_end, &size);
     if (result == 1) {
-      end += size;
+      plaintext_end += size;
       continue;
     }
-    const int why = SSL_get_error(native_handle_.get(), result);
-    is_closed_by_peer_ = why == SSL_ERROR_ZERO_RETURN;
-    is_ok = is_closed_by_peer_ || why == SSL_ERROR_WANT_READ;
+    const int ssl_error = SSL_get_error(native_handle_.get(), result);
+    is_closed_by_peer_ = ssl_error == SSL_ERROR_ZERO_RETURN;
+    is_ok = is_closed_by_peer_ || ssl_error == SSL_ERROR_WANT_READ;
     if (!is_ok) fail_with_openssl_error();
     break;
   }
@@ -490,10 +499,10 @@ inline bool Session::encrypt(std::string& bytes) {
   // Reserve room for the overhead of each TLS record (22 bytes in TLS 1.3).
   pending_output_.reserve(pending_output_.size() + bytes.size() +
                           (bytes.size() / kMaxRecordPlaintextBytes + 1) * 32);
-  std::size_t written = 0;
+  std::size_t bytes_written = 0;
   ERR_clear_error();
-  const bool is_ok = bytes.empty() ||
-                     SSL_write_ex(native_handle_.get(), bytes.data(), bytes.size(), &written) == 1;
+  const bool is_ok = bytes.empty() || SSL_write_ex(native_handle_.get(), bytes.data(), bytes.size(),
+                                                   &bytes_written) == 1;
   if (!is_ok) fail_with_openssl_error();
   bytes.clear();
   std::swap(bytes, pending_output_);

@@ -20,7 +20,7 @@ class DirectBatch final : public Batch {
     return map_.get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return tests::ScannedMap(map_).scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {

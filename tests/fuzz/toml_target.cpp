@@ -54,14 +54,14 @@ class ConfigFile {
 void check_text(const ConfigDiagnostic& problem) {
   const std::string text = problem.text();
   const auto breaks_line = [](char c) { return static_cast<unsigned char>(c) < 0x20 || c == 0x7f; };
-  check(!problem.what.empty() && std::ranges::none_of(text, breaks_line),
+  check(!problem.message.empty() && std::ranges::none_of(text, breaks_line),
         "a problem is told on one line");
 }
 
 void check_problem(const ConfigDiagnostic& problem, const std::string& path, std::size_t lines) {
   check(problem.source == path, "a problem that names another file");
   check(problem.line >= 1 && problem.line <= lines, "a problem that names no line");
-  check(!problem.key.empty() || problem.what.starts_with("not valid TOML"),
+  check(!problem.key.empty() || problem.message.starts_with("not valid TOML"),
         "a problem that names no key");
   check_text(problem);
 }

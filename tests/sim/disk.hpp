@@ -47,7 +47,7 @@ class RecordMap final : public OrderedMap {
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     std::string skip_to;
     for (auto row = records_.lower_bound(from); row != records_.end() && row->first < to;) {
       if (!visit(row->first, row->second, skip_to)) break;
@@ -88,7 +88,7 @@ class ChangeBatch final : public Batch {
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return scan_with_changes_applied(RecordMap(records_), make_change_finder(latest_), from, to,
                                      visit);
   }

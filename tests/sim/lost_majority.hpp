@@ -118,7 +118,7 @@ class LostMajority final : private StorageObserver {
       std::optional<Contents> now = copy_in(after.at(routing.shard_of(unit)), unit);
       must(now.has_value(), "recovery", "a shard refuses its keys");
       const bool is_lost = plan.losses.keys.contains(unit);
-      const bool has_locks = old.lower_bound(std::string(1, kTransactionPrefix)) !=
+      const bool has_locks = old.lower_bound(std::string(1, kTransactionRowPrefix)) !=
                              old.lower_bound(kAbortAndRefusalRowKey);
       must(is_lost ? now->empty() : has_locks || now == copy_in(old, unit), "recovery",
            "keys have changed");

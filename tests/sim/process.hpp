@@ -213,7 +213,7 @@ inline Result<void> Process::start() {
   store_.emplace(node_->store(), watch_);
   requests_.emplace(node(), machine_.disk, *store_);
   sessions_.emplace(environment_.world, *store_);
-  node_->set_remote_reader(&sessions_->remote_reader());
+  node_->set_remote_read_handler(&sessions_->remote_reader());
   watch_.started(node());
   if (Recording* recording = environment_.world.recording()) begin_recording(*recording);
   schedule_tick(0);

@@ -80,7 +80,7 @@ class Recording final : public EventSink {
   void reply(std::uint64_t now_us, NodeId node, std::uint64_t asked_us, const Answer& answer) {
     EventLine line(now_us, {node}, EventKind::kReply);
     line.add("client", answer.client).add("request", answer.request).add("ok", answer.ok);
-    write(line.add("text", answer.text).add_time("took", now_us - asked_us));
+    write(line.add("text", answer.text).add_time_as_ms("took", now_us - asked_us));
   }
   void violation(std::uint64_t now_us, const std::string& property, const std::string& text,
                  std::optional<GroupId> group = {}) {

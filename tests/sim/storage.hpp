@@ -59,7 +59,7 @@ class SimulatedStorage final : public Storage {
   SimulatedStorage(Environment environment, Random random, const NodeIdentity& fresh);
 
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
-  [[nodiscard]] bool is_new() const override { return is_new_; }
+  [[nodiscard]] bool is_new_node() const override { return is_new_; }
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override;
   void set_founding_config(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
@@ -68,7 +68,7 @@ class SimulatedStorage final : public Storage {
     wake_storage();
   }
   void set_cluster_id(std::string cluster_id) override;
-  void set_removed() override;
+  void mark_node_removed() override;
   void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
   }
@@ -83,7 +83,9 @@ class SimulatedStorage final : public Storage {
   void stop() override {}
   [[nodiscard]] bool idle() const { return !storage_busy_ && !syncing_ && !unsynced_; }
 
-  [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return cached_.at(group); }
+  [[nodiscard]] const OrderedMap& nonblocking_view(GroupId group) const override {
+    return cached_.at(group);
+  }
   void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override;
   void open_point_in_time_view(GroupId group, const ViewCallback& done) override {
@@ -111,7 +113,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] LogStats log_stats(GroupId group) const override;
   [[nodiscard]] Index compaction_index_for_size(GroupId group,
                                                 std::uint64_t keep_size_bytes) const override;
-  [[nodiscard]] std::uint64_t log_size_until(GroupId group, Index last) const override;
+  [[nodiscard]] std::uint64_t log_bytes_up_to(GroupId group, Index last) const override;
   void compact_log(GroupId group, Index to) override;
   void request_flush(GroupId /*group*/) override { write_out_after(random_.between(50, 5000)); }
   [[nodiscard]] bool disk_low() const override { return false; }
@@ -258,7 +260,7 @@ inline void SimulatedStorage::set_cluster_id(std::string cluster_id) {
   wake_storage();
 }
 
-inline void SimulatedStorage::set_removed() {
+inline void SimulatedStorage::mark_node_removed() {
   identity_.removed = true;
   identity_waits_ = true;
   wake_storage();
@@ -545,7 +547,7 @@ inline Index SimulatedStorage::compaction_index_for_size(GroupId group,
   return last;
 }
 
-inline std::uint64_t SimulatedStorage::log_size_until(GroupId group, Index last) const {
+inline std::uint64_t SimulatedStorage::log_bytes_up_to(GroupId group, Index last) const {
   std::uint64_t size_bytes = 0;
   for (const raft::Entry& entry : written(group).log) {
     if (entry.index > last) break;

@@ -135,7 +135,7 @@ inline void Transfers::connect(const OutgoingPtr& transfer) {
   transfer->attempt = ++last_number_;
   transfer->is_complete = false;
   transfer->heard_us = environment_.world.now_us();
-  ++transfer->counted.connection_attempts;
+  ++transfer->counted.connection_attempt_count;
   outgoing_[transfer->attempt] = transfer;
   send(transfer->to, transfer->attempt, SnapshotFrame(transfer->offer));
   watch(transfer, transfer->attempt);

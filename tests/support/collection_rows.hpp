@@ -23,7 +23,7 @@ class CountingBatch final : public Batch {
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     std::string skip_to;
     for (auto row = rows.lower_bound(from); row != rows.end() && row->first < to;) {
       if (!visit(row->first, row->second, skip_to)) break;

@@ -69,10 +69,10 @@ class FixedServer : public ServerControl {
     return on_publish ? on_publish(message) : 0;
   }
   [[nodiscard]] bool try_subscribe_to_peers() override { return hears_others; }
-  void query_peer_subscriber_counts(const std::string& question,
-                                    const std::function<void(const Answers&)>& done) override {
+  void query_peer_subscriber_counts(
+      const std::string& question, const std::function<void(const PeerResponses&)>& done) override {
     questions.push_back(question);
-    done(answer ? Answers{answer(question)} : Answers{});
+    done(answer ? PeerResponses{answer(question)} : PeerResponses{});
   }
   void begin_save() override { save.is_running = true; }
   [[nodiscard]] const BgsaveStatus& save_status() const override { return save; }

@@ -53,7 +53,7 @@ class ScannedMap final : public OrderedMap {
     return map_.get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     std::string skip_to;
     for (auto row = map_.bytes.lower_bound(from); row != map_.bytes.end() && row->first < to;) {
       ++visited;

@@ -211,7 +211,7 @@ ClusterStatus three_nodes() {
     member.info.addr = "10.0.0." + std::to_string(id) + ":7379";
     member.info.client_addr = "10.0.0." + std::to_string(id) + ":6379";
     member.info.joined_at_ms = 1'795'305'181'000;
-    member.connected = id != 3;
+    member.is_connected = id != 3;
     cluster.members.push_back(member);
   }
   using raft::Role;
@@ -255,10 +255,10 @@ TEST_CASE("what is given to a subcommand arrives", "[cli]") {
   REQUIRE(options);
   CHECK(options->positional_argument == "3");
   CHECK(options->address == HostPort{"h", 1});
-  CHECK(options->force);
-  CHECK(options->json);
+  CHECK(options->is_forced);
+  CHECK(options->prints_json);
   CHECK(options->retry_timeout_ms == 2000);
-  CHECK_FALSE(options->help);
+  CHECK_FALSE(options->shows_help);
   CHECK(parsed("status", {"--all"})->shows_all_groups);
 }
 
@@ -295,7 +295,7 @@ TEST_CASE("what is given to backup and restore arrives", "[cli]") {
   CHECK(parsed("backup", {"-"})->positional_argument == "-");
   const auto into = parsed("restore", {"file", "--into", "h:1", "--force"});
   REQUIRE(into);
-  CHECK((into->targets_running_cluster && into->force && into->address == HostPort{"h", 1}));
+  CHECK((into->targets_running_cluster && into->is_forced && into->address == HostPort{"h", 1}));
   const auto fresh = parsed("restore", {"file", "--data-dir", "dir", "--id", "3"});
   REQUIRE(fresh);
   CHECK((!fresh->targets_running_cluster && fresh->data_dir == "dir" && fresh->node_id == 3));

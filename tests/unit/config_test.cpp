@@ -1140,7 +1140,7 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
                                                    "limits.max_memory_per_raft_log_mb"};
   const auto lowered = seshat::config::derive_memory_settings(config, given);
   REQUIRE(lowered.size() == 2);
-  CHECK_THAT(lowered[1].what, ContainsSubstring("60 MB are used"));
+  CHECK_THAT(lowered[1].description, ContainsSubstring("60 MB are used"));
   CHECK(config.limits.max_memory_per_raft_log_mb == 60);
   CHECK(seshat::config::find_rule_violations(config, given).empty());
 }

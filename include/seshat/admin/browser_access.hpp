@@ -58,7 +58,7 @@ class AccessTokens {
   // password is empty or GnuTLS fails.
   [[nodiscard]] bool try_derive_signing_key(const std::string& password);
   // Returns the HMAC-SHA256 of a token's expiry time as hex digits, or "" if GnuTLS fails.
-  [[nodiscard]] std::string signature(std::string_view expiry) const;
+  [[nodiscard]] std::string sign_expiry(std::string_view expiry) const;
 
   // The password that `signing_key_` was derived from; empty if there is no key.
   std::string password_;
@@ -68,7 +68,7 @@ class AccessTokens {
 inline std::string AccessTokens::issue(const std::string& password, std::uint64_t now_secs) {
   if (!try_derive_signing_key(password)) return {};
   const std::string expiry = std::to_string(now_secs + kTokenLifetimeSecs);
-  const std::string expiry_signature = signature(expiry);
+  const std::string expiry_signature = sign_expiry(expiry);
   return expiry_signature.empty() ? std::string() : expiry + "." + expiry_signature;
 }
 
@@ -79,7 +79,7 @@ inline bool AccessTokens::is_valid(std::string_view token, const std::string& pa
   const std::size_t dot = token.find('.');
   if (dot == std::string_view::npos || !try_derive_signing_key(password)) return false;
   const std::string_view expiry = token.substr(0, dot);
-  const std::string expected_signature = signature(expiry);
+  const std::string expected_signature = sign_expiry(expiry);
   if (expected_signature.empty() ||
       !constant_time_equals(token.substr(dot + 1), expected_signature))
     return false;
@@ -89,30 +89,30 @@ inline bool AccessTokens::is_valid(std::string_view token, const std::string& pa
 
 inline bool AccessTokens::try_derive_signing_key(const std::string& password) {
   if (password == password_) return !password.empty();
-  const auto datum = [](std::string_view text) {
+  const auto to_datum = [](std::string_view text) {
     return gnutls_datum_t{
         const_cast<unsigned char*>(reinterpret_cast<const unsigned char*>(text.data())),
         static_cast<unsigned>(text.size())};
   };
-  const gnutls_datum_t secret = datum(password);
+  const gnutls_datum_t secret = to_datum(password);
   // Use a fixed salt, so that all nodes derive the same key.
-  const gnutls_datum_t salt = datum("seshat: tokens for event streams");
-  const bool done =
+  const gnutls_datum_t salt = to_datum("seshat: tokens for event streams");
+  const bool is_derived =
       !password.empty() && gnutls_pbkdf2(GNUTLS_MAC_SHA256, &secret, &salt, kPbkdf2Iterations,
                                          signing_key_.data(), signing_key_.size()) == 0;
-  password_ = done ? password : std::string();
-  return done;
+  password_ = is_derived ? password : std::string();
+  return is_derived;
 }
 
-inline std::string AccessTokens::signature(std::string_view expiry) const {
+inline std::string AccessTokens::sign_expiry(std::string_view expiry) const {
   std::array<unsigned char, kHashBytes> hash{};
   if (gnutls_hmac_fast(GNUTLS_MAC_SHA256, signing_key_.data(), signing_key_.size(), expiry.data(),
                        expiry.size(), hash.data()) != 0) {
     return {};
   }
-  std::string digits;
-  for (const unsigned char byte : hash) append_hex(digits, byte, 2);
-  return digits;
+  std::string hex_signature;
+  for (const unsigned char byte : hash) append_hex(hex_signature, byte, 2);
+  return hex_signature;
 }
 
 // ---- Content-Security-Policy --------------------------------------------------------------------
@@ -128,12 +128,12 @@ namespace admin_detail {
 inline std::string sha256_base64(std::string_view text) {
   std::array<unsigned char, 32> hash{};
   if (gnutls_hash_fast(GNUTLS_DIG_SHA256, text.data(), text.size(), hash.data()) != 0) return {};
-  const gnutls_datum_t bytes = {hash.data(), static_cast<unsigned>(hash.size())};
+  const gnutls_datum_t raw_hash = {hash.data(), static_cast<unsigned>(hash.size())};
   gnutls_datum_t encoded = {nullptr, 0};
-  if (gnutls_base64_encode2(&bytes, &encoded) != 0) return {};
-  std::string digits(reinterpret_cast<const char*>(encoded.data), encoded.size);
+  if (gnutls_base64_encode2(&raw_hash, &encoded) != 0) return {};
+  std::string base64_hash(reinterpret_cast<const char*>(encoded.data), encoded.size);
   gnutls_free(encoded.data);
-  return digits;
+  return base64_hash;
 }
 
 }  // namespace admin_detail
@@ -143,24 +143,26 @@ inline std::string sha256_base64(std::string_view text) {
 [[nodiscard]] inline std::string script_hashes(std::string_view page) {
   constexpr std::string_view kScriptTag = "<script>";
   std::string hashes;
-  for (std::size_t at = 0; (at = page.find(kScriptTag, at)) != std::string_view::npos;) {
-    at += kScriptTag.size();
-    const std::string_view script = page.substr(at, page.find("</script", at) - at);
+  for (std::size_t position = 0;
+       (position = page.find(kScriptTag, position)) != std::string_view::npos;) {
+    position += kScriptTag.size();
+    const std::string_view script =
+        page.substr(position, page.find("</script", position) - position);
     hashes += " 'sha256-" + admin_detail::sha256_base64(script) + "'";
   }
   return hashes;
 }
 
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
-// `members`, the HTTP addresses of all nodes. If a member has an IPv6 address, every host is
+// `member_addresses`, the HTTP addresses of all nodes. If a member has an IPv6 address, every host is
 // allowed, because a policy can't name such an address.
-[[nodiscard]] inline std::string content_security_policy(std::string_view script_hashes,
-                                                         const std::vector<std::string>& members,
-                                                         bool has_tls) {
+[[nodiscard]] inline std::string content_security_policy(
+    std::string_view script_hashes, const std::vector<std::string>& member_addresses,
+    bool has_tls) {
   const std::string scheme = has_tls ? "https:" : "http:";
   std::string connect_sources = "'self'";
-  for (const std::string& member : members) {
-    connect_sources += " " + scheme + (member.starts_with('[') ? "" : "//" + member);
+  for (const std::string& address : member_addresses) {
+    connect_sources += " " + scheme + (address.starts_with('[') ? "" : "//" + address);
   }
   return "default-src 'none'; script-src" + std::string(script_hashes) +
          "; style-src 'unsafe-inline'; img-src data:; connect-src " + connect_sources +

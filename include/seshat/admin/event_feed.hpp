@@ -45,14 +45,14 @@ class EventFeed {
     constexpr std::string_view kEventPrefix = "data: ";
     constexpr std::string_view kEventSuffix = "\n\n";
     const std::lock_guard lock(mutex_);
-    const std::uint64_t number = next_event_number_++;
+    const std::uint64_t event_number = next_event_number_++;
     // Drop the event if the buffer is full. All later events are dropped too until the next
     // collect_new_events(). That way, the event numbers in a batch have no gaps.
     incoming_bytes_ += kEventPrefix.size() + line.size() + kEventSuffix.size();
     if (incoming_bytes_ > kMaxBatchBytes) return;
-    if (incoming_batches_.empty()) incoming_batches_.push_back({{}, number, number});
+    if (incoming_batches_.empty()) incoming_batches_.push_back({{}, event_number, event_number});
     incoming_batches_.back().text.append(kEventPrefix).append(line).append(kEventSuffix);
-    incoming_batches_.back().end_event = number + 1;
+    incoming_batches_.back().end_event_number = event_number + 1;
   }
 
   // Marks the start of a state dump, a series of events that describe the whole current state. A
@@ -66,14 +66,14 @@ class EventFeed {
   // ---- The reader
   // Makes all written events available to streams. Returns false if there were none.
   bool collect_new_events() {
-    std::vector<Batch> arrived;
+    std::vector<Batch> new_batches;
     {
       const std::lock_guard lock(mutex_);
-      arrived.swap(incoming_batches_);
+      new_batches.swap(incoming_batches_);
       incoming_bytes_ = 0;
     }
-    for (Batch& batch : arrived) add_batch(std::move(batch));
-    return !arrived.empty();
+    for (Batch& batch : new_batches) add_batch(std::move(batch));
+    return !new_batches.empty();
   }
 
   // Adds an empty comment line of the server-sent events protocol, to keep idle connections alive.
@@ -89,10 +89,10 @@ class EventFeed {
  private:
   // A run of consecutive events, already formatted for sending to browsers.
   struct Batch {
-    std::string text;               // server-sent events: "data: {...}\n\n"
-    std::uint64_t first_event = 0;  // sequence number of the first event
-    std::uint64_t end_event = 0;    // sequence number of the last event, plus 1
-    bool is_state_dump = false;     // the batch begins with events that describe the whole state
+    std::string text;                      // server-sent events: "data: {...}\n\n"
+    std::uint64_t first_event_number = 0;  // sequence number of the first event
+    std::uint64_t end_event_number = 0;    // sequence number of the last event, plus 1
+    bool is_state_dump = false;  // the batch begins with events that describe the whole state
   };
 
  public:
@@ -120,9 +120,10 @@ class EventFeed {
     while (cursor.batch_ == nullptr || cursor.offset_ == cursor.batch_->text.size()) {
       if (!advance(cursor)) return 0;
     }
-    const std::string_view rest = std::string_view(cursor.batch_->text).substr(cursor.offset_);
-    const std::size_t size = std::min(rest.size(), out.size());
-    std::memcpy(out.data(), rest.data(), size);
+    const std::string_view unread_text =
+        std::string_view(cursor.batch_->text).substr(cursor.offset_);
+    const std::size_t size = std::min(unread_text.size(), out.size());
+    std::memcpy(out.data(), unread_text.data(), size);
     cursor.offset_ += size;
     return size;
   }
@@ -136,7 +137,7 @@ class EventFeed {
   // Appends `batch` to the feed. Drops the oldest batch if there are more than kMaxBatches.
   void add_batch(Batch batch) {
     if (batch.is_state_dump) state_dump_batch_number_ = end_batch_number();
-    end_event_number_ = batch.end_event;
+    end_event_number_ = batch.end_event_number;
     batches_.push_back(std::make_shared<const Batch>(std::move(batch)));
     if (batches_.size() <= kMaxBatches) return;
     batches_.pop_front();
@@ -146,22 +147,24 @@ class EventFeed {
   // Moves `cursor` to the next batch, or to a notice about missed events. Returns false at the end
   // of the feed.
   [[nodiscard]] bool advance(Cursor& cursor) const {
-    std::uint64_t next = cursor.next_batch_number_;
-    if (next < first_batch_number_)
-      next = std::max(state_dump_batch_number_, first_batch_number_);  // the stream fell behind
-    if (next == end_batch_number()) return false;
-    const std::shared_ptr<const Batch>& batch = batches_[next - first_batch_number_];
-    const bool is_new = cursor.batch_ == nullptr;
+    std::uint64_t batch_number = cursor.next_batch_number_;
+    if (batch_number < first_batch_number_)
+      batch_number =
+          std::max(state_dump_batch_number_, first_batch_number_);  // the stream fell behind
+    if (batch_number == end_batch_number()) return false;
+    const std::shared_ptr<const Batch>& batch = batches_[batch_number - first_batch_number_];
+    const bool is_new_cursor = cursor.batch_ == nullptr;
     cursor.offset_ = 0;
-    cursor.next_batch_number_ = next;
-    if (!is_new && batch->first_event > cursor.next_event_number_) {
-      const std::uint64_t missed =
-          batch->first_event - std::exchange(cursor.next_event_number_, batch->first_event);
-      cursor.batch_ = std::make_shared<const Batch>(Batch{missed_events_notice(missed)});
+    cursor.next_batch_number_ = batch_number;
+    if (!is_new_cursor && batch->first_event_number > cursor.next_event_number_) {
+      const std::uint64_t missed_count =
+          batch->first_event_number -
+          std::exchange(cursor.next_event_number_, batch->first_event_number);
+      cursor.batch_ = std::make_shared<const Batch>(Batch{missed_events_notice(missed_count)});
       return true;
     }
     ++cursor.next_batch_number_;
-    cursor.next_event_number_ = batch->end_event;
+    cursor.next_event_number_ = batch->end_event_number;
     cursor.batch_ = batch;
     return true;
   }

@@ -174,26 +174,27 @@ class EventStreams {
 
   // Copies the next bytes of a stream to `out`, or suspends the connection if there are none.
   // libmicrohttpd calls this when it can send more.
-  static ssize_t on_stream_read(void* stream, std::uint64_t /*position*/, char* out,
+  static ssize_t on_stream_read(void* opaque_stream, std::uint64_t /*position*/, char* out,
                                 std::size_t size) {
     constexpr std::string_view kPreamble = "retry: 1000\n\n";  // browsers reconnect after 1 s
-    auto& self = *static_cast<Stream*>(stream);
-    self.deadline = Clock::now() + kStallTimeout;
-    if (!std::exchange(self.has_sent_preamble, true)) {
+    auto& event_stream = *static_cast<Stream*>(opaque_stream);
+    event_stream.deadline = Clock::now() + kStallTimeout;
+    if (!std::exchange(event_stream.has_sent_preamble, true)) {
       return static_cast<ssize_t>(kPreamble.copy(out, size));
     }
-    const std::size_t bytes = self.owner.feed_.read(self.cursor, std::span(out, size));
-    if (bytes == 0) {
-      self.is_suspended = true;
-      MHD_suspend_connection(self.connection);
+    const std::size_t bytes_read =
+        event_stream.owner.feed_.read(event_stream.cursor, std::span(out, size));
+    if (bytes_read == 0) {
+      event_stream.is_suspended = true;
+      MHD_suspend_connection(event_stream.connection);
     }
-    return static_cast<ssize_t>(bytes);
+    return static_cast<ssize_t>(bytes_read);
   }
 
   // Destroys `stream`. libmicrohttpd calls this function when it frees the stream's response.
-  static void on_stream_closed(void* stream) {
-    EventStreams& owner = static_cast<Stream*>(stream)->owner;
-    owner.streams_.remove_if([&](const Stream& other) { return &other == stream; });
+  static void on_stream_closed(void* opaque_stream) {
+    EventStreams& owner = static_cast<Stream*>(opaque_stream)->owner;
+    owner.streams_.remove_if([&](const Stream& candidate) { return &candidate == opaque_stream; });
     owner.last_stream_closed_at_ = Clock::now();
   }
 
@@ -214,10 +215,10 @@ class HttpServer final : public HttpEndpoint {
         request_metrics_(std::move(options.request_metrics)),
         max_connection_time_(options.max_connection_time),
         max_connections_(options.max_connections),
-        access_rules_(std::move(options.access)),
+        access_rules_(std::move(options.access_rules)),
         tls_files_(std::move(options.tls)),
         streams_(std::move(options.set_events_enabled)) {
-    access_rules_.needs_certificate = !tls_files_.ca_certificate.empty();
+    access_rules_.requires_client_certificate = !tls_files_.ca_certificate.empty();
   }
 
   ~HttpServer() override {
@@ -249,10 +250,10 @@ class HttpServer final : public HttpEndpoint {
   // ---- Any thread
 
   void publish_metrics(std::shared_ptr<const ServerMetrics> metrics) override {
-    PublishedMetrics next{std::move(metrics), Clock::now()};
+    PublishedMetrics published_metrics{std::move(metrics), Clock::now()};
     {
       const std::lock_guard lock(mutex_);
-      std::swap(incoming_metrics_, next);
+      std::swap(incoming_metrics_, published_metrics);
     }
     wake();
   }
@@ -317,20 +318,20 @@ class HttpServer final : public HttpEndpoint {
     unsigned flags = MHD_ALLOW_SUSPEND_RESUME;
     if (has_epoll) flags |= MHD_USE_EPOLL;
     if (has_tls) flags |= MHD_USE_TLS;
-    std::vector<MHD_OptionItem> files;
-    const auto add = [&](MHD_OPTION option, std::string& text) {
-      if (!text.empty()) files.push_back({option, 0, text.data()});
+    std::vector<MHD_OptionItem> tls_options;
+    const auto add_tls_option = [&](MHD_OPTION option, std::string& pem) {
+      if (!pem.empty()) tls_options.push_back({option, 0, pem.data()});
     };
-    add(MHD_OPTION_HTTPS_MEM_CERT, tls_files_.certificate);
-    add(MHD_OPTION_HTTPS_MEM_KEY, tls_files_.private_key);
-    add(MHD_OPTION_HTTPS_MEM_TRUST, tls_files_.ca_certificate);
-    files.push_back({MHD_OPTION_END, 0, nullptr});
+    add_tls_option(MHD_OPTION_HTTPS_MEM_CERT, tls_files_.certificate);
+    add_tls_option(MHD_OPTION_HTTPS_MEM_KEY, tls_files_.private_key);
+    add_tls_option(MHD_OPTION_HTTPS_MEM_TRUST, tls_files_.ca_certificate);
+    tls_options.push_back({MHD_OPTION_END, 0, nullptr});
     daemon_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &HttpServer::on_request, this,  //
                                MHD_OPTION_LISTEN_SOCKET, listener_fd_,                     //
                                MHD_OPTION_NOTIFY_CONNECTION, &HttpServer::on_connection_event, this,
                                MHD_OPTION_CONNECTION_LIMIT, static_cast<unsigned>(max_connections_),
                                MHD_OPTION_CONNECTION_MEMORY_LIMIT, kMaxRequestBytes,
-                               MHD_OPTION_ARRAY, files.data(), MHD_OPTION_END);
+                               MHD_OPTION_ARRAY, tls_options.data(), MHD_OPTION_END);
     if (daemon_ != nullptr) return {};
     return Error{has_tls ? "libmicrohttpd could not start with the files of client.tls_*"
                          : "libmicrohttpd could not start; are there enough file descriptors "
@@ -344,7 +345,7 @@ class HttpServer final : public HttpEndpoint {
       const std::lock_guard lock(mutex_);
       if (!new_tls_files_) return;
       tls_files_ = *std::exchange(new_tls_files_, std::nullopt);
-      access_rules_.needs_certificate = !tls_files_.ca_certificate.empty();
+      access_rules_.requires_client_certificate = !tls_files_.ca_certificate.empty();
     }
     for (const Client* client : clients_awaiting_metrics_)
       MHD_resume_connection(client->connection);
@@ -363,7 +364,7 @@ class HttpServer final : public HttpEndpoint {
       const bool has_waited = try_wait_for_activity();
       apply_new_tls_files();
       if (is_stopping_) return;
-      take_published_metrics();
+      adopt_published_metrics();
       resume_waiting_clients();
       if (has_new_password_.exchange(false)) close_event_streams();
       streams_.deliver_events();
@@ -380,10 +381,11 @@ class HttpServer final : public HttpEndpoint {
   // wait.
   [[nodiscard]] bool try_wait_for_activity() {
 #if __has_include(<sys/eventfd.h>)
-    const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
-    if (epoll == nullptr || epoll->epoll_fd < 0 || wake_fd_ < 0) return false;
-    std::array<pollfd, 2> files = {pollfd{epoll->epoll_fd, POLLIN, 0}, pollfd{wake_fd_, POLLIN, 0}};
-    (void)::poll(files.data(), files.size(), static_cast<int>(max_wait_ms()));
+    const MHD_DaemonInfo* epoll_info = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
+    if (epoll_info == nullptr || epoll_info->epoll_fd < 0 || wake_fd_ < 0) return false;
+    std::array<pollfd, 2> poll_fds = {pollfd{epoll_info->epoll_fd, POLLIN, 0},
+                                      pollfd{wake_fd_, POLLIN, 0}};
+    (void)::poll(poll_fds.data(), poll_fds.size(), static_cast<int>(max_wait_ms()));
     eventfd_t ignored = 0;
     (void)::eventfd_read(wake_fd_, &ignored);
     return true;
@@ -398,10 +400,10 @@ class HttpServer final : public HttpEndpoint {
     MHD_UNSIGNED_LONG_LONG wait_ms = kMaxWaitMs;
     (void)MHD_get_timeout(daemon_, &wait_ms);  // leaves `wait_ms` unchanged if there is no timeout
     const auto limit_wait_to = [&](Clock::time_point deadline) {
-      const auto left_ms =
+      const auto remaining_ms =
           std::chrono::ceil<std::chrono::milliseconds>(deadline - Clock::now()).count();
-      wait_ms = std::min(wait_ms,
-                         static_cast<MHD_UNSIGNED_LONG_LONG>(std::max<std::int64_t>(left_ms, 0)));
+      wait_ms = std::min(
+          wait_ms, static_cast<MHD_UNSIGNED_LONG_LONG>(std::max<std::int64_t>(remaining_ms, 0)));
     };
     for (const Client& client : clients_) limit_wait_to(client.deadline);
     if (const auto deadline = streams_.next_delivery_time()) limit_wait_to(*deadline);
@@ -419,7 +421,7 @@ class HttpServer final : public HttpEndpoint {
 #endif
   }
 
-  void take_published_metrics() {
+  void adopt_published_metrics() {
     const std::lock_guard lock(mutex_);
     if (incoming_metrics_.metrics == nullptr) return;
     latest_metrics_ = std::exchange(incoming_metrics_, {});
@@ -485,9 +487,9 @@ class HttpServer final : public HttpEndpoint {
   [[nodiscard]] Client& add_client(MHD_Connection* connection) {
     const MHD_socket socket =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
-    const sockaddr* from =
+    const sockaddr* client_address =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    evictable_clients_.add(++last_client_id_, raw_ip_address(from));
+    evictable_clients_.add(++last_client_id_, raw_ip_address(client_address));
     return clients_.emplace_back(
         Client{last_client_id_, connection, socket, Clock::now() + max_connection_time_});
   }
@@ -502,23 +504,23 @@ class HttpServer final : public HttpEndpoint {
 
   // Returns the raw bytes of the IPv4 or IPv6 address, without the port.
   [[nodiscard]] static std::string_view raw_ip_address(const sockaddr* address) {
-    const auto bytes = [](const auto& host) {
+    const auto as_bytes = [](const auto& host) {
       return std::string_view(reinterpret_cast<const char*>(&host), sizeof(host));
     };
     return address->sa_family == AF_INET6
-               ? bytes(reinterpret_cast<const sockaddr_in6*>(address)->sin6_addr)
-               : bytes(reinterpret_cast<const sockaddr_in*>(address)->sin_addr);
+               ? as_bytes(reinterpret_cast<const sockaddr_in6*>(address)->sin6_addr)
+               : as_bytes(reinterpret_cast<const sockaddr_in*>(address)->sin_addr);
   }
 
   // Handles a request. libmicrohttpd calls this first with the headers, then with each chunk of the
   // body, and finally to get the response. The body is ignored.
   static MHD_Result on_request(void* self, MHD_Connection* connection, const char* url,
                                const char* method, const char* /*version*/, const char* /*upload*/,
-                               std::size_t* upload_bytes, void** request) {
-    const bool has_only_headers = std::exchange(*request, self) == nullptr;
+                               std::size_t* upload_bytes, void** request_context) {
+    const bool has_only_headers = std::exchange(*request_context, self) == nullptr;
     if (has_only_headers && std::string_view(method) == "GET") return MHD_YES;
     if (!has_only_headers && std::exchange(*upload_bytes, 0) != 0) return MHD_YES;
-    const auto header = [&](const char* name) {
+    const auto header_value = [&](const char* name) {
       const char* value = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
       return value == nullptr ? std::string_view() : std::string_view(value);
     };
@@ -531,11 +533,11 @@ class HttpServer final : public HttpEndpoint {
         client,
         {.method = method,
          .path = url,
-         .host = header("Host"),
-         .origin = header("Origin"),
-         .authorization = header("Authorization"),
+         .host = header_value("Host"),
+         .origin = header_value("Origin"),
+         .authorization = header_value("Authorization"),
          .has_valid_certificate = has_valid_certificate(connection),
-         .fetch_site = header("Sec-Fetch-Site")},
+         .fetch_site = header_value("Sec-Fetch-Site")},
         token == nullptr ? "" : token);
   }
 
@@ -552,33 +554,36 @@ class HttpServer final : public HttpEndpoint {
   [[nodiscard]] MHD_Result handle_request(Client& client, HttpRequest request,
                                           std::string_view token) {
     const Page* page = find_page(request.path);
-    HttpAccessRules access;
+    HttpAccessRules access_rules;
     {
       const std::lock_guard lock(mutex_);
-      access = access_rules_;
+      access_rules = access_rules_;
     }
     if (page != nullptr && page->is_event_stream() && !token.empty()) {
-      request.has_valid_token = access_tokens_.is_valid(token, access.password, now_secs());
+      request.has_valid_token = access_tokens_.is_valid(token, access_rules.password, now_secs());
     }
-    if (const std::optional<PageResponse> refusal = check_page_access(request, page, access)) {
+    if (const std::optional<PageResponse> refusal =
+            check_page_access(request, page, access_rules)) {
       return queue_response(client, make_response(*refusal, pages::kTextContentType));
     }
     if (page->required_input != Page::RequiredInput::kMetrics) {
-      const Response response =
-          page->is_event_stream() ? open_stream(client) : render_without_metrics(*page, access);
+      const Response response = page->is_event_stream()
+                                    ? open_stream(client)
+                                    : render_without_metrics(*page, access_rules);
       if (response.response == nullptr) return MHD_NO;
-      if (page->audience == Page::Audience::kMembers) add_cors_headers(response, request.origin);
+      if (page->audience == Page::Audience::kUsersAndMemberPages)
+        add_cors_headers(response, request.origin);
       return queue_response(client, response);
     }
-    const bool has_metrics = has_fresh_metrics_for(client, Clock::now());
-    if (!has_metrics && !client.metrics_wait_started_at) {
+    const bool has_fresh_metrics = has_fresh_metrics_for(client, Clock::now());
+    if (!has_fresh_metrics && !client.metrics_wait_started_at) {
       client.metrics_wait_started_at = Clock::now();
       clients_awaiting_metrics_.push_back(&client);
       MHD_suspend_connection(client.connection);
       if (!std::exchange(has_requested_metrics_, true)) request_metrics_();
       return MHD_YES;
     }
-    return queue_response(client, render_with_metrics(*page, has_metrics));
+    return queue_response(client, render_with_metrics(*page, has_fresh_metrics));
   }
 
   [[nodiscard]] static MHD_Result queue_response(const Client& client, const Response& response) {
@@ -605,11 +610,11 @@ class HttpServer final : public HttpEndpoint {
 
   // Returns the response for a page that needs metrics. The response is cached until new metrics
   // arrive.
-  [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_metrics) {
+  [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_fresh_metrics) {
     PageContext context;
-    context.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
+    context.metrics = has_fresh_metrics ? latest_metrics_.metrics.get() : nullptr;
     context.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
-    if (!has_metrics) {
+    if (!has_fresh_metrics) {
       return no_metrics_response_ = make_response(page.render(context), page.content_type);
     }
     Response& response = cached_responses_[&page];
@@ -619,34 +624,38 @@ class HttpServer final : public HttpEndpoint {
     return response;
   }
 
-  [[nodiscard]] Response render_without_metrics(const Page& page, const HttpAccessRules& access) {
+  [[nodiscard]] Response render_without_metrics(const Page& page,
+                                                const HttpAccessRules& access_rules) {
     PageContext context;
     const std::uint64_t loop_ran_at_ms = last_loop_activity_at_ms_.load(std::memory_order_relaxed);
     context.has_loop_started = loop_ran_at_ms != 0;
     context.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
-    if (page.required_input == Page::RequiredInput::kToken && !access.password.empty()) {
-      context.token = access_tokens_.issue(access.password, now_secs());
+    if (page.required_input == Page::RequiredInput::kToken && !access_rules.password.empty()) {
+      context.token = access_tokens_.issue(access_rules.password, now_secs());
     }
     if (page.required_input == Page::RequiredInput::kClusterPage) {
       context.cluster_page = kRaftPage;
       context.content_security_policy = content_security_policy(
-          script_hashes_, access.member_addresses, !tls_files_.certificate.empty());
+          script_hashes_, access_rules.member_addresses, !tls_files_.certificate.empty());
     }
     return make_response(page.render(context), page.content_type);
   }
 
   [[nodiscard]] static std::uint64_t now_secs() { return wall_clock_us() / 1'000'000; }
 
-  [[nodiscard]] static Response make_response(const PageResponse& answer, std::string_view type) {
-    std::string body = answer.body;
-    Response response{answer.status, {}};
+  [[nodiscard]] static Response make_response(const PageResponse& page_response,
+                                              std::string_view content_type) {
+    std::string body = page_response.body;
+    Response response{page_response.status, {}};
     response.response.reset(
         MHD_create_response_from_buffer(body.size(), body.data(), MHD_RESPMEM_MUST_COPY));
-    add_common_headers(response, answer.status == 200 ? type : pages::kTextContentType);
-    if (answer.status == 401) add_header(response, "WWW-Authenticate", "Basic realm=\"seshat\"");
-    if (answer.status == 405) add_header(response, "Allow", "GET");
-    if (!answer.content_security_policy.empty()) {
-      add_header(response, "Content-Security-Policy", answer.content_security_policy);
+    add_common_headers(response,
+                       page_response.status == 200 ? content_type : pages::kTextContentType);
+    if (page_response.status == 401)
+      add_header(response, "WWW-Authenticate", "Basic realm=\"seshat\"");
+    if (page_response.status == 405) add_header(response, "Allow", "GET");
+    if (!page_response.content_security_policy.empty()) {
+      add_header(response, "Content-Security-Policy", page_response.content_security_policy);
     }
     return response;
   }
@@ -657,8 +666,8 @@ class HttpServer final : public HttpEndpoint {
 
   // Adds the headers that all responses have. Keep-alive is off, so that the lifetime of a
   // connection can be limited.
-  static void add_common_headers(const Response& response, std::string_view type) {
-    add_header(response, "Content-Type", type);
+  static void add_common_headers(const Response& response, std::string_view content_type) {
+    add_header(response, "Content-Type", content_type);
     add_header(response, "Cache-Control", "no-store");
     add_header(response, "X-Content-Type-Options", "nosniff");
     add_header(response, "Connection", "close");

@@ -64,7 +64,7 @@ struct ServerMetrics {
 
   std::vector<CommandMetrics> commands;
   // Requests that were refused before execution, e.g. for an unknown command.
-  std::uint64_t refused_requests = 0;
+  std::uint64_t refused_request_count = 0;
   std::uint64_t requests_in_flight = 0;
   std::uint64_t keyspace_hits = 0;
   std::uint64_t keyspace_misses = 0;
@@ -144,8 +144,8 @@ class PrometheusWriter {
   // Writes a histogram in seconds: one series for each bucket, plus the sum and the count.
   void write_histogram(Labels labels, const Histogram& durations) {
     for (const std::size_t exponent : kBucketExponents) {
-      const double bound = static_cast<double>(std::uint64_t{1} << exponent) / 1e6;
-      write_sample_line("_bucket", labels, format_sample_value(bound),
+      const double upper_bound_secs = static_cast<double>(std::uint64_t{1} << exponent) / 1e6;
+      write_sample_line("_bucket", labels, format_sample_value(upper_bound_secs),
                         std::to_string(durations.count_below_pow2(exponent)));
     }
     const std::string count = std::to_string(durations.count());
@@ -164,20 +164,20 @@ class PrometheusWriter {
   }
 
  private:
-  // Writes one Prometheus sample. `bound` is the "le" label of a histogram bucket, or empty.
-  void write_sample_line(std::string_view suffix, Labels labels, std::string_view bound,
+  // Writes one Prometheus sample. `bucket_bound` is the "le" label of a histogram bucket, or empty.
+  void write_sample_line(std::string_view suffix, Labels labels, std::string_view bucket_bound,
                          std::string_view value) {
     out_.append(metric_name_).append(suffix);
     char separator = '{';
-    const auto add = [&](std::string_view name, std::string_view text) {
+    const auto append_label = [&](std::string_view name, std::string_view text) {
       out_ += separator;
       out_.append(name).append("=\"");
       append_escaped_label_value(out_, text);
       out_ += '"';
       separator = ',';
     };
-    for (const Label& label : labels) add(label.name, label.value);
-    if (!bound.empty()) add("le", bound);
+    for (const Label& label : labels) append_label(label.name, label.value);
+    if (!bucket_bound.empty()) append_label("le", bucket_bound);
     if (separator == ',') out_ += '}';
     out_.append(" ").append(value).append("\n");
   }
@@ -190,10 +190,10 @@ inline double process_cpu_secs() {
 #if __has_include(<sys/resource.h>)
   rusage usage{};
   if (getrusage(RUSAGE_SELF, &usage) != 0) return 0;
-  const auto secs = [](const timeval& time) {
+  const auto to_secs = [](const timeval& time) {
     return static_cast<double>(time.tv_sec) + static_cast<double>(time.tv_usec) / 1e6;
   };
-  return secs(usage.ru_utime) + secs(usage.ru_stime);
+  return to_secs(usage.ru_utime) + to_secs(usage.ru_stime);
 #else
   return 0;
 #endif
@@ -222,17 +222,19 @@ struct LabeledMetrics {
 
 // Returns the `max_count` items with the largest `size`. Any remaining items are added up into one
 // extra item, labeled "other".
-template <class Metrics, class Size>
+template <class Metrics, class ActivityOf>
 std::vector<LabeledMetrics<Metrics>> keep_busiest_and_sum_rest(
-    std::vector<LabeledMetrics<Metrics>> all, std::size_t max_count, Size size) {
-  if (all.size() <= max_count) return all;
-  std::ranges::stable_sort(all, std::greater(),
-                           [&](const LabeledMetrics<Metrics>& one) { return size(one.metrics); });
-  LabeledMetrics<Metrics> others{"other", {}};
-  for (std::size_t i = max_count; i < all.size(); ++i) others.metrics.add(all[i].metrics);
-  all.resize(max_count);
-  all.push_back(std::move(others));
-  return all;
+    std::vector<LabeledMetrics<Metrics>> items, std::size_t max_count, ActivityOf activity_of) {
+  if (items.size() <= max_count) return items;
+  std::ranges::stable_sort(items, std::greater(), [&](const LabeledMetrics<Metrics>& item) {
+    return activity_of(item.metrics);
+  });
+  LabeledMetrics<Metrics> other_items_sum{"other", {}};
+  for (std::size_t i = max_count; i < items.size(); ++i)
+    other_items_sum.metrics.add(items[i].metrics);
+  items.resize(max_count);
+  items.push_back(std::move(other_items_sum));
+  return items;
 }
 
 // Writes a node's metrics in the Prometheus text format.
@@ -301,7 +303,7 @@ class MetricsPageWriter {
                            command.failed_calls);
     }
     writer_.write_sample({{"node_id", node_id_label_}, {"command", "unknown"}, {"status", "error"}},
-                         metrics_.refused_requests);
+                         metrics_.refused_request_count);
     writer_.begin_metric("request_duration_seconds", "histogram",
                          "From the arrival of a request to its reply; writes wait for a majority");
     for (const auto& [label, command] : commands) {
@@ -319,7 +321,7 @@ class MetricsPageWriter {
                   "Published messages, for each client that got one", metrics_.messages_delivered);
     write_counter("seshat_keys_expired_total",
                   "Expired keys that this node has removed as the leader",
-                  node_metrics_.keys_expired);
+                  node_metrics_.expired_key_count);
   }
 
   void write_cluster_metrics() {
@@ -327,23 +329,23 @@ class MetricsPageWriter {
                 node_metrics_.reachable_member_count);
     write_gauge("seshat_cluster_nodes", "Members of the cluster", node_metrics_.member_count);
     write_gauge("cluster_shards_healthy", "Shards that have a leader",
-                node_metrics_.shards_with_leader);
+                node_metrics_.shard_with_leader_count);
     write_gauge("seshat_cluster_shards", "Shards that have keys", node_metrics_.shard_count);
     write_gauge("seshat_move_active", "1 while a reshard or a move of keys is under way",
                 node_metrics_.move_status.is_active ? 1 : 0);
     write_gauge("seshat_move_waiting", "1 while it waits; seshat shards says why",
                 node_metrics_.move_status.problem.empty() ? 0 : 1);
     write_gauge("seshat_move_done_percent", "How many of its slots and databases have moved",
-                node_metrics_.move_status.percent);
+                node_metrics_.move_status.percent_done);
     write_gauge("seshat_move_sent_bytes", "What its current step has copied",
                 node_metrics_.move_status.sent_bytes);
     write_gauge("seshat_prepared_transactions",
                 "Transactions over several shards that lock keys on this node",
-                node_metrics_.prepared_transactions);
+                node_metrics_.prepared_transaction_count);
     write_gauge("seshat_has_leader", "1 if this node knows a leader for each of its groups",
                 sum_over_groups(&GroupMetrics::has_leader) == node_metrics_.groups.size() ? 1 : 0);
     write_counter("seshat_leader_changes_seen_total", "New leaders, of all groups together",
-                  sum_over_groups(&GroupMetrics::leader_changes));
+                  sum_over_groups(&GroupMetrics::leader_change_count));
     write_counter("seshat_state_differences_total",
                   "How often other nodes had written other data than this node",
                   node_metrics_.digest_mismatch_count);
@@ -353,7 +355,7 @@ class MetricsPageWriter {
       peers.push_back({std::to_string(peer.value), durations});
     }
     peers = keep_busiest_and_sum_rest(std::move(peers), kMaxLabeledPeers,
-                                      [](const Histogram& h) { return h.count(); });
+                                      [](const Histogram& histogram) { return histogram.count(); });
     writer_.begin_metric("seshat_peer_round_trip_time_seconds", "histogram",
                          "From a heartbeat of this leader to the reply of a peer");
     for (const auto& [label, durations] : peers)
@@ -366,10 +368,10 @@ class MetricsPageWriter {
     write_counter("seshat_proposals_applied_total", "Applied log entries of all groups",
                   sum_over_groups(&GroupMetrics::applied_index));
     write_gauge("seshat_proposals_pending", "Writes that wait to be committed and applied",
-                sum_over_groups(&GroupMetrics::pending_proposals));
+                sum_over_groups(&GroupMetrics::pending_proposal_count));
     write_counter("seshat_proposals_failed_total",
                   "Writes that were refused, have timed out, or have an unknown outcome",
-                  sum_over_groups(&GroupMetrics::failed_proposals));
+                  sum_over_groups(&GroupMetrics::failed_proposal_count));
     std::optional<std::uint64_t> lease_left_ms;
     for (const GroupMetrics& group : node_metrics_.groups) {
       if (group.is_leader == 0) continue;
@@ -383,39 +385,42 @@ class MetricsPageWriter {
   }
 
   void write_storage_metrics() {
-    const StoreStats& store = node_metrics_.store_stats;
+    const StoreStats& store_stats = node_metrics_.store_stats;
     writer_.begin_metric("storage_db_size_bytes", "gauge",
                          "The size of all data, logs and snapshots");
-    writer_.write_sample({{"node_id", node_id_label_}}, store.size_bytes);
+    writer_.write_sample({{"node_id", node_id_label_}}, store_stats.size_bytes);
     const auto write_histogram = [&](std::string_view name, std::string_view help,
                                      const Histogram& durations) {
       writer_.begin_metric(name, "histogram", help);
       writer_.write_histogram({}, durations);
     };
     write_histogram("storage_snapshot_duration_seconds", "Building a snapshot",
-                    store.snapshot_build_times);
-    write_histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log", store.sync_times);
+                    store_stats.snapshot_build_durations);
+    write_histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log",
+                    store_stats.sync_durations);
     write_histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
-                    store.apply_times);
-    write_gauge("seshat_live_bytes", "The estimated disk space of current data", store.live_bytes);
+                    store_stats.apply_durations);
+    write_gauge("seshat_live_bytes", "The estimated disk space of current data",
+                store_stats.live_bytes);
     write_gauge("seshat_dead_bytes", "The estimated disk space of deleted and overwritten data",
-                store.dead_bytes);
-    write_gauge("seshat_disk_free_bytes", "Free disk space", store.free_disk_bytes);
+                store_stats.dead_bytes);
+    write_gauge("seshat_disk_free_bytes", "Free disk space", store_stats.free_disk_bytes);
     write_gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
                 node_metrics_.disk_low ? 1 : 0);
     write_gauge("seshat_last_backup_timestamp_seconds",
                 "The moment of the last complete backup, since 1970; 0: none",
                 node_metrics_.last_backup_unix_secs);
     write_counter("seshat_rocksdb_compactions_total", "Compactions that have ended",
-                  store.compactions);
+                  store_stats.compaction_count);
     writer_.write_unlabeled_metric(
         "seshat_rocksdb_stall_seconds_total", "counter",
         "How long writes to RocksDB had to wait for compactions",
-        static_cast<double>(store.write_stall_us + store.apply_delay_us) / 1e6);
+        static_cast<double>(store_stats.write_stall_us + store_stats.apply_throttle_delay_us) /
+            1e6);
     write_counter("seshat_rocksdb_block_cache_hits_total", "Blocks that were found in memory",
-                  store.block_cache_hits);
+                  store_stats.block_cache_hits);
     write_counter("seshat_rocksdb_block_cache_misses_total", "Blocks that were read from disk",
-                  store.block_cache_misses);
+                  store_stats.block_cache_misses);
   }
 
   void write_client_metrics() {
@@ -448,36 +453,37 @@ class MetricsPageWriter {
     write_gauge("seshat_sql_archive_lag_seconds",
                 "How long committed WAL has waited for this node's archive", sql.archive_lag_secs);
     write_counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
-                  sql.archive_gaps);
+                  sql.archive_gap_count);
     write_gauge("seshat_sql_has_copy", "1 if this node has a copy of the database",
                 sql.has_copy ? 1 : 0);
     write_gauge("seshat_sql_copies", "Nodes that report a copy of the database",
-                sql.nodes_with_copy);
+                sql.nodes_with_copy_count);
     write_counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
-    write_gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs", sql.kept_wal_bytes);
+    write_gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs",
+                sql.retained_wal_bytes);
     write_gauge("seshat_sql_replay_lag_bytes", "Committed WAL that this replica has not replayed",
                 sql.replay_lag_bytes);
-    write_gauge("seshat_sql_connections", "Connected SQL clients", sql.connections);
+    write_gauge("seshat_sql_connections", "Connected SQL clients", sql.connection_count);
     write_counter("seshat_sql_failures_total",
-                  "Failures of PostgreSQL, and of attempts to get a copy", sql.failures);
+                  "Failures of PostgreSQL, and of attempts to get a copy", sql.failure_count);
     write_gauge("seshat_sql_outbox_waiting",
                 "Transactions whose commands of at_commit have not run",
-                sql.pending_outbox_transactions);
+                sql.outbox_pending_transaction_count);
     write_counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
-                  sql.outbox_executed);
+                  sql.outbox_executed_count);
     write_counter("seshat_sql_outbox_failed_total",
-                  "Commands of at_commit that ended with an error", sql.outbox_failed);
+                  "Commands of at_commit that ended with an error", sql.outbox_failed_count);
   }
 
   void write_process_metrics() {
-    const StoreStats& store = node_metrics_.store_stats;
+    const StoreStats& store_stats = node_metrics_.store_stats;
     write_gauge("seshat_memory_limit_bytes", "storage.memory_mb", metrics_.memory_limit_bytes);
     writer_.begin_metric("seshat_memory_bytes", "gauge",
                          "Memory by use; the rest is the program itself");
-    writer_.write_sample({{"use", "row_cache"}}, store.row_cache_bytes);
-    writer_.write_sample({{"use", "block_cache"}}, store.block_cache_bytes);
-    writer_.write_sample({{"use", "write_buffers"}}, store.memtable_bytes);
-    writer_.write_sample({{"use", "write_behind"}}, store.write_behind_bytes);
+    writer_.write_sample({{"use", "row_cache"}}, store_stats.row_cache_bytes);
+    writer_.write_sample({{"use", "block_cache"}}, store_stats.block_cache_bytes);
+    writer_.write_sample({{"use", "write_buffers"}}, store_stats.memtable_bytes);
+    writer_.write_sample({{"use", "write_behind"}}, store_stats.write_behind_bytes);
     writer_.write_sample({{"use", "raft_log"}}, sum_over_groups(&GroupMetrics::log_memory_bytes));
     writer_.write_sample({{"use", "clients"}}, metrics_.client_memory_bytes);
     const ProcessMemoryUsage memory = process_memory_usage();
@@ -491,9 +497,10 @@ class MetricsPageWriter {
                 metrics_.started_at_secs);
     writer_.begin_metric("seshat_certificate_expiry_timestamp_seconds", "gauge",
                          "When a certificate of this node expires, since 1970");
-    const auto write_certificate_expiry = [&](std::string_view use, std::int64_t expires_at_secs) {
+    const auto write_certificate_expiry = [&](std::string_view certificate_use,
+                                              std::int64_t expires_at_secs) {
       if (expires_at_secs == 0) return;
-      writer_.write_sample({{"use", use}}, static_cast<std::uint64_t>(expires_at_secs));
+      writer_.write_sample({{"use", certificate_use}}, static_cast<std::uint64_t>(expires_at_secs));
     };
     write_certificate_expiry("clients", metrics_.client_certificate_expires_at_secs);
     write_certificate_expiry("peers", metrics_.peer_certificate_expires_at_secs);
@@ -503,16 +510,16 @@ class MetricsPageWriter {
 
   // Writes a metric that has one sample for each Raft group.
   void write_metric_per_group(std::string_view name, std::string_view type, std::string_view help,
-                              std::uint64_t GroupMetrics::* value) {
+                              std::uint64_t GroupMetrics::* field) {
     writer_.begin_metric(name, type, help);
     for (const auto& [label, group] : group_metrics_) {
-      writer_.write_sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*value);
+      writer_.write_sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*field);
     }
   }
 
-  [[nodiscard]] std::uint64_t sum_over_groups(std::uint64_t GroupMetrics::* value) const {
+  [[nodiscard]] std::uint64_t sum_over_groups(std::uint64_t GroupMetrics::* field) const {
     std::uint64_t sum = 0;
-    for (const GroupMetrics& group : node_metrics_.groups) sum += group.*value;
+    for (const GroupMetrics& group : node_metrics_.groups) sum += group.*field;
     return sum;
   }
 

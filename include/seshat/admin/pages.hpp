@@ -68,7 +68,7 @@ struct HttpRequest {
 struct HttpAccessRules {
   std::vector<std::string> host_names;  // names allowed in the Host header, besides IP addresses
   std::string password;                 // empty: no password is required
-  bool needs_certificate = false;
+  bool requires_client_certificate = false;
   std::vector<std::string> member_addresses = {};  // the HTTP addresses of all nodes, if known
 };
 
@@ -88,8 +88,8 @@ struct Page {
   // Who may request a page.
   enum class Audience : std::uint8_t {
     kEveryone,
-    kUsers,    // clients that pass the configured password and certificate checks
-    kMembers,  // like kUsers, but the web pages of other nodes are allowed too (CORS)
+    kUsers,                // clients that pass the configured password and certificate checks
+    kUsersAndMemberPages,  // like kUsers, but the web pages of other nodes are allowed too (CORS)
   };
   // The input that a page needs for rendering. Only pages that need metrics wait for the event
   // loop.
@@ -124,7 +124,7 @@ inline constexpr std::string_view kHtmlContentType = "text/html; charset=utf-8";
 inline constexpr std::string_view kJsonContentType = "application/json";
 inline constexpr std::string_view kEventStreamContentType = "text/event-stream";
 
-inline PageResponse unavailable_response(const std::string& why) { return {503, why + "\n"}; }
+inline PageResponse unavailable_response(const std::string& reason) { return {503, reason + "\n"}; }
 
 inline PageResponse no_metrics_response(const PageContext& context) {
   return unavailable_response(context.has_loop_started
@@ -158,9 +158,9 @@ inline PageResponse render_readiness(const PageContext& context) {
   const auto& sql = context.metrics->sql;
   if (sql && !sql->restart_blocked_reason.empty())
     return unavailable_response(sql->restart_blocked_reason);
-  const std::string behind = std::to_string(node.unapplied_entry_count) + " entries behind";
-  if (node.apply_lag_ms < kReadinessLagLimitMs) return {200, "ready, " + behind + "\n"};
-  return unavailable_response("this node is catching up: " + behind);
+  const std::string lag_text = std::to_string(node.unapplied_entry_count) + " entries behind";
+  if (node.apply_lag_ms < kReadinessLagLimitMs) return {200, "ready, " + lag_text + "\n"};
+  return unavailable_response("this node is catching up: " + lag_text);
 }
 
 // Answers /sql: 200 if this node can serve SQL clients. The response omits the details of a
@@ -206,10 +206,10 @@ inline constexpr std::array kPages = {
          pages::kPrometheusContentType, &pages::render_metrics},
     Page{"/", Page::Audience::kUsers, Page::RequiredInput::kClusterPage, pages::kHtmlContentType,
          &pages::render_cluster_page},
-    Page{"/events", Page::Audience::kMembers, Page::RequiredInput::kNothing,
+    Page{"/events", Page::Audience::kUsersAndMemberPages, Page::RequiredInput::kNothing,
          pages::kEventStreamContentType, nullptr},
-    Page{"/token", Page::Audience::kMembers, Page::RequiredInput::kToken, pages::kJsonContentType,
-         &pages::render_access_token},
+    Page{"/token", Page::Audience::kUsersAndMemberPages, Page::RequiredInput::kToken,
+         pages::kJsonContentType, &pages::render_access_token},
 };
 
 // Returns the page at `path`, or null if there is none.
@@ -226,11 +226,12 @@ inline std::string_view host_without_port(std::string_view header) {
   return header.substr(0, std::min(header.rfind(':'), header.size()));
 }
 
-// Returns whether the Host header `header` names an IP address or one of `names`.
-inline bool is_allowed_host_header(std::string_view header, const std::vector<std::string>& names) {
+// Returns whether the Host header `header` names an IP address or one of `allowed_names`.
+inline bool is_allowed_host_header(std::string_view header,
+                                   const std::vector<std::string>& allowed_names) {
   const std::string_view host = host_without_port(header);
-  const bool is_address = host.starts_with('[') || config::detail::is_ipv4(host);
-  return is_address || std::ranges::any_of(names, [&](const std::string& name) {
+  const bool is_ip_address = host.starts_with('[') || config::detail::is_ipv4(host);
+  return is_ip_address || std::ranges::any_of(allowed_names, [&](const std::string& name) {
            return equals_ignoring_case(host, name);
          });
 }
@@ -247,19 +248,20 @@ inline std::optional<HostPort> parse_origin(std::string_view origin) {
   const std::size_t scheme_end = origin.find("://");
   if (scheme_end == std::string_view::npos) return std::nullopt;
   const std::string address(origin.substr(scheme_end + 3));
-  if (auto complete = split_host_port(address)) return complete;
+  if (auto host_and_port = split_host_port(address)) return host_and_port;
   return split_host_port(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
 
-// Returns whether `origin` names one of `members`, the HTTP addresses of all nodes. All loopback
+// Returns whether `origin` names one of `member_addresses`, the HTTP addresses of all nodes. All loopback
 // hosts count as equal.
-inline bool is_member_origin(std::string_view origin, const std::vector<std::string>& members) {
-  const std::optional<HostPort> from = parse_origin(origin);
-  return from && std::ranges::any_of(members, [&](const std::string& member) {
+inline bool is_member_origin(std::string_view origin,
+                             const std::vector<std::string>& member_addresses) {
+  const std::optional<HostPort> origin_address = parse_origin(origin);
+  return origin_address && std::ranges::any_of(member_addresses, [&](const std::string& member) {
            const std::optional<HostPort> address = split_host_port(member);
-           return address && address->port == from->port &&
-                  (equals_ignoring_case(address->host, from->host) ||
-                   (is_loopback_host(address->host) && is_loopback_host(from->host)));
+           return address && address->port == origin_address->port &&
+                  (equals_ignoring_case(address->host, origin_address->host) ||
+                   (is_loopback_host(address->host) && is_loopback_host(origin_address->host)));
          });
 }
 
@@ -277,7 +279,7 @@ inline std::string decode_basic_auth(std::string_view header) {
   constexpr std::string_view kBase64Alphabet =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
   if (!equals_ignoring_case(header.substr(0, kScheme.size()), kScheme)) return {};
-  std::string text;
+  std::string credentials;
   std::uint32_t bits = 0;
   int bit_count = 0;
   for (const char c : header.substr(kScheme.size())) {
@@ -287,9 +289,9 @@ inline std::string decode_basic_auth(std::string_view header) {
     bit_count += 6;
     if (bit_count < 8) continue;
     bit_count -= 8;
-    text += static_cast<char>(bits >> bit_count & 0xff);
+    credentials += static_cast<char>(bits >> bit_count & 0xff);
   }
-  return text;
+  return credentials;
 }
 
 }  // namespace admin_detail
@@ -301,38 +303,39 @@ inline std::string decode_basic_auth(std::string_view header) {
 // skipped in two cases:
 // - The request has no Host header. Browsers always send one.
 // - The request has the password. Browsers send a password only to the site where it was entered.
-[[nodiscard]] inline std::optional<PageResponse> check_page_access(const HttpRequest& request,
-                                                                   const Page* page,
-                                                                   const HttpAccessRules& access) {
+[[nodiscard]] inline std::optional<PageResponse> check_page_access(
+    const HttpRequest& request, const Page* page, const HttpAccessRules& access_rules) {
   if (request.method != "GET") return PageResponse{405, "only GET is allowed\n"};
-  const bool knows_password =
-      !access.password.empty() &&
+  const bool has_correct_password =
+      !access_rules.password.empty() &&
       constant_time_equals(admin_detail::decode_basic_auth(request.authorization),
-                           "default:" + access.password);
-  if (!knows_password && !request.host.empty() &&
-      !admin_detail::is_allowed_host_header(request.host, access.host_names)) {
+                           "default:" + access_rules.password);
+  if (!has_correct_password && !request.host.empty() &&
+      !admin_detail::is_allowed_host_header(request.host, access_rules.host_names)) {
     return PageResponse{403,
                         "the request names a host that is not known as this node: use its address, "
                         "or the host of node.advertise_addr or node.advertise_client_addr\n"};
   }
-  const bool allows_member_origins = page != nullptr && page->audience == Page::Audience::kMembers;
-  const bool is_allowed = request.origin.empty() ||
-                          admin_detail::is_same_origin(request.origin, request.host) ||
-                          (allows_member_origins &&
-                           admin_detail::is_member_origin(request.origin, access.member_addresses));
-  if (!is_allowed || (allows_member_origins && admin_detail::is_cross_site_without_cors(request))) {
+  const bool allows_member_origins =
+      page != nullptr && page->audience == Page::Audience::kUsersAndMemberPages;
+  const bool is_origin_allowed =
+      request.origin.empty() || admin_detail::is_same_origin(request.origin, request.host) ||
+      (allows_member_origins &&
+       admin_detail::is_member_origin(request.origin, access_rules.member_addresses));
+  if (!is_origin_allowed ||
+      (allows_member_origins && admin_detail::is_cross_site_without_cors(request))) {
     return PageResponse{403, "pages of other web sites may not use this endpoint\n"};
   }
   if (page == nullptr) {
     std::string text = "there is no such page; there are:";
-    for (const Page& existing : kPages) text.append(" ").append(existing.path);
+    for (const Page& known_page : kPages) text.append(" ").append(known_page.path);
     return PageResponse{404, text + "\n"};
   }
   if (page->audience == Page::Audience::kEveryone) return std::nullopt;
-  if (access.needs_certificate && !request.has_valid_certificate) {
+  if (access_rules.requires_client_certificate && !request.has_valid_certificate) {
     return PageResponse{403, "needs a client certificate signed by client.tls_ca_file\n"};
   }
-  if (access.password.empty() || knows_password) return std::nullopt;
+  if (access_rules.password.empty() || has_correct_password) return std::nullopt;
   if (page->is_event_stream() && request.has_valid_token) return std::nullopt;
   return PageResponse{401, "needs the user default and the password of client.requirepass\n"};
 }

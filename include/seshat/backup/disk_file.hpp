@@ -61,8 +61,8 @@ class FileHandle {
 
 namespace detail {
 
-inline Error file_error(const std::string& name, std::string_view what) {
-  return Error{name + " " + std::string(what) + ": " + std::generic_category().message(errno)};
+inline Error file_error(const std::string& name, std::string_view problem) {
+  return Error{name + " " + std::string(problem) + ": " + std::generic_category().message(errno)};
 }
 
 }  // namespace detail
@@ -97,17 +97,17 @@ inline Error file_error(const std::string& name, std::string_view what) {
 }
 
 // Reads `size` bytes, or fewer at the end of the file. Returns how many were read.
-[[nodiscard]] inline Result<std::size_t> read_up_to(int fd, char* into, std::size_t size,
+[[nodiscard]] inline Result<std::size_t> read_up_to(int fd, char* buffer, std::size_t size,
                                                     const std::string& name) {
-  std::size_t got = 0;
-  while (got < size) {
-    const ssize_t chunk_bytes = ::read(fd, into + got, size - got);
+  std::size_t bytes_read = 0;
+  while (bytes_read < size) {
+    const ssize_t chunk_bytes = ::read(fd, buffer + bytes_read, size - bytes_read);
     if (chunk_bytes < 0 && errno == EINTR) continue;
     if (chunk_bytes < 0) return detail::file_error(name, "can't be read");
     if (chunk_bytes == 0) break;
-    got += static_cast<std::size_t>(chunk_bytes);
+    bytes_read += static_cast<std::size_t>(chunk_bytes);
   }
-  return got;
+  return bytes_read;
 }
 
 // Syncs `directory`, so that the creation or renaming of its files survives a crash.
@@ -123,20 +123,20 @@ inline Error file_error(const std::string& name, std::string_view what) {
 // Changes the owner of everything in `directory` to the owner of the directory. A node running as
 // that user can then open the files. Does nothing unless this process runs as root.
 [[nodiscard]] inline Result<void> chown_to_directory_owner(const std::filesystem::path& directory) {
-  struct ::stat owner{};
-  if (::stat(directory.c_str(), &owner) != 0) {
+  struct ::stat directory_stat{};
+  if (::stat(directory.c_str(), &directory_stat) != 0) {
     return detail::file_error(directory.string(), "can't be read");
   }
-  if (::geteuid() != 0 || owner.st_uid == 0) return {};
+  if (::geteuid() != 0 || directory_stat.st_uid == 0) return {};
   std::error_code error;
-  for (std::filesystem::recursive_directory_iterator at(directory, error), end; !error && at != end;
-       at.increment(error)) {
-    if (at->path().filename() == "lost+found") {  // belongs to the file system
-      at.disable_recursion_pending();
+  for (std::filesystem::recursive_directory_iterator entry(directory, error), end;
+       !error && entry != end; entry.increment(error)) {
+    if (entry->path().filename() == "lost+found") {  // belongs to the file system
+      entry.disable_recursion_pending();
       continue;
     }
-    if (::lchown(at->path().c_str(), owner.st_uid, owner.st_gid) != 0) {
-      return detail::file_error(at->path().string(),
+    if (::lchown(entry->path().c_str(), directory_stat.st_uid, directory_stat.st_gid) != 0) {
+      return detail::file_error(entry->path().string(),
                                 "can't be given to the owner of its directory");
     }
   }
@@ -165,11 +165,11 @@ class AtomicFile {
                    " is a link, device, pipe or socket: name a file, or use - for the standard "
                    "output"};
     }
-    AtomicFile created(path);
+    AtomicFile atomic_file(path);
     if (temporary_path.empty()) temporary_path = path + ".partial";
-    created.file_ = FileHandle(
+    atomic_file.file_ = FileHandle(
         ::open(temporary_path.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
-    const int fd = created.file_.fd();
+    const int fd = atomic_file.file_.fd();
     if (fd < 0) return detail::file_error(temporary_path, "can't be created");
     // Lock the file, and check that it still has the temporary name. Another program may have
     // renamed the file between open() and flock().
@@ -182,11 +182,11 @@ class AtomicFile {
     if (!is_locked) {
       return Error{temporary_path + " is in use: another backup to the same file is under way"};
     }
-    created.temporary_path_ = std::move(temporary_path);
+    atomic_file.temporary_path_ = std::move(temporary_path);
     (void)::fchmod(fd, 0600);  // a leftover file may have had other permissions
     if (::ftruncate(fd, 0) != 0)
-      return detail::file_error(created.temporary_path_, "can't be written");
-    return created;
+      return detail::file_error(atomic_file.temporary_path_, "can't be written");
+    return atomic_file;
   }
 
   AtomicFile(AtomicFile&& other) noexcept
@@ -234,12 +234,12 @@ class TempFileBuffer {
     return written;
   }
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
-  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
+  [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
     ::lseek(file_.fd(), static_cast<off_t>(read_offset_), SEEK_SET);
-    Result<std::size_t> got = read_up_to(
-        file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kFileNameForErrors);
-    if (got) read_offset_ += *got;
-    return got;
+    Result<std::size_t> bytes_read = read_up_to(
+        file_.fd(), buffer, std::min<std::uint64_t>(size, unread_bytes()), kFileNameForErrors);
+    if (bytes_read) read_offset_ += *bytes_read;
+    return bytes_read;
   }
   void rewind() { read_offset_ = 0; }
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }

@@ -30,31 +30,33 @@ class InputFile {
     } else {
       input.file_ = FileHandle(location == "-" ? ::dup(STDIN_FILENO)
                                                : ::open(location.c_str(), O_RDONLY | O_CLOEXEC));
-      struct ::stat status{};
-      if (input.file_.fd() < 0 || ::fstat(input.file_.fd(), &status) != 0)
+      struct ::stat file_stat{};
+      if (input.file_.fd() < 0 || ::fstat(input.file_.fd(), &file_stat) != 0)
         return detail::file_error(input.name_, "can't be opened");
-      if (S_ISDIR(status.st_mode)) return Error{location + " is a directory, not a backup"};
-      if (S_ISREG(status.st_mode)) input.size_bytes_ = static_cast<std::uint64_t>(status.st_size);
+      if (S_ISDIR(file_stat.st_mode)) return Error{location + " is a directory, not a backup"};
+      if (S_ISREG(file_stat.st_mode))
+        input.size_bytes_ = static_cast<std::uint64_t>(file_stat.st_size);
     }
-    std::string beginning(16, '\0');
-    const Result<std::size_t> got = input.read(beginning.data(), beginning.size());
-    if (!got) return Error{location + ": " + got.error().text};
-    if (*got == 0 && input.rclone_) return Error{location + ": " += Rclone::kNotFoundMessage};
-    input.first_bytes_ = beginning.substr(0, *got);
+    std::string prefix(16, '\0');
+    const Result<std::size_t> read_result = input.read(prefix.data(), prefix.size());
+    if (!read_result) return Error{location + ": " + read_result.error().text};
+    if (*read_result == 0 && input.rclone_)
+      return Error{location + ": " += Rclone::kNotFoundMessage};
+    input.first_bytes_ = prefix.substr(0, *read_result);
     input.bytes_read_ = 0;
     return input;
   }
 
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
-  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
+  [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
     const std::size_t buffered_bytes =
-        bytes_read_ < first_bytes_.size() ? first_bytes_.copy(into, size, bytes_read_) : 0;
-    Result<std::size_t> got =
-        rclone_ ? rclone_->read(into + buffered_bytes, size - buffered_bytes)
-                : read_up_to(file_.fd(), into + buffered_bytes, size - buffered_bytes, name_);
-    if (!got) return got;
-    bytes_read_ += buffered_bytes + *got;
-    return buffered_bytes + *got;
+        bytes_read_ < first_bytes_.size() ? first_bytes_.copy(buffer, size, bytes_read_) : 0;
+    Result<std::size_t> read_result =
+        rclone_ ? rclone_->read(buffer + buffered_bytes, size - buffered_bytes)
+                : read_up_to(file_.fd(), buffer + buffered_bytes, size - buffered_bytes, name_);
+    if (!read_result) return read_result;
+    bytes_read_ += buffered_bytes + *read_result;
+    return buffered_bytes + *read_result;
   }
 
   // Restarts reading at the first byte. A pipe or a URL can't seek. To read one twice, call
@@ -79,16 +81,17 @@ class InputFile {
   explicit InputFile(std::string name) : name_(std::move(name)) {}
 
   [[nodiscard]] Result<void> copy_to_temporary_file() {
-    Result<FileHandle> copy = create_temporary_file();
-    if (!copy) return copy.error();
-    for (std::array<char, 65'536> bytes{};;) {
-      const Result<std::size_t> got = read(bytes.data(), bytes.size());
-      if (!got) return got.error();
-      const Result<void> written = write_all(copy->fd(), {bytes.data(), *got}, "a temporary file");
+    Result<FileHandle> temporary_file = create_temporary_file();
+    if (!temporary_file) return temporary_file.error();
+    for (std::array<char, 65'536> buffer{};;) {
+      const Result<std::size_t> read_result = read(buffer.data(), buffer.size());
+      if (!read_result) return read_result.error();
+      const Result<void> written =
+          write_all(temporary_file->fd(), {buffer.data(), *read_result}, "a temporary file");
       if (!written) return Error{written.error().text + " (TMPDIR names another directory)"};
-      if (*got < bytes.size()) break;
+      if (*read_result < buffer.size()) break;
     }
-    file_ = *std::move(copy);
+    file_ = *std::move(temporary_file);
     rclone_.reset();
     size_bytes_ = bytes_read_;
     return {};
@@ -133,10 +136,11 @@ class OutputFile {
   // Finishes writing the backup, and gives the file its final name.
   [[nodiscard]] Result<void> commit() {
     if (!rclone_) return file_ ? file_->commit() : Result<void>();
-    if (Result<void> sent = rclone_->finish(); !sent) return prefix_error_with_location(sent);
-    const auto moved = Rclone::run(
+    if (Result<void> upload_result = rclone_->finish(); !upload_result)
+      return prefix_error_with_location(upload_result);
+    const auto rename_result = Rclone::run(
         {"moveto", "--ignore-times", location_ + std::string(kPartialUploadSuffix), location_});
-    return moved ? Result<void>() : prefix_error_with_location(moved.error());
+    return rename_result ? Result<void>() : prefix_error_with_location(rename_result.error());
   }
 
  private:
@@ -150,15 +154,16 @@ class OutputFile {
     std::error_code ignored;
     if (!std::filesystem::is_regular_file(std::filesystem::symlink_status(path, ignored)))
       return {};
-    const Result<InputFile> old = InputFile::open(path);
-    if (!old || old->first_bytes().empty() || old->first_bytes().starts_with("seshat backup ") ||
-        old->first_bytes().starts_with("REDIS"))
+    const Result<InputFile> existing_file = InputFile::open(path);
+    if (!existing_file || existing_file->first_bytes().empty() ||
+        existing_file->first_bytes().starts_with("seshat backup ") ||
+        existing_file->first_bytes().starts_with("REDIS"))
       return {};
     return Error{path + " exists, and is not a backup: choose another name, or delete it"};
   }
 
-  [[nodiscard]] Result<void> prefix_error_with_location(const Result<void>& done) const {
-    return done ? done : Error{location_ + ": " + done.error().text};
+  [[nodiscard]] Result<void> prefix_error_with_location(const Result<void>& result) const {
+    return result ? result : Error{location_ + ": " + result.error().text};
   }
 
   std::string location_;
@@ -180,9 +185,9 @@ class OutputFile {
     for (const std::string_view name : split(*lines, "\n")) names.emplace_back(name);
   } else {
     std::error_code error;
-    for (std::filesystem::directory_iterator at(folder, error), end; !error && at != end;
-         at.increment(error))
-      names.push_back(at->path().filename().string());
+    for (std::filesystem::directory_iterator entry(folder, error), end; !error && entry != end;
+         entry.increment(error))
+      names.push_back(entry->path().filename().string());
     if (error && error != std::errc::no_such_file_or_directory)
       return Error{folder + " can't be read: " + error.message()};
   }

@@ -48,20 +48,20 @@ class Rclone {
  public:
   static constexpr std::string_view kNotFoundMessage = "there is no such file or folder";
 
-  // Starts rclone. `words` has its subcommand, flags and URLs.
-  [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> words) {
+  // Starts rclone. `args` has its subcommand, flags and URLs.
+  [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> args) {
     // Raise rclone's S3 chunk size. S3 allows 10,000 chunks per upload, so the default size would
     // limit a backup to 48 GB.
     constexpr const char* kLaunchScript =
         R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
-    for (std::string& word : words) {
-      Result<std::string> path = is_url(word) ? url_to_rclone_path(word) : word;
+    for (std::string& arg : args) {
+      Result<std::string> path = is_url(arg) ? url_to_rclone_path(arg) : arg;
       if (!path) return path.error();
-      word = *path;
+      arg = *path;
     }
-    words.insert(words.begin(), {"sh", "-c", kLaunchScript, "sh"});
-    std::vector<char*> arguments(words.size() + 1);
-    std::ranges::transform(words, arguments.begin(), [](std::string& word) { return word.data(); });
+    args.insert(args.begin(), {"sh", "-c", kLaunchScript, "sh"});
+    std::vector<char*> argv(args.size() + 1);
+    std::ranges::transform(args, argv.begin(), [](std::string& arg) { return arg.data(); });
     Result<FileHandle> stderr_file = create_temporary_file();
     if (!stderr_file) return stderr_file.error();
     std::array<int, 2> socket_fds{};
@@ -76,7 +76,7 @@ class Rclone {
       ::posix_spawn_file_actions_adddup2(&file_actions,
                                          fd == 2 ? rclone->stderr_file_.fd() : socket_fds[1], fd);
     const int error =
-        ::posix_spawn(&rclone->pid_, "/bin/sh", &file_actions, nullptr, arguments.data(), environ);
+        ::posix_spawn(&rclone->pid_, "/bin/sh", &file_actions, nullptr, argv.data(), environ);
     ::posix_spawn_file_actions_destroy(&file_actions);
     if (error != 0)
       return Error{"rclone can't be started: " + std::generic_category().message(error)};
@@ -84,16 +84,16 @@ class Rclone {
   }
 
   // Runs rclone until it exits, and returns its output.
-  [[nodiscard]] static Result<std::string> run(std::vector<std::string> words) {
-    const auto rclone = start(std::move(words));
+  [[nodiscard]] static Result<std::string> run(std::vector<std::string> args) {
+    const auto rclone = start(std::move(args));
     if (!rclone) return rclone.error();
     ::shutdown((*rclone)->socket_.fd(), SHUT_WR);
     std::string output;
-    for (std::array<char, 4096> bytes{};;) {
-      const Result<std::size_t> size = (*rclone)->read(bytes.data(), bytes.size());
+    for (std::array<char, 4096> buffer{};;) {
+      const Result<std::size_t> size = (*rclone)->read(buffer.data(), buffer.size());
       if (!size) return size.error();
-      output.append(bytes.data(), *size);
-      if (*size < bytes.size()) return output;
+      output.append(buffer.data(), *size);
+      if (*size < buffer.size()) return output;
     }
   }
 
@@ -109,10 +109,11 @@ class Rclone {
 
   // Reads `size` bytes of rclone's output, or fewer if the output ends. Returns how many were read,
   // or an error if rclone has failed.
-  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
-    Result<std::size_t> got = read_up_to(socket_.fd(), into, size, "the output of rclone");
-    const Result<void> ended = got && *got == size ? Result<void>() : finish();
-    return ended ? got : ended.error();
+  [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
+    Result<std::size_t> bytes_read = read_up_to(socket_.fd(), buffer, size, "the output of rclone");
+    const Result<void> finish_result =
+        bytes_read && *bytes_read == size ? Result<void>() : finish();
+    return finish_result ? bytes_read : finish_result.error();
   }
 
   [[nodiscard]] Result<void> write(std::string_view bytes) {
@@ -133,22 +134,23 @@ class Rclone {
     while (::waitpid(pid_, &status, 0) < 0 && errno == EINTR) {
     }
     pid_ = 0;
-    const int code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
-    if (code != 0) exit_result_ = Error{"rclone has failed: " + last_error_message()};
-    if (code == 3 || code == 4) exit_result_ = Error{std::string(kNotFoundMessage)};
-    if (code == 127)
+    const int exit_code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+    if (exit_code != 0) exit_result_ = Error{"rclone has failed: " + last_error_message()};
+    if (exit_code == 3 || exit_code == 4) exit_result_ = Error{std::string(kNotFoundMessage)};
+    if (exit_code == 127)
       exit_result_ = Error{"a URL needs the program rclone: install it, or name a local file"};
     return exit_result_;
   }
 
  private:
   [[nodiscard]] std::string last_error_message() const {
-    const off_t end = ::lseek(stderr_file_.fd(), 0, SEEK_END);
-    const off_t size = std::clamp<off_t>(end, 0, 1000);
+    const off_t stderr_bytes = ::lseek(stderr_file_.fd(), 0, SEEK_END);
+    const off_t size = std::clamp<off_t>(stderr_bytes, 0, 1000);
     std::string text(static_cast<std::size_t>(size), '\0');
-    if (::pread(stderr_file_.fd(), text.data(), text.size(), end - size) <= 0)
+    if (::pread(stderr_file_.fd(), text.data(), text.size(), stderr_bytes - size) <= 0)
       return "it gave no reason";
-    if (const std::size_t last = text.rfind("Failed to"); last != text.npos) text.erase(0, last);
+    if (const std::size_t last_failure_at = text.rfind("Failed to"); last_failure_at != text.npos)
+      text.erase(0, last_failure_at);
     std::ranges::replace(text, '\n', ' ');
     return text.substr(0, text.find_last_not_of(' ') + 1);
   }

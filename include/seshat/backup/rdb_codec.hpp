@@ -64,51 +64,52 @@ inline constexpr std::uint8_t kRdbLibraryOpcode = 245;
 inline constexpr std::uint8_t kPackedEndMarker = 0xff;
 
 inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
-  const std::uint64_t size_bytes = read_little_endian(in.read_bytes(4));
-  if (size_bytes != 2 && size_bytes != 4 && size_bytes != 8) in.mark_damaged();
+  const std::uint64_t integer_bytes = read_little_endian(in.read_bytes(4));
+  if (integer_bytes != 2 && integer_bytes != 4 && integer_bytes != 8) in.mark_damaged();
   std::uint64_t count = read_little_endian(in.read_bytes(4));
-  for (; count > 0 && !in.is_damaged(); --count) out.push_back(in.read_integer_as_text(size_bytes));
+  for (; count > 0 && !in.is_damaged(); --count)
+    out.push_back(in.read_integer_as_text(integer_bytes));
 }
 
 // Returns the size (1 to 5 bytes) of the "backlen" field after a listpack element. That field
 // stores the element's size, 7 bits per byte, so that a listpack can be read backwards.
 inline int backlen_size_bytes(std::size_t element_size_bytes) {
-  int bytes = 1;
+  int backlen_bytes = 1;
   for (const std::size_t limit : {127U, 16'382U, 2'097'150U, 268'435'454U}) {
-    bytes += element_size_bytes > limit ? 1 : 0;
+    backlen_bytes += element_size_bytes > limit ? 1 : 0;
   }
-  return bytes;
+  return backlen_bytes;
 }
 
-// Reads the listpack element whose encoding byte is `first`. Sets `size_bytes` to the encoded size
+// Reads the listpack element whose encoding byte is `encoding_byte`. Sets `size_bytes` to the encoded size
 // of the element, including that byte.
-inline std::string read_listpack_element(Unpacker& in, std::uint8_t first,
+inline std::string read_listpack_element(Unpacker& in, std::uint8_t encoding_byte,
                                          std::size_t& size_bytes) {
-  const auto string = [&](std::size_t head_bytes, std::uint64_t length) {
-    size_bytes = head_bytes + length;
+  const auto read_string_element = [&](std::size_t header_bytes, std::uint64_t length) {
+    size_bytes = header_bytes + length;
     return std::string(in.read_bytes(length));
   };
-  const auto integer = [&](std::size_t bytes) {
+  const auto read_integer_element = [&](std::size_t bytes) {
     size_bytes = 1 + bytes;
     return in.read_integer_as_text(bytes);
   };
   size_bytes = 1;
-  if (first < 0x80) return std::to_string(first);
-  if (first < 0xc0) return string(1, first & 0x3fU);
-  if (first < 0xe0) {
+  if (encoding_byte < 0x80) return std::to_string(encoding_byte);
+  if (encoding_byte < 0xc0) return read_string_element(1, encoding_byte & 0x3fU);
+  if (encoding_byte < 0xe0) {
     size_bytes = 2;
-    const int bits = (first & 0x1f) << 8 | in.read_byte();
+    const int bits = (encoding_byte & 0x1f) << 8 | in.read_byte();
     return std::to_string(bits < 0x1000 ? bits : bits - 0x2000);
   }
-  if (first < 0xf0) {
-    const std::uint64_t high = first & 0xfU;
-    return string(2, high << 8 | in.read_byte());
+  if (encoding_byte < 0xf0) {
+    const std::uint64_t high_bits = encoding_byte & 0xfU;
+    return read_string_element(2, high_bits << 8 | in.read_byte());
   }
-  if (first == 0xf0) return string(5, read_little_endian(in.read_bytes(4)));
-  if (first == 0xf1) return integer(2);
-  if (first == 0xf2) return integer(3);
-  if (first == 0xf3) return integer(4);
-  if (first == 0xf4) return integer(8);
+  if (encoding_byte == 0xf0) return read_string_element(5, read_little_endian(in.read_bytes(4)));
+  if (encoding_byte == 0xf1) return read_integer_element(2);
+  if (encoding_byte == 0xf2) return read_integer_element(3);
+  if (encoding_byte == 0xf3) return read_integer_element(4);
+  if (encoding_byte == 0xf4) return read_integer_element(8);
   in.mark_damaged();
   return {};
 }
@@ -116,10 +117,10 @@ inline std::string read_listpack_element(Unpacker& in, std::uint8_t first,
 inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
   (void)in.read_bytes(6);
   while (!in.is_damaged()) {
-    const std::uint8_t first = in.read_byte();
-    if (first == kPackedEndMarker) return;
+    const std::uint8_t encoding_byte = in.read_byte();
+    if (encoding_byte == kPackedEndMarker) return;
     std::size_t size_bytes = 0;
-    out.push_back(read_listpack_element(in, first, size_bytes));
+    out.push_back(read_listpack_element(in, encoding_byte, size_bytes));
     (void)in.read_bytes(static_cast<std::uint64_t>(backlen_size_bytes(size_bytes)));
   }
 }
@@ -127,9 +128,9 @@ inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
 // Reads a ziplist element: its encoding byte and its data. The caller has already skipped the size
 // of the previous element.
 inline std::string read_ziplist_element(Unpacker& in) {
-  const std::uint8_t first = in.read_byte();
-  const std::uint64_t low_bits = first & 0x3fU;
-  switch (first >> 6) {
+  const std::uint8_t encoding_byte = in.read_byte();
+  const std::uint64_t low_bits = encoding_byte & 0x3fU;
+  switch (encoding_byte >> 6) {
     case 0:
       return std::string(in.read_bytes(low_bits));
     case 1:
@@ -143,10 +144,10 @@ inline std::string read_ziplist_element(Unpacker& in) {
   constexpr std::array<std::pair<std::uint8_t, std::size_t>, 5> kIntegerEncodings = {
       {{0xc0, 2}, {0xd0, 4}, {0xe0, 8}, {0xf0, 3}, {0xfe, 1}}};
   for (const auto& [code, size_bytes] : kIntegerEncodings) {
-    if (first == code) return in.read_integer_as_text(size_bytes);
+    if (encoding_byte == code) return in.read_integer_as_text(size_bytes);
   }
-  if (first < 0xf1 || first > 0xfd) in.mark_damaged();
-  return std::to_string((first & 0xf) - 1);
+  if (encoding_byte < 0xf1 || encoding_byte > 0xfd) in.mark_damaged();
+  return std::to_string((encoding_byte & 0xf) - 1);
 }
 
 inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
@@ -163,12 +164,13 @@ inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
 inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
   (void)in.read_bytes(1);
   for (bool is_value = false; !in.is_damaged(); is_value = !is_value) {
-    const std::uint8_t first = in.read_byte();
-    if (first == kPackedEndMarker) return;
-    const std::uint64_t length = first == 0xfe ? read_little_endian(in.read_bytes(4)) : first;
-    const std::uint8_t unused_bytes = is_value ? in.read_byte() : std::uint8_t{0};
+    const std::uint8_t first_byte = in.read_byte();
+    if (first_byte == kPackedEndMarker) return;
+    const std::uint64_t length =
+        first_byte == 0xfe ? read_little_endian(in.read_bytes(4)) : first_byte;
+    const std::uint8_t padding_bytes = is_value ? in.read_byte() : std::uint8_t{0};
     out.emplace_back(in.read_bytes(length));
-    (void)in.read_bytes(unused_bytes);
+    (void)in.read_bytes(padding_bytes);
   }
 }
 
@@ -223,11 +225,11 @@ class ListpackBuilder {
   // Ends a listpack element with its "backlen" field, which stores the element's size for reading
   // backwards. The field has 7 bits per byte, most significant first. All bytes but the first have
   // the highest bit set.
-  void append_backlen(std::size_t size_bytes) {
-    const int bytes = backlen_size_bytes(size_bytes);
-    for (int i = bytes - 1; i >= 0; --i) {
-      const std::size_t bits = size_bytes >> (7 * i) & 127;
-      encoded_elements_ += static_cast<char>(i == bytes - 1 ? bits : bits | 128);
+  void append_backlen(std::size_t element_size_bytes) {
+    const int backlen_bytes = backlen_size_bytes(element_size_bytes);
+    for (int i = backlen_bytes - 1; i >= 0; --i) {
+      const std::size_t bits = element_size_bytes >> (7 * i) & 127;
+      encoded_elements_ += static_cast<char>(i == backlen_bytes - 1 ? bits : bits | 128);
     }
     ++element_count_;
   }
@@ -247,7 +249,7 @@ class ListpackBuilder {
 //                 next byte is added to n. d has 13 bits; the last byte holds the low 8.
 [[nodiscard]] inline bool decompress_lzf(std::string_view compressed, std::size_t size,
                                          std::string& out) {
-  const std::size_t begin = out.size();
+  const std::size_t start_offset = out.size();
   const auto take_byte = [&compressed] {
     const auto byte = static_cast<unsigned char>(compressed.front());
     compressed.remove_prefix(1);
@@ -255,38 +257,38 @@ class ListpackBuilder {
   };
   while (!compressed.empty()) {
     const std::size_t control = take_byte();
-    const std::size_t room = size - (out.size() - begin);
-    std::size_t count = control >> 5;
-    if (count == 0) {
-      count = control + 1;
-      if (count > compressed.size() || count > room) return false;
-      out += compressed.substr(0, count);
-      compressed.remove_prefix(count);
+    const std::size_t remaining_bytes = size - (out.size() - start_offset);
+    std::size_t copy_bytes = control >> 5;
+    if (copy_bytes == 0) {
+      copy_bytes = control + 1;
+      if (copy_bytes > compressed.size() || copy_bytes > remaining_bytes) return false;
+      out += compressed.substr(0, copy_bytes);
+      compressed.remove_prefix(copy_bytes);
       continue;
     }
-    if (compressed.size() < (count == 7 ? 2U : 1U)) return false;
-    if (count == 7) count += take_byte();
-    count += 2;
+    if (compressed.size() < (copy_bytes == 7 ? 2U : 1U)) return false;
+    if (copy_bytes == 7) copy_bytes += take_byte();
+    copy_bytes += 2;
     const std::size_t distance = ((control & 0x1f) << 8 | take_byte()) + 1;
-    if (distance > out.size() - begin || count > room) return false;
+    if (distance > out.size() - start_offset || copy_bytes > remaining_bytes) return false;
     // Copy byte by byte, because the source may overlap the bytes being appended.
-    for (; count > 0; --count) out += out[out.size() - distance];
+    for (; copy_bytes > 0; --copy_bytes) out += out[out.size() - distance];
   }
-  return out.size() - begin == size;
+  return out.size() - start_offset == size;
 }
 
 // A buffered reader for the numbers and strings of the RDB format. It remembers its first error.
 class RdbInput {
  public:
   // Reads up to `size` bytes, and returns how many were read. A short read means end of file.
-  using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
+  using ReadCallback = std::function<Result<std::size_t>(char* buffer, std::size_t size)>;
 
   // Returns a callback that reads from `bytes`. The bytes must outlive the callback.
   [[nodiscard]] static ReadCallback make_memory_reader(std::string_view bytes) {
-    return [bytes](char* into, std::size_t size) mutable {
-      const std::size_t got = bytes.copy(into, size);
-      bytes.remove_prefix(got);
-      return Result<std::size_t>(got);
+    return [bytes](char* buffer, std::size_t size) mutable {
+      const std::size_t bytes_read = bytes.copy(buffer, size);
+      bytes.remove_prefix(bytes_read);
+      return Result<std::size_t>(bytes_read);
     };
   }
 
@@ -302,15 +304,15 @@ class RdbInput {
   // Returns the first error. Requires that is_valid() is false.
   [[nodiscard]] const Error& first_error() const { return *first_error_; }
 
-  // Records `problem`, unless an earlier error is already recorded.
-  void fail(Error problem) {
-    if (!first_error_) first_error_ = std::move(problem);
+  // Records `error`, unless an earlier error is already recorded.
+  void fail(Error error) {
+    if (!first_error_) first_error_ = std::move(error);
   }
 
-  void report_corruption(std::string_view why) {
+  void report_corruption(std::string_view reason) {
     fail(Error{"the file is damaged near byte " +
-               std::to_string(buffer_offset_in_input_ + consumed_bytes_) + ": " + std::string(why) +
-               "; use another copy of it, or make a new dump"});
+               std::to_string(buffer_offset_in_input_ + consumed_bytes_) + ": " +
+               std::string(reason) + "; use another copy of it, or make a new dump"});
   }
 
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
@@ -330,7 +332,7 @@ class RdbInput {
     if (!is_valid()) return false;
     Unpacker in(packed, (max_work_units_ - used_work_units_) / kWorkPerElement);
     unpack(in, out);
-    charge_work(kWorkPerElement * in.number_of_reads());
+    charge_work(kWorkPerElement * in.read_count());
     return !in.is_damaged() && in.is_at_end();
   }
 
@@ -414,13 +416,13 @@ class RdbInput {
   };
 
   [[nodiscard]] LengthPrefix read_length_prefix() {
-    const std::uint8_t first = read_byte();
-    const std::uint64_t low_bits = first & 0x3fU;
-    if (first < 0x40) return {low_bits, false};
-    if (first < 0x80) return {low_bits << 8 | read_byte(), false};
-    if (first == 0x80) return {read_big_endian(4), false};
-    if (first == 0x81) return {read_big_endian(8), false};
-    if (first < 0xc0) report_corruption("a length has an unknown encoding");
+    const std::uint8_t first_byte = read_byte();
+    const std::uint64_t low_bits = first_byte & 0x3fU;
+    if (first_byte < 0x40) return {low_bits, false};
+    if (first_byte < 0x80) return {low_bits << 8 | read_byte(), false};
+    if (first_byte == 0x80) return {read_big_endian(4), false};
+    if (first_byte == 0x81) return {read_big_endian(8), false};
+    if (first_byte < 0xc0) report_corruption("a length has an unknown encoding");
     return {low_bits, true};
   }
 
@@ -466,11 +468,11 @@ class RdbInput {
     (void)checksum();
     buffer_offset_in_input_ += buffer_.size();
     buffer_.resize(kBufferSizeBytes);
-    Result<std::size_t> got = read_callback_(buffer_.data(), buffer_.size());
-    buffer_.resize(got ? *got : 0);
+    Result<std::size_t> bytes_read = read_callback_(buffer_.data(), buffer_.size());
+    buffer_.resize(bytes_read ? *bytes_read : 0);
     consumed_bytes_ = 0;
     checksummed_bytes_ = 0;
-    if (!got) fail(got.error());
+    if (!bytes_read) fail(bytes_read.error());
   }
 
   ReadCallback read_callback_;
@@ -495,9 +497,9 @@ inline void append_rdb_length(std::uint64_t length, std::string& out) {
     out += static_cast<char>(0x40 | length >> 8);
     out += static_cast<char>(length);
   } else {
-    const bool is_long = length > 0xffffffff;
-    out += static_cast<char>(is_long ? 0x81 : 0x80);
-    append_big_endian(out, length, is_long ? 8 : 4);
+    const bool needs_64_bits = length > 0xffffffff;
+    out += static_cast<char>(needs_64_bits ? 0x81 : 0x80);
+    append_big_endian(out, length, needs_64_bits ? 8 : 4);
   }
 }
 

@@ -45,9 +45,9 @@
 
 namespace seshat::backup {
 
-// Returns whether `beginning` is the start of an RDB file. Pass at least six bytes.
-[[nodiscard]] inline bool has_rdb_magic(std::string_view beginning) {
-  return beginning.starts_with("REDIS") || beginning.starts_with("VALKEY");
+// Returns whether `first_bytes` is the start of an RDB file. Pass at least six bytes.
+[[nodiscard]] inline bool has_rdb_magic(std::string_view first_bytes) {
+  return first_bytes.starts_with("REDIS") || first_bytes.starts_with("VALKEY");
 }
 
 // ---- Values that are skipped --------------------------------------------------------------------
@@ -56,16 +56,16 @@ namespace detail {
 
 enum RdbCode : std::uint8_t {
   kFirstOpcode = 240,  // smaller codes are value types
-  kSlotSize = 244,
+  kSlotInfo = 244,
   kLibrary = kRdbLibraryOpcode,
   kModuleAux = 247,
   kIdleTime = 248,
-  kUseFrequency = 249,
+  kLfuFrequency = 249,
   kAuxField = 250,
-  kTableSizes = 251,
+  kHashTableSizes = 251,
   kExpiryMs = 252,
   kExpirySecs = 253,
-  kDatabase = 254,
+  kSelectDatabase = 254,
   kEndOfFile = 255,
 };
 
@@ -117,9 +117,9 @@ inline std::string module_type_name(std::uint64_t id) {
 // Skips an array value. The value begins with a count and an optional cursor. Each element then has
 // an index, a kind, and either an 8-byte number or a string.
 inline void skip_array(RdbInput& input) {
-  std::uint64_t left = input.read_length();
+  std::uint64_t elements_left = input.read_length();
   if (input.read_length() != 0) skip_length_encoded_ints(input, 1);
-  for (; left > 0 && input.is_valid(); --left) {
+  for (; elements_left > 0 && input.is_valid(); --elements_left) {
     skip_length_encoded_ints(input, 1);
     const std::uint64_t kind = input.read_length();
     kind == 1 || kind == 2 ? input.skip_bytes(8) : input.skip_string();
@@ -200,15 +200,14 @@ class RdbReader final : public RecordSource {
 
   void read_header() {
     constexpr std::size_t kHeaderBytes = 9;
-    std::string beginning;
-    input_.read_bytes(kHeaderBytes, beginning);
-    if (!has_rdb_magic(beginning)) {
+    std::string header;
+    input_.read_bytes(kHeaderBytes, header);
+    if (!has_rdb_magic(header)) {
       return input_.fail(Error{"this is not a dump of Redis"});
     }
     if (!input_.is_valid()) return;
-    const char* end = beginning.data() + beginning.size();
-    const auto parsed =
-        std::from_chars(end - (beginning.starts_with('R') ? 4 : 3), end, rdb_version_);
+    const char* end = header.data() + header.size();
+    const auto parsed = std::from_chars(end - (header.starts_with('R') ? 4 : 3), end, rdb_version_);
     if (parsed.ptr != end)
       return input_.report_corruption("the version of the format is not a number");
     while (input_.is_valid()) {
@@ -228,10 +227,10 @@ class RdbReader final : public RecordSource {
       info_.version = current_value_;
     if (current_key_ != "ctime") return;
     constexpr std::uint64_t kMaxTimestampSecs = std::uint64_t{1} << 40;
-    std::uint64_t made_at_secs = 0;
+    std::uint64_t created_at_secs = 0;
     (void)std::from_chars(current_value_.data(), current_value_.data() + current_value_.size(),
-                          made_at_secs);
-    if (made_at_secs < kMaxTimestampSecs) info_.taken_at_ms = made_at_secs * 1000;
+                          created_at_secs);
+    if (created_at_secs < kMaxTimestampSecs) info_.taken_at_ms = created_at_secs * 1000;
   }
 
   // Reads the data that follows the opcode `code`, such as an expiry time or a database number.
@@ -239,7 +238,7 @@ class RdbReader final : public RecordSource {
     switch (code) {
       case detail::kAuxField:
         return read_aux_field();
-      case detail::kDatabase: {
+      case detail::kSelectDatabase: {
         const std::uint64_t database = input_.read_length();
         if (database > std::numeric_limits<std::int32_t>::max()) {
           return input_.report_corruption("a database has an impossible number");
@@ -248,22 +247,22 @@ class RdbReader final : public RecordSource {
         return;
       }
       case detail::kExpirySecs: {
-        const auto time = static_cast<std::int32_t>(input_.read_little_endian(4));
-        next_key_expires_at_ms_ = detail::to_expiry_ms(time, 1000);
+        const auto expires_at_secs = static_cast<std::int32_t>(input_.read_little_endian(4));
+        next_key_expires_at_ms_ = detail::to_expiry_ms(expires_at_secs, 1000);
         return;
       }
       case detail::kExpiryMs: {
-        const auto time = static_cast<std::int64_t>(input_.read_little_endian(8));
-        next_key_expires_at_ms_ = detail::to_expiry_ms(time, 1);
+        const auto expires_at_ms = static_cast<std::int64_t>(input_.read_little_endian(8));
+        next_key_expires_at_ms_ = detail::to_expiry_ms(expires_at_ms, 1);
         return;
       }
-      case detail::kTableSizes:
+      case detail::kHashTableSizes:
         return detail::skip_length_encoded_ints(input_, 2);
-      case detail::kSlotSize:
+      case detail::kSlotInfo:
         return detail::skip_length_encoded_ints(input_, 3);
       case detail::kIdleTime:
         return detail::skip_length_encoded_ints(input_, 1);
-      case detail::kUseFrequency:
+      case detail::kLfuFrequency:
         return input_.skip_bytes(1);
       case detail::kModuleAux:
         detail::skip_length_encoded_ints(input_,
@@ -283,9 +282,9 @@ class RdbReader final : public RecordSource {
     constexpr unsigned kFirstVersionWithChecksum = 5;
     has_read_eof_ = true;
     if (rdb_version_ >= kFirstVersionWithChecksum) {
-      const std::uint64_t computed = input_.checksum();
-      const std::uint64_t stored = input_.read_little_endian(8);
-      if (input_.is_valid() && stored != 0 && stored != computed) {
+      const std::uint64_t computed_checksum = input_.checksum();
+      const std::uint64_t stored_checksum = input_.read_little_endian(8);
+      if (input_.is_valid() && stored_checksum != 0 && stored_checksum != computed_checksum) {
         return input_.report_corruption("its checksum is wrong");
       }
     }
@@ -306,19 +305,19 @@ class RdbReader final : public RecordSource {
     return input_.is_valid() && has_elements;
   }
 
-  void skip_unsupported_value(std::uint8_t type) {
-    if (type == detail::kRdbTypeModule) {
+  void skip_unsupported_value(std::uint8_t type_byte) {
+    if (type_byte == detail::kRdbTypeModule) {
       unsupported_key_counts_.add(detail::module_type_name(input_.read_length()), current_key_);
       return detail::skip_module_data(input_);
     }
-    if (type == detail::kRdbTypeArray && rdb_version_ < kFirstValkeyRdbVersion) {
+    if (type_byte == detail::kRdbTypeArray && rdb_version_ < kFirstValkeyRdbVersion) {
       unsupported_key_counts_.add("array", current_key_);
       return detail::skip_array(input_);
     }
-    input_.fail(
-        Error{"the value of " + quoted_key(current_key_) + " has type " + std::to_string(type) +
-              ", which this version of seshat does not know: delete such keys in Redis, and "
-              "make a new dump"});
+    input_.fail(Error{
+        "the value of " + quoted_key(current_key_) + " has type " + std::to_string(type_byte) +
+        ", which this version of seshat does not know: delete such keys in Redis, and "
+        "make a new dump"});
   }
 
   RdbInput input_;
@@ -350,7 +349,7 @@ class RdbWriter final : public RecordSink {
   [[nodiscard]] Result<void> add(const Record& record) override {
     if (record.type == RecordType::kUser) return {};
     if (!record.is_continuation()) {
-      if (Result<void> ended = end_key(); !ended) return ended;
+      if (Result<void> end_key_result = end_key(); !end_key_result) return end_key_result;
     }
     if (record.type == RecordType::kLibrary) {
       append_rdb_library(record.value, buffer_);
@@ -366,7 +365,7 @@ class RdbWriter final : public RecordSink {
   }
 
   [[nodiscard]] Result<void> finish() override {
-    if (Result<void> ended = end_key(); !ended) return ended;
+    if (Result<void> end_key_result = end_key(); !end_key_result) return end_key_result;
     buffer_ += '\xff';
     if (Result<void> written = flush(); !written) return written;
     append_little_endian(buffer_, checksum_, 8);

@@ -144,8 +144,8 @@ inline void append_entry_id(const StreamEntryId& id, std::string& out) {
 // the same name.
 class RdbStreamReader {
  public:
-  RdbStreamReader(RdbInput& input, std::uint8_t type)
-      : input_(input), rdb_type_(type), stream_nodes_left_(input.read_length()) {}
+  RdbStreamReader(RdbInput& input, std::uint8_t type_byte)
+      : input_(input), rdb_type_(type_byte), stream_nodes_left_(input.read_length()) {}
 
   // Reads the next StreamPart, and serializes it into `part`. Returns false at the end of the
   // stream or after an error.
@@ -158,15 +158,15 @@ class RdbStreamReader {
         read_stream_node();
       } else if (!has_read_metadata_) {
         read_metadata();
-      } else if (pending_entries_left_ > 0) {
-        --pending_entries_left_;
+      } else if (pending_ids_left_ > 0) {
+        --pending_ids_left_;
         read_pending_entry();
       } else if (consumers_left_ > 0) {
         --consumers_left_;
         read_consumer();
       } else if (std::exchange(has_xnack_list_to_read_, false)) {
         consumer_name_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
-        pending_entries_left_ = input_.read_length();
+        pending_ids_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
         read_consumer_group();
@@ -191,34 +191,35 @@ class RdbStreamReader {
     input_.read_string(bytes);
     std::vector<std::string> elements;
     if (!input_.unpack_elements(unpack_listpack, bytes, elements)) return report_corruption();
-    rdb_stream_detail::StreamNodeCursor& in = node_cursor_.emplace(std::move(elements));
-    (void)in.read_integer();  // skip the number of entries
-    (void)in.read_integer();  // skip the number of deleted entries
-    shared_field_names_.resize(in.read_count());
-    for (std::string_view& field : shared_field_names_) field = in.next();
-    (void)in.read_integer();
-    if (in.has_failed()) report_corruption();
+    rdb_stream_detail::StreamNodeCursor& cursor = node_cursor_.emplace(std::move(elements));
+    (void)cursor.read_integer();  // skip the number of entries
+    (void)cursor.read_integer();  // skip the number of deleted entries
+    shared_field_names_.resize(cursor.read_count());
+    for (std::string_view& field : shared_field_names_) field = cursor.next();
+    (void)cursor.read_integer();
+    if (cursor.has_failed()) report_corruption();
   }
 
-  void read_entry(rdb_stream_detail::StreamNodeCursor& in) {
-    const std::uint64_t flags = in.read_integer();
-    const std::uint64_t time_ms = in.read_integer();
+  void read_entry(rdb_stream_detail::StreamNodeCursor& cursor) {
+    const std::uint64_t flags = cursor.read_integer();
+    const std::uint64_t time_ms = cursor.read_integer();
     const StreamEntryId id{node_first_id_.time_ms + time_ms,
-                           node_first_id_.sequence + in.read_integer()};
+                           node_first_id_.sequence + cursor.read_integer()};
     const std::string id_text = format_entry_id(id);
     StreamPart part = make_stream_entry_part(id_text);
     const bool has_same_fields = (flags & rdb_stream_detail::kSameFields) != 0;
-    const std::uint64_t count = has_same_fields ? shared_field_names_.size() : in.read_count();
-    for (std::uint64_t i = 0; i < count; ++i) {
-      part.push_back(has_same_fields ? shared_field_names_[i] : in.next());
-      part.push_back(in.next());
+    const std::uint64_t field_count =
+        has_same_fields ? shared_field_names_.size() : cursor.read_count();
+    for (std::uint64_t i = 0; i < field_count; ++i) {
+      part.push_back(has_same_fields ? shared_field_names_[i] : cursor.next());
+      part.push_back(cursor.next());
     }
-    (void)in.read_integer();  // skip the number of listpack elements in this entry
-    if (in.has_failed()) return report_corruption();
+    (void)cursor.read_integer();  // skip the number of listpack elements in this entry
+    if (cursor.has_failed()) return report_corruption();
     if ((flags & rdb_stream_detail::kDeleted) != 0) return;
-    if (id <= last_id_ || part.size() < 4) return report_corruption();
+    if (id <= last_entry_id_ || part.size() < 4) return report_corruption();
     enqueue_stream_part(part);
-    last_id_ = id;
+    last_entry_id_ = id;
     ++entry_count_;
   }
 
@@ -236,7 +237,7 @@ class RdbStreamReader {
     }
     groups_left_ = input_.read_length();
     if (!input_.is_valid()) return;
-    if (length != entry_count_ || last_id < last_id_) return report_corruption();
+    if (length != entry_count_ || last_id < last_entry_id_) return report_corruption();
     if (length == 0) enqueue_stream_part(make_part_for_empty_stream());
     enqueue_stream_part(make_stream_metadata_part(format_entry_id(last_id),
                                                   std::to_string(entries_added), max_deleted_id));
@@ -253,10 +254,11 @@ class RdbStreamReader {
     if (!seen_group_names_.insert(group_name_).second) return report_corruption();
     enqueue_stream_part(make_consumer_group_part(group_name_, last_id, entries_read));
     pending_entries_.clear();
-    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
+    for (std::uint64_t entries_left = input_.read_length(); entries_left > 0 && input_.is_valid();
+         --entries_left) {
       const StreamEntryId id = read_raw_entry_id();
-      const std::uint64_t delivered_ms = input_.read_little_endian(8);
-      pending_entries_[id] = {delivered_ms, input_.read_length()};
+      const std::uint64_t delivered_at_ms = input_.read_little_endian(8);
+      pending_entries_[id] = {delivered_at_ms, input_.read_length()};
     }
     consumers_left_ = input_.read_length();
     has_xnack_list_to_read_ = rdb_type_ >= kRdbTypeStreamRedis88;
@@ -264,11 +266,11 @@ class RdbStreamReader {
 
   void read_consumer() {
     input_.read_string(consumer_name_);
-    const std::string seen_ms = read_timestamp_as_text();
+    const std::string seen_at_ms = read_timestamp_as_text();
     enqueue_stream_part(make_stream_consumer_part(
-        group_name_, consumer_name_, seen_ms,
-        rdb_type_ >= kRdbTypeStreamRedis72 ? read_timestamp_as_text() : seen_ms));
-    pending_entries_left_ = input_.read_length();
+        group_name_, consumer_name_, seen_at_ms,
+        rdb_type_ >= kRdbTypeStreamRedis72 ? read_timestamp_as_text() : seen_at_ms));
+    pending_ids_left_ = input_.read_length();
   }
 
   void read_pending_entry() {
@@ -285,9 +287,11 @@ class RdbStreamReader {
   // entry id) pairs.
   void skip_idempotent_producers() {
     (void)read_entry_id();
-    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
+    for (std::uint64_t producers_left = input_.read_length();
+         producers_left > 0 && input_.is_valid(); --producers_left) {
       input_.skip_string();
-      for (std::uint64_t ids = input_.read_length(); ids > 0 && input_.is_valid(); --ids) {
+      for (std::uint64_t ids_left = input_.read_length(); ids_left > 0 && input_.is_valid();
+           --ids_left) {
         input_.skip_string();
         (void)read_entry_id();
       }
@@ -332,7 +336,7 @@ class RdbStreamReader {
   StreamEntryId node_first_id_;
   std::vector<std::string_view> shared_field_names_;  // views into `node_cursor_`
   std::uint64_t entry_count_ = 0;
-  StreamEntryId last_id_;
+  StreamEntryId last_entry_id_;
   std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
   bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // XADD's IDMP option
@@ -344,7 +348,7 @@ class RdbStreamReader {
   std::map<StreamEntryId, PendingEntry> pending_entries_;
   std::uint64_t consumers_left_ = 0;
   std::string consumer_name_;
-  std::uint64_t pending_entries_left_ = 0;
+  std::uint64_t pending_ids_left_ = 0;
   std::deque<std::string> queued_parts_;  // serialized StreamParts that next() has yet to return
 };
 
@@ -354,9 +358,10 @@ class RdbStreamReader {
 // entries, metadata and consumer groups. The caller writes the type byte and the key.
 class RdbStreamWriter {
  public:
-  // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
-  RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_ms, std::string& out)
-      : rdb_type_(type), stream_length_(length), consumer_seen_at_ms_(seen_ms) {
+  // Begins a stream of `length` entries. `seen_at_ms` is written as every consumer's last-seen time.
+  RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_at_ms,
+                  std::string& out)
+      : rdb_type_(type), stream_length_(length), consumer_seen_at_ms_(seen_at_ms) {
     append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
@@ -426,9 +431,9 @@ class RdbStreamWriter {
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
     for (int i = 0; i < 3; ++i) node.add_integer(0);
     node.append(std::exchange(node_listpack_, {}));
-    std::string id;
-    rdb_stream_detail::append_raw_entry_id(node_first_id_, id);
-    append_rdb_string(id, out);
+    std::string raw_first_id;
+    rdb_stream_detail::append_raw_entry_id(node_first_id_, raw_first_id);
+    append_rdb_string(raw_first_id, out);
     append_rdb_string(node.serialize(), out);
     node_entry_count_ = 0;
   }
@@ -445,8 +450,8 @@ class RdbStreamWriter {
 
   // Adds a consumer group, a consumer or a pending entry. Returns false if `part` is invalid.
   [[nodiscard]] bool add_consumer_group_part(const StreamPart& part) {
-    const bool is_pending = part.front() == "XCLAIM";
-    if (!is_pending && part[1] == "CREATE") {
+    const bool is_pending_entry = part.front() == "XCLAIM";
+    if (!is_pending_entry && part[1] == "CREATE") {
       const auto last_id = parse_entry_id(part[3]);
       if (!last_id || part.size() != 6) return false;
       const auto entries_read = parse_number<std::uint64_t>(part[5]);
@@ -454,18 +459,18 @@ class RdbStreamWriter {
           *last_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
       return true;
     }
-    const auto group = consumer_groups_.find(part[is_pending ? 1 : 2]);
+    const auto group = consumer_groups_.find(part[is_pending_entry ? 1 : 2]);
     if (group == consumer_groups_.end()) return false;
-    const std::string consumer(part[is_pending ? 2 : 3]);
-    std::vector<StreamEntryId>& ids = group->second.consumers[consumer];
-    if (!is_pending) return true;
+    const std::string consumer(part[is_pending_entry ? 2 : 3]);
+    std::vector<StreamEntryId>& pending_ids = group->second.consumers[consumer];
+    if (!is_pending_entry) return true;
     if (part.size() != 11) return false;
     const auto id = parse_entry_id(part[4]);
-    const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
+    const auto delivered_at_ms = parse_number<std::uint64_t>(part[6]);
     const auto delivery_count = parse_number<std::uint64_t>(part[8]);
-    if (!id || !delivered_ms || !delivery_count) return false;
-    group->second.pending_entries[*id] = {*delivered_ms, *delivery_count};
-    ids.push_back(*id);
+    if (!id || !delivered_at_ms || !delivery_count) return false;
+    group->second.pending_entries[*id] = {*delivered_at_ms, *delivery_count};
+    pending_ids.push_back(*id);
     return true;
   }
 
@@ -481,12 +486,12 @@ class RdbStreamWriter {
       append_rdb_length(entry.delivery_count, out);
     }
     append_rdb_length(group.consumers.size(), out);
-    for (const auto& [consumer, ids] : group.consumers) {
+    for (const auto& [consumer, pending_ids] : group.consumers) {
       append_rdb_string(consumer, out);
       append_little_endian(out, consumer_seen_at_ms_, 8);
       if (rdb_type_ == kRdbTypeStreamRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
-      append_rdb_length(ids.size(), out);
-      for (const StreamEntryId& id : ids) rdb_stream_detail::append_raw_entry_id(id, out);
+      append_rdb_length(pending_ids.size(), out);
+      for (const StreamEntryId& id : pending_ids) rdb_stream_detail::append_raw_entry_id(id, out);
     }
   }
 
@@ -558,26 +563,26 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
 // Reads the elements of an RDB collection or stream, one at a time.
 class RdbElementReader {
  public:
-  // Begins to read the next value in `input`. `type` is the value's RDB type byte, and `version` is
+  // Begins to read the next value in `input`. `type_byte` is the value's RDB type byte, and `rdb_version` is
   // the RDB format version.
-  RdbElementReader(RdbInput& input, std::uint8_t type, std::uint64_t version)
+  RdbElementReader(RdbInput& input, std::uint8_t type_byte, std::uint64_t rdb_version)
       : input_(input),
-        encoding_(find_encoding(type).value_or(RdbEncoding{type, RecordType::kString})),
-        is_valkey_format_(version >= kFirstValkeyRdbVersion) {
+        encoding_(find_encoding(type_byte).value_or(RdbEncoding{type_byte, RecordType::kString})),
+        is_valkey_format_(rdb_version >= kFirstValkeyRdbVersion) {
     if (encoding_.type == RecordType::kStream) {
-      stream_reader_.emplace(input, type);
+      stream_reader_.emplace(input, type_byte);
       return;
     }
-    if (type >= kFirstTypeWithExpiryBase) expiry_base_ms_ = input_.read_little_endian(8);
-    const bool has_count =
-        encoding_.unpack == nullptr || type == kRdbTypeQuicklist || type == kRdbTypeQuicklist2;
+    if (type_byte >= kFirstTypeWithExpiryBase) expiry_base_ms_ = input_.read_little_endian(8);
+    const bool has_count = encoding_.unpack == nullptr || type_byte == kRdbTypeQuicklist ||
+                           type_byte == kRdbTypeQuicklist2;
     elements_or_containers_left_ = has_count ? input_.read_length() : 1;
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
   [[nodiscard]] static std::optional<RecordType> collection_type_of(std::uint8_t type_byte,
-                                                                    std::uint64_t version) {
-    if (version >= kFirstValkeyRdbVersion && type_byte > kLastTypeSharedWithValkey &&
+                                                                    std::uint64_t rdb_version) {
+    if (rdb_version >= kFirstValkeyRdbVersion && type_byte > kLastTypeSharedWithValkey &&
         type_byte != kRdbTypeHashWithFieldTtls)
       return std::nullopt;
     const std::optional<RdbEncoding> encoding = find_encoding(type_byte);
@@ -655,13 +660,15 @@ class RdbElementReader {
 
   [[nodiscard]] std::uint64_t read_field_expiry_ms() {
     if (is_valkey_format_) {
-      const auto ms = static_cast<std::int64_t>(input_.read_little_endian(8));
-      return ms == -1 ? 0 : static_cast<std::uint64_t>(std::max<std::int64_t>(ms, 1));
+      const auto expires_at_ms = static_cast<std::int64_t>(input_.read_little_endian(8));
+      return expires_at_ms == -1
+                 ? 0
+                 : static_cast<std::uint64_t>(std::max<std::int64_t>(expires_at_ms, 1));
     }
     std::string text;
-    const auto ms = next_string(text) ? parse_number<std::uint64_t>(text) : std::nullopt;
-    if (!ms) report_corruption();
-    return ms.value_or(0);
+    const auto expires_at_ms = next_string(text) ? parse_number<std::uint64_t>(text) : std::nullopt;
+    if (!expires_at_ms) report_corruption();
+    return expires_at_ms.value_or(0);
   }
 
   [[nodiscard]] double next_score() {
@@ -755,7 +762,7 @@ class UnsupportedKeyCounts {
     for (const auto& [type, keys] : skipped_by_type_) {
       if (!text.empty()) text += ", ";
       text += type + " (" + std::to_string(keys.count) + (keys.count == 1 ? " key" : " keys") +
-              ", such as " + keys.example + ")";
+              ", such as " + keys.example_key + ")";
     }
     return text;
   }
@@ -764,7 +771,7 @@ class UnsupportedKeyCounts {
   // The number of skipped keys of one type, and the name of one of them.
   struct SkippedKeys {
     std::uint64_t count = 0;
-    std::string example;
+    std::string example_key;
   };
   std::map<std::string, SkippedKeys, std::less<>> skipped_by_type_;
 };

@@ -154,17 +154,17 @@ class RecordSink {
 [[nodiscard]] inline Result<std::uint64_t> copy_records(
     RecordSource& source, RecordSink& sink,
     const std::function<void(std::uint64_t)>& on_record = nullptr) {
-  std::uint64_t count = 0;
+  std::uint64_t key_count = 0;
   for (Record record;;) {
-    const Result<bool> more = source.next(record);
-    if (!more) return more.error();
-    if (!*more) break;
+    const Result<bool> has_record = source.next(record);
+    if (!has_record) return has_record.error();
+    if (!*has_record) break;
     if (Result<void> added = sink.add(record); !added) return added.error();
-    if (record.is_first_record_of_key()) ++count;
-    if (on_record) on_record(count);
+    if (record.is_first_record_of_key()) ++key_count;
+    if (on_record) on_record(key_count);
   }
   if (Result<void> finished = sink.finish(); !finished) return finished.error();
-  return count;
+  return key_count;
 }
 
 // ---- Records as bytes ---------------------------------------------------------------------------
@@ -245,13 +245,13 @@ inline void append_record(const Record& record, std::string& out) {
 // Parses the first record in `bytes` and advances `bytes` past it. An incomplete record is left in
 // `bytes`. The views in `record` point into the same memory as `bytes`.
 [[nodiscard]] inline ParseStatus take_record(std::string_view& bytes, Record& record) {
-  std::string_view rest = bytes;
-  const auto size = take_varint(rest);
+  std::string_view after_size_prefix = bytes;
+  const auto size = take_varint(after_size_prefix);
   if (!size) return bytes.size() < 10 ? ParseStatus::kIncomplete : ParseStatus::kDamaged;
   if (*size == 0 || *size > kMaxRecordSizeBytes) return ParseStatus::kDamaged;
-  if (rest.size() < *size) return ParseStatus::kIncomplete;
-  const ParseStatus status = detail::parse_record(rest.substr(0, *size), record);
-  bytes = rest.substr(*size);
+  if (after_size_prefix.size() < *size) return ParseStatus::kIncomplete;
+  const ParseStatus status = detail::parse_record(after_size_prefix.substr(0, *size), record);
+  bytes = after_size_prefix.substr(*size);
   return status;
 }
 
@@ -303,17 +303,17 @@ using StreamPart = std::vector<std::string_view>;
 // Returns the command that recreates a consumer of a stream's consumer group.
 [[nodiscard]] inline StreamPart make_stream_consumer_part(std::string_view group,
                                                           std::string_view consumer,
-                                                          std::string_view seen_ms,
-                                                          std::string_view active_ms) {
-  return {"XGROUP", "CREATECONSUMER", group, consumer, seen_ms, active_ms};
+                                                          std::string_view seen_at_ms,
+                                                          std::string_view active_at_ms) {
+  return {"XGROUP", "CREATECONSUMER", group, consumer, seen_at_ms, active_at_ms};
 }
 [[nodiscard]] inline StreamPart make_pending_entry_part(std::string_view group,
                                                         std::string_view consumer,
                                                         std::string_view id,
-                                                        std::string_view delivered_ms,
+                                                        std::string_view delivered_at_ms,
                                                         std::string_view delivery_count) {
-  return {"XCLAIM",     group,        consumer,       "0",     id,      "TIME",
-          delivered_ms, "RETRYCOUNT", delivery_count, "FORCE", "JUSTID"};
+  return {"XCLAIM",        group,        consumer,       "0",     id,      "TIME",
+          delivered_at_ms, "RETRYCOUNT", delivery_count, "FORCE", "JUSTID"};
 }
 
 [[nodiscard]] inline std::string serialize_stream_part(const StreamPart& part) {
@@ -326,12 +326,12 @@ using StreamPart = std::vector<std::string_view>;
 // Parses a serialized StreamPart. The result points into `bytes`. Returns nullopt if `bytes` is
 // damaged.
 [[nodiscard]] inline std::optional<StreamPart> parse_stream_part(std::string_view bytes) {
-  constexpr std::size_t kMinArguments = 4;
-  const auto count = take_varint(bytes);
-  if (!count || *count < kMinArguments || *count > bytes.size()) return std::nullopt;
+  constexpr std::size_t kMinWordCount = 4;
+  const auto word_count = take_varint(bytes);
+  if (!word_count || *word_count < kMinWordCount || *word_count > bytes.size()) return std::nullopt;
   StreamPart part;
-  part.reserve(*count);
-  for (std::uint64_t i = 0; i < *count; ++i) {
+  part.reserve(*word_count);
+  for (std::uint64_t i = 0; i < *word_count; ++i) {
     const auto size = take_varint(bytes);
     if (!size || *size > bytes.size()) return std::nullopt;
     part.push_back(bytes.substr(0, *size));
@@ -387,11 +387,11 @@ struct Element {
 };
 
 // Appends the header that precedes the elements in a record. `first_element_index` is how many elements of the
-// collection were in earlier records. `total` is the size of the collection, or 0 if unknown.
-inline void append_elements_header(std::uint64_t first_element_index, std::uint64_t total,
+// collection were in earlier records. `total_elements` is the size of the collection, or 0 if unknown.
+inline void append_elements_header(std::uint64_t first_element_index, std::uint64_t total_elements,
                                    std::string& out) {
   append_varint(first_element_index, out);
-  append_varint(total, out);
+  append_varint(total_elements, out);
 }
 
 inline void append_element(RecordType type, const Element& element, std::string& out) {
@@ -410,7 +410,7 @@ class Unpacker {
   explicit Unpacker(std::string_view packed, std::uint64_t max_reads = ~std::uint64_t{0})
       : unread_bytes_(packed), max_reads_(max_reads) {}
   // Returns how often read_bytes() was called, as a measure of work.
-  [[nodiscard]] std::uint64_t number_of_reads() const { return number_of_reads_; }
+  [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
   [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   void mark_damaged() { is_damaged_ = true; }
@@ -418,7 +418,7 @@ class Unpacker {
   // Consumes and returns the next `size` bytes. On failure, returns "" and marks the input as
   // damaged.
   [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++number_of_reads_ > max_reads_;
+    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++read_count_ > max_reads_;
     if (is_damaged_) return {};
     const std::string_view bytes = unread_bytes_.substr(0, size);
     unread_bytes_.remove_prefix(size);
@@ -443,9 +443,9 @@ class Unpacker {
 
  private:
   std::string_view unread_bytes_;
-  // Limits the work of parsing. The input is treated as damaged if `number_of_reads_` exceeds this.
+  // Limits the work of parsing. The input is treated as damaged if `read_count_` exceeds this.
   std::uint64_t max_reads_;
-  std::uint64_t number_of_reads_ = 0;
+  std::uint64_t read_count_ = 0;
   bool is_damaged_ = false;
 };
 
@@ -533,9 +533,9 @@ inline void add_to_record_stats(const Record& record, RecordStats& stats) {
     RecordSource& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   RecordStats stats;
   for (Record record;;) {
-    const Result<bool> more = source.next(record);
-    if (!more) return more.error();
-    if (!*more) return stats;
+    const Result<bool> has_record = source.next(record);
+    if (!has_record) return has_record.error();
+    if (!*has_record) return stats;
     add_to_record_stats(record, stats);
     if (on_record) on_record(stats.key_count);
   }

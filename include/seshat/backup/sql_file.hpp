@@ -43,9 +43,9 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
                                                    std::string_view contents) {
   constexpr std::size_t kBlockBytes = 512;
   std::string member(kBlockBytes, '\0');
-  const auto put_octal = [&](std::size_t at, std::size_t digits, std::uint64_t number) {
-    for (std::size_t i = digits; i-- > 0; number /= 8)
-      member[at + i] = static_cast<char>('0' + number % 8);
+  const auto put_octal = [&](std::size_t offset, std::size_t digit_count, std::uint64_t number) {
+    for (std::size_t i = digit_count; i-- > 0; number /= 8)
+      member[offset + i] = static_cast<char>('0' + number % 8);
   };
   member.replace(0, name.size(), name);
   put_octal(100, 7, 0600);  // file mode
@@ -55,43 +55,43 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
   put_octal(136, 11, 1);                // modification time
   member.replace(148, 9, "        0");  // blank checksum field, then type '0': a regular file
   member.replace(257, 8, std::string_view("ustar\00000", 8));
-  std::uint64_t sum = 0;
-  for (const char c : member) sum += static_cast<unsigned char>(c);
-  put_octal(148, 7, sum);
+  std::uint64_t header_checksum = 0;
+  for (const char c : member) header_checksum += static_cast<unsigned char>(c);
+  put_octal(148, 7, header_checksum);
   member += contents;
   member.resize((member.size() + kBlockBytes - 1) / kBlockBytes * kBlockBytes);
   return member;
 }
 
 // Returns the fixed-size trailer of an SQL backup file. The trailer holds the file's checksum and
-// the time of the matching key-value backup (`key_backup`).
-[[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& key_backup,
+// the time of the matching key-value backup (`kv_backup_info`).
+[[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& kv_backup_info,
                                                   std::uint32_t checksum) {
-  const std::string text = "keys taken at " + std::to_string(key_backup.taken_at_ms) +
+  const std::string text = "keys taken at " + std::to_string(kv_backup_info.taken_at_ms) +
                            " ms, crc32c " + std::to_string(checksum) + "\n";
   return encode_tar_member(kSqlTrailerFileName, text) + std::string(1024, '\0');
 }
 
 // Reads a whole SQL backup file, and passes its bytes to `write`. Returns an error if the file is
-// damaged, or does not belong to the key-value backup that `key_backup` describes.
+// damaged, or does not belong to the key-value backup that `kv_backup_info` describes.
 [[nodiscard]] inline Result<void> read_sql_file(
-    InputFile& file, const BackupInfo& key_backup,
+    InputFile& file, const BackupInfo& kv_backup_info,
     const std::function<Result<void>(std::string_view)>& write) {
-  const std::size_t trailer_bytes = sql_file_trailer(key_backup, 0).size();
+  const std::size_t trailer_bytes = sql_file_trailer(kv_backup_info, 0).size();
   std::uint32_t checksum = 0;
-  std::string bytes;
+  std::string chunk;
   for (bool is_trailer = false; !is_trailer;) {
-    const std::uint64_t left_bytes = file.size_bytes() - file.bytes_read();
-    is_trailer = left_bytes <= trailer_bytes;
-    bytes.resize(is_trailer ? left_bytes
-                            : std::min<std::uint64_t>(left_bytes - trailer_bytes, 1 << 20));
-    const Result<std::size_t> got = file.read(bytes.data(), bytes.size());
-    if (!got) return got.error();
-    if (*got != bytes.size()) return Error{file.name() + " has changed while it was read"};
-    if (!is_trailer) checksum = crc32c(bytes, checksum);
-    if (Result<void> written = write(bytes); !written) return written;
+    const std::uint64_t remaining_bytes = file.size_bytes() - file.bytes_read();
+    is_trailer = remaining_bytes <= trailer_bytes;
+    chunk.resize(is_trailer ? remaining_bytes
+                            : std::min<std::uint64_t>(remaining_bytes - trailer_bytes, 1 << 20));
+    const Result<std::size_t> read_result = file.read(chunk.data(), chunk.size());
+    if (!read_result) return read_result.error();
+    if (*read_result != chunk.size()) return Error{file.name() + " has changed while it was read"};
+    if (!is_trailer) checksum = crc32c(chunk, checksum);
+    if (Result<void> written = write(chunk); !written) return written;
   }
-  if (bytes == sql_file_trailer(key_backup, checksum)) return {};
+  if (chunk == sql_file_trailer(kv_backup_info, checksum)) return {};
   return Error{file.name() + " is damaged or incomplete, or it belongs to another backup"};
 }
 

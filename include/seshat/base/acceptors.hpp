@@ -5,7 +5,7 @@
 //
 // Use this for ports whose connections are served by gRPC or by dedicated threads, not by asio.
 //
-// Bounds:  new connections wait in the kernel's backlog while the `make_room` callback returns
+// Bounds:  new connections wait in the kernel's backlog while the `try_make_room` callback returns
 //          false, or while no file descriptor is free.
 // Threads: callbacks and io_context() handlers run on the accept thread. One owner makes all calls.
 // Needs:   asio; POSIX.
@@ -46,9 +46,9 @@ class Acceptors {
   using Protocol = asio::generic::stream_protocol;
   using Socket = Protocol::socket;
   // A callback for each accepted connection. `socket` is in blocking mode. The socket is closed
-  // when the callback returns, unless the callback calls socket.release(). `listener` is the
+  // when the callback returns, unless the callback calls socket.release(). `listener_fd` is the
   // listening file descriptor.
-  using OnAccept = std::function<void(int listener, Socket& socket)>;
+  using OnAccept = std::function<void(int listener_fd, Socket& socket)>;
 
   Acceptors() = default;
   ~Acceptors() { stop(); }
@@ -67,10 +67,10 @@ class Acceptors {
     return error ? Error{error.message()} : Result<void>();
   }
 
-  // Starts the thread that accepts connections. `make_room` is called before each connection, and
+  // Starts the thread that accepts connections. `try_make_room` is called before each connection, and
   // returns whether that connection may be accepted now.
-  void start(const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
-    can_accept_ = std::move(make_room);
+  void start(const char* thread_name, std::function<bool()> try_make_room = [] { return true; }) {
+    try_make_room_ = std::move(try_make_room);
     for (Listener& listener : listeners_) async_wait_for_connection(listener);
     thread_ = std::thread([this, thread_name] {
       name_this_thread(thread_name);
@@ -87,10 +87,10 @@ class Acceptors {
 
   // Converts the local_endpoint() or remote_endpoint() of a TCP socket to a TCP endpoint.
   [[nodiscard]] static asio::ip::tcp::endpoint to_tcp_endpoint(const Protocol::endpoint& endpoint) {
-    asio::ip::tcp::endpoint tcp;
-    if (endpoint.size() <= tcp.capacity())
-      std::memcpy(tcp.data(), endpoint.data(), endpoint.size());
-    return tcp;
+    asio::ip::tcp::endpoint tcp_endpoint;
+    if (endpoint.size() <= tcp_endpoint.capacity())
+      std::memcpy(tcp_endpoint.data(), endpoint.data(), endpoint.size());
+    return tcp_endpoint;
   }
 
  private:
@@ -111,7 +111,7 @@ class Acceptors {
 
   asio::io_context io_context_{1};
   std::list<Listener> listeners_;
-  std::function<bool()> can_accept_;
+  std::function<bool()> try_make_room_;
   std::thread thread_;
 };
 
@@ -126,10 +126,13 @@ inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, cons
   asio::error_code error = asio::error::host_not_found;
   asio::ip::tcp::resolver resolver(io_context_);
   std::uint16_t bound_port = 0;
-  std::list<asio::ip::tcp::endpoint> tried;
-  for (const auto& found : resolver.resolve(host, port, asio::ip::tcp::resolver::passive, error)) {
-    if (std::find(tried.begin(), tried.end(), found.endpoint()) != tried.end()) continue;
-    error = listen(tried.emplace_back(found.endpoint()), on_accept);
+  std::list<asio::ip::tcp::endpoint> tried_endpoints;
+  for (const auto& resolved_entry :
+       resolver.resolve(host, port, asio::ip::tcp::resolver::passive, error)) {
+    if (std::find(tried_endpoints.begin(), tried_endpoints.end(), resolved_entry.endpoint()) !=
+        tried_endpoints.end())
+      continue;
+    error = listen(tried_endpoints.emplace_back(resolved_entry.endpoint()), on_accept);
     if (error == asio::error::address_in_use) return Error{error.message()};
     if (error || bound_port != 0) continue;
     bound_port = to_tcp_endpoint(listeners_.back().acceptor.local_endpoint(error)).port();
@@ -160,7 +163,7 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
 inline void Acceptors::accept(Listener& listener) {
   Socket socket(io_context_);
   asio::error_code error = asio::error::no_descriptors;
-  if (can_accept_()) listener.acceptor.accept(socket, error);
+  if (try_make_room_()) listener.acceptor.accept(socket, error);
   if (!error) {
     (void)::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
     socket.native_non_blocking(false, error);  // some systems inherit O_NONBLOCK from the listener
@@ -168,8 +171,8 @@ inline void Acceptors::accept(Listener& listener) {
     return async_wait_for_connection(listener);
   }
   listener.retry_timer.expires_after(std::chrono::milliseconds(1));
-  listener.retry_timer.async_wait([this, &listener](asio::error_code aborted) {
-    if (!aborted) async_wait_for_connection(listener);
+  listener.retry_timer.async_wait([this, &listener](asio::error_code wait_error) {
+    if (!wait_error) async_wait_for_connection(listener);
   });
 }
 

@@ -32,7 +32,7 @@ namespace seshat {
 inline constexpr std::uint64_t kWorkPerLookup = 256;
 // Returns the cost of reading a row from storage, rather than from the pending writes of the
 // current log entry. A missing row costs more, because RocksDB searches all its tables.
-[[nodiscard]] constexpr std::uint64_t unchanged_row_read_cost(Lookup lookup) {
+[[nodiscard]] constexpr std::uint64_t unchanged_row_read_work(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
 // Fixed cost of writing or erasing a row. Writing the same row again in one log entry costs less.
@@ -78,26 +78,26 @@ class BudgetedRows : public Rows {
     if (!charge_work(kWorkPerLookup)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
     used_work_units_ +=
-        extra_lookup_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
+        extra_lookup_work(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
   // Charges the CPU cost of reading `bytes` bytes. Returns false if the budget is exceeded.
   [[nodiscard]] bool try_charge_work(std::uint64_t bytes) const final { return charge_work(bytes); }
   // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const OrderedMap::VisitOrSkip& visit) const final {
+                                       const OrderedMap::ScanVisitor& visit) const final {
     return rows_.scan_with_skips(from, to, visit);
   }
 
  protected:
   // Returns the additional work units that a subclass charges for a lookup.
-  [[nodiscard]] virtual std::uint64_t extra_lookup_cost(std::string_view /*key*/,
+  [[nodiscard]] virtual std::uint64_t extra_lookup_work(std::string_view /*key*/,
                                                         Lookup /*lookup*/) const {
     return 0;
   }
   // Charges one work unit per byte. Returns false if the budget is exceeded.
-  bool charge_work(std::uint64_t bytes) const {
-    used_work_units_ += bytes;
+  bool charge_work(std::uint64_t work_units) const {
+    used_work_units_ += work_units;
     if (used_work_units_ > budget_.max_work_units) is_over_budget_ = true;
     return !is_over_budget_;
   }
@@ -116,17 +116,17 @@ class BudgetedMap final : public BudgetedRows<const OrderedMap> {
       : BudgetedRows(map, {.max_work_units = max_work_units}) {}
 
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
-                                const VisitRow& visit) const override {
-    const Lookup lookup = rows_.get_many(keys, [&](Lookup found, std::string_view value) {
+                                const LookupVisitor& visit) const override {
+    const Lookup lookup = rows_.get_many(keys, [&](Lookup row_lookup, std::string_view value) {
       const bool may_continue = charge_work(kWorkPerLookup);
       used_work_units_ += value.size();
-      return may_continue && visit(found, value);
+      return may_continue && visit(row_lookup, value);
     });
     return is_over_budget_ ? Lookup::kNotInMemory : lookup;
   }
   [[nodiscard]] Lookup scan_with_tombstone_limit(
-      std::string_view from, std::string_view to, const VisitOrSkip& visit,
-      const OnTombstoneRun& on_tombstone_run) const override {
+      std::string_view from, std::string_view to, const ScanVisitor& visit,
+      const TombstoneRunCallback& on_tombstone_run) const override {
     return rows_.scan_with_tombstone_limit(from, to, visit, on_tombstone_run);
   }
 };
@@ -156,23 +156,23 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   [[nodiscard]] std::uint64_t changed_value_bytes() const { return changed_value_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    const auto [changed, is_first] = changed_row_sizes_.try_emplace(hash_row_key(key));
-    std::size_t& size_bytes = changed->second;
-    (void)charge_work(is_first ? kWorkPerChangedRow + value.size()
-                               : kWorkPerLookup + value.size() / 4);
-    if (is_first) charge_row_overhead(key);
+    const auto [changed_row, is_first_change] = changed_row_sizes_.try_emplace(hash_row_key(key));
+    std::size_t& recorded_value_bytes = changed_row->second;
+    (void)charge_work(is_first_change ? kWorkPerChangedRow + value.size()
+                                      : kWorkPerLookup + value.size() / 4);
+    if (is_first_change) charge_row_overhead(key);
     changed_value_bytes_ += value.size();
-    changed_value_bytes_ -= size_bytes;
-    size_bytes = value.size();
+    changed_value_bytes_ -= recorded_value_bytes;
+    recorded_value_bytes = value.size();
     // Skip the write once the budget is exceeded. The log entry's changes will be discarded anyway,
     // and buffering them could take much memory.
     if (check_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto changed = changed_row_sizes_.find(hash_row_key(key));
-        changed != changed_row_sizes_.end()) {
-      changed_value_bytes_ -= changed->second;
-      changed_row_sizes_.erase(changed);
+    if (const auto changed_row = changed_row_sizes_.find(hash_row_key(key));
+        changed_row != changed_row_sizes_.end()) {
+      changed_value_bytes_ -= changed_row->second;
+      changed_row_sizes_.erase(changed_row);
     }
     (void)charge_work(kWorkPerChangedRow);
     charge_row_overhead(key);
@@ -185,9 +185,9 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   }
 
  private:
-  [[nodiscard]] std::uint64_t extra_lookup_cost(std::string_view key,
+  [[nodiscard]] std::uint64_t extra_lookup_work(std::string_view key,
                                                 Lookup lookup) const override {
-    return changed_row_sizes_.contains(hash_row_key(key)) ? 0 : unchanged_row_read_cost(lookup);
+    return changed_row_sizes_.contains(hash_row_key(key)) ? 0 : unchanged_row_read_work(lookup);
   }
   // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows are charged only
   // once, so a weak hash would let clients evade the memory limit. The seed is fixed, so that all

@@ -66,10 +66,10 @@ template <class Number>
   return number;
 }
 
-// Appends `number` in lower-case hexadecimal. `digits` is the width, at most 16. A longer number
+// Appends `number` in lower-case hexadecimal. `digit_count` is the width, at most 16. A longer number
 // loses its leading digits.
-inline void append_hex(std::string& out, std::uint64_t number, int digits) {
-  while (digits > 0) out += "0123456789abcdef"[number >> (4 * --digits) & 15];
+inline void append_hex(std::string& out, std::uint64_t number, int digit_count) {
+  while (digit_count > 0) out += "0123456789abcdef"[number >> (4 * --digit_count) & 15];
 }
 // Returns `number` as 16 hexadecimal digits.
 [[nodiscard]] inline std::string to_padded_hex(std::uint64_t number) {
@@ -85,8 +85,9 @@ inline void append_quoted_string(std::string& out, std::string_view text) {
   out += '"';
   for (const char c : text) {
     const auto code = static_cast<unsigned char>(c);
-    if (const std::size_t at = kCharsToEscape.find(c); at != std::string_view::npos) {
-      out += {'\\', kEscapeLetters[at]};
+    if (const std::size_t escape_index = kCharsToEscape.find(c);
+        escape_index != std::string_view::npos) {
+      out += {'\\', kEscapeLetters[escape_index]};
     } else if (code >= 0x20 && code < 0x7F) {
       out += c;
     } else {

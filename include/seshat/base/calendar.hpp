@@ -20,9 +20,9 @@ namespace seshat {
 // Formats a Unix time in ISO 8601, such as "2027-01-31T13:05:00.250000Z".
 [[nodiscard]] inline std::string format_iso_time(std::uint64_t time_us) {
   const auto secs = static_cast<std::time_t>(time_us / 1'000'000);
-  std::tm parts{};
+  std::tm utc_time{};
   std::string text(32, '\0');
-  text.resize(std::strftime(text.data(), text.size(), "%FT%T.", ::gmtime_r(&secs, &parts)));
+  text.resize(std::strftime(text.data(), text.size(), "%FT%T.", ::gmtime_r(&secs, &utc_time)));
   return text + std::to_string(1'000'000 + time_us % 1'000'000).substr(1) + "Z";
 }
 
@@ -35,40 +35,44 @@ namespace seshat {
     return parse_number<std::uint64_t>(std::string(text).append(16 - text.size(), '0'));
   }
   bool ok = true;
-  const auto skip = [&](std::string_view part) {
-    const bool is_present = text.starts_with(part);
-    if (is_present) text.remove_prefix(part.size());
+  const auto try_skip = [&](std::string_view prefix) {
+    const bool is_present = text.starts_with(prefix);
+    if (is_present) text.remove_prefix(prefix.size());
     return is_present;
   };
-  const auto has_digit = [&] { return !text.empty() && text[0] >= '0' && text[0] <= '9'; };
-  const auto take = [&](std::size_t digits, unsigned max_value) {
-    const unsigned number = parse_number<unsigned>(text.substr(0, digits)).value_or(max_value + 1);
-    ok = ok && text.size() >= digits && number <= max_value;
-    text.remove_prefix(std::min(digits, text.size()));
+  const auto starts_with_digit = [&] { return !text.empty() && text[0] >= '0' && text[0] <= '9'; };
+  const auto take_number = [&](std::size_t digit_count, unsigned max_value) {
+    const unsigned number =
+        parse_number<unsigned>(text.substr(0, digit_count)).value_or(max_value + 1);
+    ok = ok && text.size() >= digit_count && number <= max_value;
+    text.remove_prefix(std::min(digit_count, text.size()));
     return number;
   };
-  const auto take_minutes_or_seconds = [&] { return skip(":") || has_digit() ? take(2, 59) : 0; };
-  const std::chrono::year year(static_cast<int>(take(4, 9999)));
-  const std::chrono::month month(skip("-") ? take(2, 12) : 0);
+  const auto take_minutes_or_seconds = [&] {
+    return try_skip(":") || starts_with_digit() ? take_number(2, 59) : 0;
+  };
+  const std::chrono::year year(static_cast<int>(take_number(4, 9999)));
+  const std::chrono::month month(try_skip("-") ? take_number(2, 12) : 0);
   const std::chrono::year_month_day date(year, month,
-                                         std::chrono::day(skip("-") ? take(2, 31) : 0));
+                                         std::chrono::day(try_skip("-") ? take_number(2, 31) : 0));
   if (!date.ok()) return std::nullopt;
-  std::int64_t secs = skip("T") || skip(" ") ? take(2, 23) : 0;
+  std::int64_t secs = try_skip("T") || try_skip(" ") ? take_number(2, 23) : 0;
   for (int i = 0; i < 2; ++i) secs = 60 * secs + take_minutes_or_seconds();
-  std::uint64_t us = 0;
-  if (skip(".")) {
-    for (std::uint64_t unit = 100'000; has_digit(); unit /= 10) us += unit * take(1, 9);
+  std::uint64_t fraction_us = 0;
+  if (try_skip(".")) {
+    for (std::uint64_t digit_weight_us = 100'000; starts_with_digit(); digit_weight_us /= 10)
+      fraction_us += digit_weight_us * take_number(1, 9);
   }
-  skip(" ");
-  if (const bool is_east = skip("+"); is_east || skip("-")) {
-    const std::int64_t hours = take(2, 15);
-    secs += (is_east ? -60 : 60) * (60 * hours + take_minutes_or_seconds());
-  } else if (!skip("Z")) {
-    skip("UTC");
+  try_skip(" ");
+  if (const bool is_east_of_utc = try_skip("+"); is_east_of_utc || try_skip("-")) {
+    const std::int64_t zone_offset_hours = take_number(2, 15);
+    secs += (is_east_of_utc ? -60 : 60) * (60 * zone_offset_hours + take_minutes_or_seconds());
+  } else if (!try_skip("Z")) {
+    try_skip("UTC");
   }
   secs += std::int64_t{86'400} * std::chrono::sys_days(date).time_since_epoch().count();
   if (!ok || !text.empty() || secs < 0) return std::nullopt;
-  return static_cast<std::uint64_t>(secs) * 1'000'000 + us;
+  return static_cast<std::uint64_t>(secs) * 1'000'000 + fraction_us;
 }
 
 }  // namespace seshat

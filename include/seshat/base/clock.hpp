@@ -15,8 +15,8 @@
 
 namespace seshat {
 
-[[nodiscard]] constexpr std::uint64_t to_us(std::chrono::nanoseconds time) {
-  return static_cast<std::uint64_t>(time.count() / 1000);
+[[nodiscard]] constexpr std::uint64_t to_us(std::chrono::nanoseconds duration) {
+  return static_cast<std::uint64_t>(duration.count() / 1000);
 }
 
 // A monotonic millisecond clock that keeps running while the machine sleeps.

@@ -32,22 +32,22 @@ namespace crc_detail {
 
 // Lookup tables for processing eight bytes at a time ("slicing by 8"). Table i has the CRC of each
 // byte value followed by i zero bytes.
-template <class Sum>
-using Tables = std::array<std::array<Sum, 256>, 8>;
+template <class Crc>
+using Tables = std::array<std::array<Crc, 256>, 8>;
 
 // Builds the lookup tables for `polynomial`, which is given with its bits reversed.
-template <class Sum>
-constexpr Tables<Sum> make_tables(Sum polynomial) {
-  Tables<Sum> tables{};
+template <class Crc>
+constexpr Tables<Crc> make_tables(Crc polynomial) {
+  Tables<Crc> tables{};
   for (std::size_t byte = 0; byte < 256; ++byte) {
-    Sum sum = static_cast<Sum>(byte);
-    for (int bit = 0; bit < 8; ++bit) sum = sum >> 1 ^ ((sum & 1) != 0 ? polynomial : 0);
-    tables[0][byte] = sum;
+    Crc crc = static_cast<Crc>(byte);
+    for (int bit = 0; bit < 8; ++bit) crc = crc >> 1 ^ ((crc & 1) != 0 ? polynomial : 0);
+    tables[0][byte] = crc;
   }
   for (std::size_t i = 1; i < tables.size(); ++i) {
     for (std::size_t byte = 0; byte < 256; ++byte) {
-      const Sum sum = tables[i - 1][byte];
-      tables[i][byte] = sum >> 8 ^ tables[0][sum & 0xff];
+      const Crc crc = tables[i - 1][byte];
+      tables[i][byte] = crc >> 8 ^ tables[0][crc & 0xff];
     }
   }
   return tables;
@@ -57,22 +57,22 @@ inline constexpr Tables<std::uint32_t> kCrc32cTables = make_tables<std::uint32_t
 inline constexpr Tables<std::uint64_t> kCrc64Tables =
     make_tables<std::uint64_t>(0x95ac9329ac4bc9b5);
 
-template <class Sum>
-Sum update_crc(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
+template <class Crc>
+Crc update_crc(std::string_view bytes, Crc crc, const Tables<Crc>& tables) {
   const auto byte_at = [&](std::size_t i) {
     return std::uint64_t{static_cast<unsigned char>(bytes[i])};
   };
   for (; bytes.size() >= 8; bytes.remove_prefix(8)) {
-    const std::uint64_t previous_crc = sum;
-    sum = 0;
+    const std::uint64_t previous_crc = crc;
+    crc = 0;
     for (std::size_t i = 0; i < 8; ++i) {
-      sum ^= tables[7 - i][(previous_crc >> (8 * i) ^ byte_at(i)) & 0xff];
+      crc ^= tables[7 - i][(previous_crc >> (8 * i) ^ byte_at(i)) & 0xff];
     }
   }
   for (std::size_t i = 0; i < bytes.size(); ++i) {
-    sum = sum >> 8 ^ tables[0][(sum ^ byte_at(i)) & 0xff];
+    crc = crc >> 8 ^ tables[0][(crc ^ byte_at(i)) & 0xff];
   }
-  return sum;
+  return crc;
 }
 
 }  // namespace crc_detail

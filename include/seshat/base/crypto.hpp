@@ -42,15 +42,17 @@ template <std::size_t kWords>
   return digest_to_hex(sha256(bytes));
 }
 
-// Returns whether `given` equals `secret`. The running time depends only on the length of `given`,
+// Returns whether `candidate` equals `secret`. The running time depends only on the length of `candidate`,
 // so it reveals nothing about the secret.
-[[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view secret) {
-  std::size_t difference = given.size() ^ secret.size();
+[[nodiscard]] inline bool constant_time_equals(std::string_view candidate,
+                                               std::string_view secret) {
+  std::size_t difference = candidate.size() ^ secret.size();
   const std::string_view padded_secret = secret.empty() ? std::string_view("\0", 1) : secret;
-  std::size_t at = 0;
-  for (const char byte : given) {
-    difference |= static_cast<unsigned char>(byte) ^ static_cast<unsigned char>(padded_secret[at]);
-    at = at + 1 == padded_secret.size() ? 0 : at + 1;
+  std::size_t secret_index = 0;
+  for (const char byte : candidate) {
+    difference |=
+        static_cast<unsigned char>(byte) ^ static_cast<unsigned char>(padded_secret[secret_index]);
+    secret_index = secret_index + 1 == padded_secret.size() ? 0 : secret_index + 1;
   }
   return difference == 0;
 }
@@ -81,21 +83,21 @@ inline void process_block(std::string_view block, Sha1& state) {
   }
   auto [a, b, c, d, e] = state;
   for (std::size_t i = 0; i < words.size(); ++i) {
-    std::uint32_t mixed = b ^ c ^ d;
-    std::uint32_t constant = i < 40 ? 0x6ed9eba1 : 0xca62c1d6;
+    std::uint32_t round_function = b ^ c ^ d;
+    std::uint32_t round_constant = i < 40 ? 0x6ed9eba1 : 0xca62c1d6;
     if (i < 20) {
-      mixed = (b & c) | (~b & d);
-      constant = 0x5a827999;
+      round_function = (b & c) | (~b & d);
+      round_constant = 0x5a827999;
     } else if (i >= 40 && i < 60) {
-      mixed = (b & c) | (b & d) | (c & d);
-      constant = 0x8f1bbcdc;
+      round_function = (b & c) | (b & d) | (c & d);
+      round_constant = 0x8f1bbcdc;
     }
-    const std::uint32_t next = std::rotl(a, 5) + mixed + e + constant + words[i];
+    const std::uint32_t next_a = std::rotl(a, 5) + round_function + e + round_constant + words[i];
     e = d;
     d = c;
     c = std::rotl(b, 30);
     b = a;
-    a = next;
+    a = next_a;
   }
   state = {state[0] + a, state[1] + b, state[2] + c, state[3] + d, state[4] + e};
 }
@@ -122,21 +124,21 @@ inline void process_block(std::string_view block, Sha256& state) {
   }
   auto [a, b, c, d, e, f, g, h] = state;
   for (std::size_t i = 0; i < words.size(); ++i) {
-    const std::uint32_t first = h + (std::rotr(e, 6) ^ std::rotr(e, 11) ^ std::rotr(e, 25)) +
-                                ((e & f) ^ (~e & g)) + kSha256RoundConstants[i] + words[i];
-    const std::uint32_t second =
+    const std::uint32_t t1 = h + (std::rotr(e, 6) ^ std::rotr(e, 11) ^ std::rotr(e, 25)) +
+                             ((e & f) ^ (~e & g)) + kSha256RoundConstants[i] + words[i];
+    const std::uint32_t t2 =
         (std::rotr(a, 2) ^ std::rotr(a, 13) ^ std::rotr(a, 22)) + ((a & b) ^ (a & c) ^ (b & c));
     h = g;
     g = f;
     f = e;
-    e = d + first;
+    e = d + t1;
     d = c;
     c = b;
     b = a;
-    a = first + second;
+    a = t1 + t2;
   }
-  const Sha256 added = {a, b, c, d, e, f, g, h};
-  for (std::size_t i = 0; i < state.size(); ++i) state[i] += added[i];
+  const Sha256 working_variables = {a, b, c, d, e, f, g, h};
+  for (std::size_t i = 0; i < state.size(); ++i) state[i] += working_variables[i];
 }
 
 // Hashes `bytes`, starting from `state`. The input is padded with a 1 bit, zeros, and its length in
@@ -144,16 +146,16 @@ inline void process_block(std::string_view block, Sha256& state) {
 template <class State>
 State pad_and_hash(std::string_view bytes, State state) {
   constexpr std::size_t kLengthFieldBytes = 8;
-  std::string_view rest = bytes;
-  for (; rest.size() >= kBlockBytes; rest.remove_prefix(kBlockBytes)) {
-    process_block(rest.substr(0, kBlockBytes), state);
+  std::string_view unhashed_bytes = bytes;
+  for (; unhashed_bytes.size() >= kBlockBytes; unhashed_bytes.remove_prefix(kBlockBytes)) {
+    process_block(unhashed_bytes.substr(0, kBlockBytes), state);
   }
-  std::string last(rest);
-  last += '\x80';
-  while (last.size() % kBlockBytes != kBlockBytes - kLengthFieldBytes) last += '\0';
-  append_big_endian(last, std::uint64_t{bytes.size()} * 8, kLengthFieldBytes);
-  for (std::size_t i = 0; i < last.size(); i += kBlockBytes) {
-    process_block(std::string_view(last).substr(i, kBlockBytes), state);
+  std::string padded_tail(unhashed_bytes);
+  padded_tail += '\x80';
+  while (padded_tail.size() % kBlockBytes != kBlockBytes - kLengthFieldBytes) padded_tail += '\0';
+  append_big_endian(padded_tail, std::uint64_t{bytes.size()} * 8, kLengthFieldBytes);
+  for (std::size_t i = 0; i < padded_tail.size(); i += kBlockBytes) {
+    process_block(std::string_view(padded_tail).substr(i, kBlockBytes), state);
   }
   return state;
 }

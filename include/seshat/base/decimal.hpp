@@ -67,8 +67,9 @@ class Decimal {
 inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_view digits,
                                                                   int exponent) {
   FixedPoint units = 0;
-  const std::size_t point = std::min(digits.find('.'), digits.size());
-  int place = kDecimalPlaces + exponent + static_cast<int>(point);  // next digit: 10^(place - 1)
+  const std::size_t point_index = std::min(digits.find('.'), digits.size());
+  int place =
+      kDecimalPlaces + exponent + static_cast<int>(point_index);  // next digit: 10^(place - 1)
   for (const char c : digits) {
     if (c == '.') continue;
     --place;
@@ -88,40 +89,48 @@ inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_vi
 }
 
 inline std::optional<Decimal> Decimal::parse(std::string_view text) {
-  std::string_view rest = text;
-  const bool negative = rest.starts_with('-');
-  if (negative || rest.starts_with('+')) rest.remove_prefix(1);
-  if (rest.empty() || rest.front() == '-' || rest.front() == '+') return std::nullopt;
-  const bool is_hex = rest.starts_with("0x") || rest.starts_with("0X");
-  if (is_hex) rest.remove_prefix(2);
-  if (rest.empty() || rest.front() == '-') return std::nullopt;
+  std::string_view unsigned_text = text;
+  const bool is_negative = unsigned_text.starts_with('-');
+  if (is_negative || unsigned_text.starts_with('+')) unsigned_text.remove_prefix(1);
+  if (unsigned_text.empty() || unsigned_text.front() == '-' || unsigned_text.front() == '+')
+    return std::nullopt;
+  const bool is_hex = unsigned_text.starts_with("0x") || unsigned_text.starts_with("0X");
+  if (is_hex) unsigned_text.remove_prefix(2);
+  if (unsigned_text.empty() || unsigned_text.front() == '-') return std::nullopt;
   Decimal decimal;
-  const auto [end, error] = read_double(rest, decimal.double_value_, is_hex);
-  if (error == std::errc::invalid_argument || end != rest.data() + rest.size()) return std::nullopt;
+  const auto [end, error] = read_double(unsigned_text, decimal.double_value_, is_hex);
+  if (error == std::errc::invalid_argument || end != unsigned_text.data() + unsigned_text.size())
+    return std::nullopt;
   if (error == std::errc::result_out_of_range) {
-    const std::size_t power = rest.find_first_of("eEpP");
-    if (power == rest.npos || !rest.substr(power + 1).starts_with('-')) return std::nullopt;
+    const std::size_t exponent_marker_at = unsigned_text.find_first_of("eEpP");
+    if (exponent_marker_at == unsigned_text.npos ||
+        !unsigned_text.substr(exponent_marker_at + 1).starts_with('-'))
+      return std::nullopt;
     decimal.double_value_ = 0;  // too small for a double
   }
   if (std::isnan(decimal.double_value_)) return std::nullopt;
   decimal.has_fixed_point_value_ = !is_hex && decimal.double_value_ < kFixedPointMagnitudeLimit;
   if (decimal.has_fixed_point_value_) {
-    const std::size_t e = std::min({rest.find('e'), rest.find('E'), rest.size()});
+    const std::size_t e =
+        std::min({unsigned_text.find('e'), unsigned_text.find('E'), unsigned_text.size()});
     int exponent = 0;
-    if (e < rest.size()) {
-      std::string_view power = rest.substr(e + 1);
-      if (power.starts_with('+')) power.remove_prefix(1);
+    if (e < unsigned_text.size()) {
+      std::string_view exponent_text = unsigned_text.substr(e + 1);
+      if (exponent_text.starts_with('+')) exponent_text.remove_prefix(1);
       decimal.has_exponent_overflow_ =
-          std::from_chars(power.data(), power.data() + power.size(), exponent).ec != std::errc();
+          std::from_chars(exponent_text.data(), exponent_text.data() + exponent_text.size(),
+                          exponent)
+              .ec != std::errc();
     }
-    const bool is_huge = exponent < -400 || exponent > 400;
-    if (is_huge && decimal.double_value_ != 0) decimal.has_exponent_overflow_ = true;
+    const bool has_huge_exponent = exponent < -400 || exponent > 400;
+    if (has_huge_exponent && decimal.double_value_ != 0) decimal.has_exponent_overflow_ = true;
     const std::optional<FixedPoint> units =
-        is_huge ? std::optional<FixedPoint>(0) : to_fixed_point(rest.substr(0, e), exponent);
+        has_huge_exponent ? std::optional<FixedPoint>(0)
+                          : to_fixed_point(unsigned_text.substr(0, e), exponent);
     decimal.has_fixed_point_value_ = units.has_value();
     decimal.fixed_point_value_ = units.value_or(0);
   }
-  if (negative) {
+  if (is_negative) {
     decimal.fixed_point_value_ = -decimal.fixed_point_value_;
     decimal.double_value_ = -decimal.double_value_;
   }
@@ -146,14 +155,15 @@ inline std::string Decimal::to_string() const {
                                             double_value_, std::chars_format::fixed);
     return {buffer.data(), end};
   }
-  FixedPoint remaining = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
+  FixedPoint remaining_units = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
   std::string digits;  // the output, built in reverse order
-  for (int place = 0; place <= kDecimalPlaces || remaining > 0; ++place, remaining /= 10) {
+  for (int place = 0; place <= kDecimalPlaces || remaining_units > 0;
+       ++place, remaining_units /= 10) {
     if (place == kDecimalPlaces) digits += '.';
-    digits += static_cast<char>('0' + static_cast<int>(remaining % 10));
+    digits += static_cast<char>('0' + static_cast<int>(remaining_units % 10));
   }
-  const std::size_t last = digits.find_first_not_of('0');
-  digits.erase(0, digits[last] == '.' ? last + 1 : last);
+  const std::size_t first_nonzero_at = digits.find_first_not_of('0');
+  digits.erase(0, digits[first_nonzero_at] == '.' ? first_nonzero_at + 1 : first_nonzero_at);
   if (fixed_point_value_ < 0) digits += '-';
   std::reverse(digits.begin(), digits.end());
   return digits;

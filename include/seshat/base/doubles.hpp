@@ -27,24 +27,26 @@ namespace seshat {
 // accepts more than std::from_chars: leading spaces, a plus sign and "0x".
 [[nodiscard]] inline std::from_chars_result read_double_by_strtod(std::string_view text,
                                                                   double& number, bool is_hex) {
-  static const locale_t kLocale = ::newlocale(LC_ALL_MASK, "C", nullptr);
+  static const locale_t kCLocale = ::newlocale(LC_ALL_MASK, "C", nullptr);
   const std::size_t sign_length = text.starts_with('-') ? 1 : 0;
-  const std::string_view rest = text.substr(sign_length);
-  const std::size_t start =
-      rest.find_first_of(is_hex ? "iInN.0123456789abcdefABCDEF" : "iInN.0123456789");
-  if (start != 0) return {text.data(), std::errc::invalid_argument};
-  const bool is_inf_or_nan = std::string_view("iInN").find(rest.front()) != std::string_view::npos;
-  const std::size_t size = rest.find_first_not_of(is_inf_or_nan ? "infatyINFATY"
-                                                  : is_hex      ? ".0123456789abcdefABCDEFpP+-"
-                                                                : ".0123456789eE+-");
+  const std::string_view unsigned_text = text.substr(sign_length);
+  const std::size_t number_start =
+      unsigned_text.find_first_of(is_hex ? "iInN.0123456789abcdefABCDEF" : "iInN.0123456789");
+  if (number_start != 0) return {text.data(), std::errc::invalid_argument};
+  const bool is_inf_or_nan =
+      std::string_view("iInN").find(unsigned_text.front()) != std::string_view::npos;
+  const std::size_t number_length =
+      unsigned_text.find_first_not_of(is_inf_or_nan ? "infatyINFATY"
+                                      : is_hex      ? ".0123456789abcdefABCDEFpP+-"
+                                                    : ".0123456789eE+-");
   const std::string prefix = is_hex && !is_inf_or_nan ? "0x" : "";
-  const std::string digits = prefix + std::string(rest.substr(0, size));
+  const std::string strtod_input = prefix + std::string(unsigned_text.substr(0, number_length));
   char* end = nullptr;
   errno = 0;
-  const double magnitude = ::strtod_l(digits.c_str(), &end, kLocale);
-  const auto parsed_length = static_cast<std::size_t>(end - digits.c_str());
+  const double magnitude = ::strtod_l(strtod_input.c_str(), &end, kCLocale);
+  const auto parsed_length = static_cast<std::size_t>(end - strtod_input.c_str());
   if (parsed_length <= prefix.size()) return {text.data(), std::errc::invalid_argument};
-  const char* const parsed_end = rest.data() + (parsed_length - prefix.size());
+  const char* const parsed_end = unsigned_text.data() + (parsed_length - prefix.size());
   if (errno == ERANGE && (magnitude == 0 || std::isinf(magnitude))) {
     return {parsed_end, std::errc::result_out_of_range};
   }

@@ -77,44 +77,45 @@ constexpr char fold_case(char c, CaseSensitivity letter_case) {
   return letter_case == CaseSensitivity::kInsensitive ? to_lower(c) : c;
 }
 
-// Returns whether `c` is in a character set such as [a-z]. `at` must point just after the '[', and
+// Returns whether `c` is in a character set such as [a-z]. `pattern_index` must point just after the '[', and
 // is moved past the ']'. A set without ']' extends to the end of the pattern.
-constexpr bool char_class_matches(std::string_view pattern, std::size_t& at, char c,
+constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern_index, char c,
                                   CaseSensitivity letter_case) {
-  const bool negated = at < pattern.size() && pattern[at] == '^';
-  if (negated) ++at;
-  bool found = false;
-  while (at < pattern.size() && pattern[at] != ']') {
-    const bool escaped = pattern[at] == '\\' && at + 1 < pattern.size();
-    if (escaped) ++at;
-    char low = fold_case(pattern[at++], letter_case);
+  const bool is_negated = pattern_index < pattern.size() && pattern[pattern_index] == '^';
+  if (is_negated) ++pattern_index;
+  bool is_in_class = false;
+  while (pattern_index < pattern.size() && pattern[pattern_index] != ']') {
+    const bool is_escaped = pattern[pattern_index] == '\\' && pattern_index + 1 < pattern.size();
+    if (is_escaped) ++pattern_index;
+    char low = fold_case(pattern[pattern_index++], letter_case);
     char high = low;
-    if (!escaped && at + 1 < pattern.size() && pattern[at] == '-') {
-      high = fold_case(pattern[at + 1], letter_case);
-      at += 2;
+    if (!is_escaped && pattern_index + 1 < pattern.size() && pattern[pattern_index] == '-') {
+      high = fold_case(pattern[pattern_index + 1], letter_case);
+      pattern_index += 2;
     }
     if (low > high) std::swap(low, high);
-    found = found || (low <= c && c <= high);
+    is_in_class = is_in_class || (low <= c && c <= high);
   }
-  if (at < pattern.size()) ++at;
-  return found != negated;
+  if (pattern_index < pattern.size()) ++pattern_index;
+  return is_in_class != is_negated;
 }
 
-// Returns whether `c` matches the pattern element at `at`: '?', a [set] or a literal character.
-// Moves `at` past that element.
-constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& at, char c,
+// Returns whether `c` matches the pattern element at `pattern_index`: '?', a [set] or a literal character.
+// Moves `pattern_index` past that element.
+constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& pattern_index, char c,
                                        CaseSensitivity letter_case) {
   const char folded = fold_case(c, letter_case);
-  switch (pattern[at++]) {
+  switch (pattern[pattern_index++]) {
     case '?':
       return true;
     case '[':
-      return char_class_matches(pattern, at, folded, letter_case);
+      return char_class_matches(pattern, pattern_index, folded, letter_case);
     case '\\':
-      if (at < pattern.size()) return fold_case(pattern[at++], letter_case) == folded;
+      if (pattern_index < pattern.size())
+        return fold_case(pattern[pattern_index++], letter_case) == folded;
       return folded == '\\';
     default:
-      return fold_case(pattern[at - 1], letter_case) == folded;
+      return fold_case(pattern[pattern_index - 1], letter_case) == folded;
   }
 }
 
@@ -123,31 +124,32 @@ constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& at
 constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view text,
                                     CaseSensitivity letter_case) {
   constexpr std::size_t kNoStar = std::string_view::npos;
-  std::size_t at = 0;
-  std::size_t i = 0;
-  std::size_t after_star = kNoStar;  // pattern position after the last star seen
-  std::size_t star_match_end = 0;    // end of the text that the last star matches
+  std::size_t pattern_index = 0;
+  std::size_t text_index = 0;
+  std::size_t index_after_star = kNoStar;  // pattern position after the last star seen
+  std::size_t star_match_end = 0;          // end of the text that the last star matches
   steps_used_ += kSetupStepsPerMatch;
   while (!is_over_step_limit()) {
-    if (at < pattern.size() && pattern[at] == '*') {
-      after_star = ++at;
-      star_match_end = i;
-      if (at == pattern.size()) return true;
+    if (pattern_index < pattern.size() && pattern[pattern_index] == '*') {
+      index_after_star = ++pattern_index;
+      star_match_end = text_index;
+      if (pattern_index == pattern.size()) return true;
       ++steps_used_;
       continue;
     }
-    if (i == text.size()) return at == pattern.size();
-    const std::size_t from = at;
-    const bool is_match = at < pattern.size() &&
-                          glob_detail::pattern_element_matches(pattern, at, text[i], letter_case);
-    steps_used_ += at - from;
+    if (text_index == text.size()) return pattern_index == pattern.size();
+    const std::size_t element_start = pattern_index;
+    const bool is_match =
+        pattern_index < pattern.size() &&
+        glob_detail::pattern_element_matches(pattern, pattern_index, text[text_index], letter_case);
+    steps_used_ += pattern_index - element_start;
     if (is_match) {
-      ++i;
-    } else if (after_star == kNoStar) {
+      ++text_index;
+    } else if (index_after_star == kNoStar) {
       return false;
     } else {
-      at = after_star;
-      i = ++star_match_end;
+      pattern_index = index_after_star;
+      text_index = ++star_match_end;
     }
   }
   return false;

@@ -27,17 +27,17 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
 // `hash`.
 [[nodiscard]] constexpr std::uint64_t fnv1a(std::string_view bytes,
                                             std::uint64_t hash = kFnv1aOffsetBasis) {
-  const auto add = [&hash](char c) {
+  const auto mix_byte = [&hash](char c) {
     hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
   };
   // The loop is unrolled for speed, because every read and write hashes its key.
   for (; bytes.size() >= 4; bytes.remove_prefix(4)) {
-    add(bytes[0]);
-    add(bytes[1]);
-    add(bytes[2]);
-    add(bytes[3]);
+    mix_byte(bytes[0]);
+    mix_byte(bytes[1]);
+    mix_byte(bytes[2]);
+    mix_byte(bytes[3]);
   }
-  for (const char c : bytes) add(c);
+  for (const char c : bytes) mix_byte(c);
   return hash;
 }
 
@@ -54,35 +54,38 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   // Mixing constants: odd, and with as many 1 bits as 0 bits.
   constexpr std::uint64_t kMixingConstant1 = 0x2d358dccaa6c78a5;
   constexpr std::uint64_t kMixingConstant2 = 0x8bb84b93962eacc9;
-  const auto word_at = [](const char* at) { return load_little_endian<std::uint64_t>(at); };
-  const char* at = bytes.data();
+  const auto word_at = [](const char* address) {
+    return load_little_endian<std::uint64_t>(address);
+  };
+  const char* cursor = bytes.data();
   std::size_t bytes_left = bytes.size();
   // Mix in the size. Otherwise, inputs such as "aaaa" and "aaaaa" would have the same hash.
   hash = (hash ^ kMixingConstant2) + bytes.size() * kMixingConstant1;
   if (bytes_left > 16) {
-    using Words = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words
-    Words sum{};
-    Words weighted_sum{};
-    const auto add = [&](const char* words) {
-      sum += Words{word_at(words), word_at(words + 8)};
+    using WordPair = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words
+    WordPair sum{};
+    WordPair weighted_sum{};
+    const auto add_word_pair = [&](const char* words) {
+      sum += WordPair{word_at(words), word_at(words + 8)};
       weighted_sum += sum;
     };
-    for (; bytes_left > 64; bytes_left -= 64, at += 64)
-      add(at), add(at + 16), add(at + 32), add(at + 48);
-    for (; bytes_left > 16; bytes_left -= 16, at += 16) add(at);
+    for (; bytes_left > 64; bytes_left -= 64, cursor += 64)
+      add_word_pair(cursor), add_word_pair(cursor + 16), add_word_pair(cursor + 32),
+          add_word_pair(cursor + 48);
+    for (; bytes_left > 16; bytes_left -= 16, cursor += 16) add_word_pair(cursor);
     hash = folded_multiply(sum[0] ^ kMixingConstant1, sum[1] ^ hash);
     hash = folded_multiply(weighted_sum[0] ^ kMixingConstant1, weighted_sum[1] ^ hash);
   }
   std::uint64_t low = 0;
   std::uint64_t high = 0;
   if (bytes_left >= 8) {
-    low = word_at(at);
-    high = word_at(at + bytes_left - 8);
+    low = word_at(cursor);
+    high = word_at(cursor + bytes_left - 8);
   } else if (bytes_left >= 4) {
-    low = load_little_endian<std::uint32_t>(at);
-    high = load_little_endian<std::uint32_t>(at + bytes_left - 4);
+    low = load_little_endian<std::uint32_t>(cursor);
+    high = load_little_endian<std::uint32_t>(cursor + bytes_left - 4);
   } else {
-    low = read_big_endian({at, bytes_left});
+    low = read_big_endian({cursor, bytes_left});
   }
   return folded_multiply(low ^ kMixingConstant1, high ^ hash);
 }

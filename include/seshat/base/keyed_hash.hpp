@@ -36,20 +36,20 @@ using SipKey = std::array<std::uint64_t, 2>;
   std::uint64_t v1 = key[1] ^ 0x646f72616e646f6d;
   std::uint64_t v2 = key[0] ^ 0x6c7967656e657261;
   std::uint64_t v3 = key[1] ^ 0x7465646279746573;
-  const auto round = [&] {
+  const auto sip_round = [&] {
     v0 += v1, v1 = std::rotl(v1, 13) ^ v0, v0 = std::rotl(v0, 32);
     v2 += v3, v3 = std::rotl(v3, 16) ^ v2;
     v0 += v3, v3 = std::rotl(v3, 21) ^ v0;
     v2 += v1, v1 = std::rotl(v1, 17) ^ v2, v2 = std::rotl(v2, 32);
   };
-  const auto add = [&](std::uint64_t word) { v3 ^= word, round(), v0 ^= word; };
+  const auto absorb_word = [&](std::uint64_t word) { v3 ^= word, sip_round(), v0 ^= word; };
   const std::uint64_t size = bytes.size();
   for (; bytes.size() >= 8; bytes.remove_prefix(8)) {
-    add(load_little_endian<std::uint64_t>(bytes.data()));
+    absorb_word(load_little_endian<std::uint64_t>(bytes.data()));
   }
-  add(size << 56 | read_little_endian(bytes));
+  absorb_word(size << 56 | read_little_endian(bytes));
   v2 ^= 0xff;
-  for (int i = 0; i < 3; ++i) round();
+  for (int i = 0; i < 3; ++i) sip_round();
   return v0 ^ v1 ^ v2 ^ v3;
 }
 

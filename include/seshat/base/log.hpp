@@ -64,22 +64,27 @@ struct LogField {
   std::variant<std::int64_t, std::uint64_t, bool, std::string_view> value;
 
   template <std::signed_integral T>
-  constexpr LogField(std::string_view k, T v) : key(k), value(std::int64_t{v}) {}
+  constexpr LogField(std::string_view field_key, T field_value)
+      : key(field_key), value(std::int64_t{field_value}) {}
   template <std::unsigned_integral T>
     requires(!std::same_as<T, bool>)
-  constexpr LogField(std::string_view k, T v) : key(k), value(std::uint64_t{v}) {}
+  constexpr LogField(std::string_view field_key, T field_value)
+      : key(field_key), value(std::uint64_t{field_value}) {}
   // Constructs a boolean field. This is a template so that a `const char*` does not convert to
   // bool.
   template <std::same_as<bool> T>
-  constexpr LogField(std::string_view k, T v) : key(k), value(v) {}
-  constexpr LogField(std::string_view k, std::string_view v) : key(k), value(v) {}
+  constexpr LogField(std::string_view field_key, T field_value)
+      : key(field_key), value(field_value) {}
+  constexpr LogField(std::string_view field_key, std::string_view field_value)
+      : key(field_key), value(field_value) {}
   // Constructs a field from a strong type such as raft::Term. The type must have an unsigned member
   // named `value`.
   template <class T>
-    requires requires(const T& v) {
-      { v.value } -> std::same_as<const std::uint64_t&>;
+    requires requires(const T& field_value) {
+      { field_value.value } -> std::same_as<const std::uint64_t&>;
     }
-  constexpr LogField(std::string_view k, const T& v) : key(k), value(v.value) {}
+  constexpr LogField(std::string_view field_key, const T& field_value)
+      : key(field_key), value(field_value.value) {}
 };
 
 using LogFields = std::initializer_list<LogField>;
@@ -161,8 +166,8 @@ class Logger {
   static constexpr std::size_t kMaxRepeatCounters = 256;
 
   struct RepeatCounts {
-    std::uint64_t lines = 0;
-    std::uint64_t suppressed_lines = 0;
+    std::uint64_t line_count = 0;
+    std::uint64_t suppressed_count = 0;
     LogLevel level = LogLevel::kInfo;
     LogComponent component = LogComponent::kServer;
   };
@@ -173,7 +178,7 @@ class Logger {
     std::mutex mutex;                 // guards the members below
     std::int64_t current_second = 0;  // the current second of the steady clock
     // The counts for `current_second`, keyed by message.
-    std::map<std::string, RepeatCounts, std::less<>> repeats;
+    std::map<std::string, RepeatCounts, std::less<>> repeats_by_message;
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
@@ -216,32 +221,36 @@ namespace log_detail {
 // Returns the length of the valid UTF-8 sequence at the start of `text`, or 0. Rejects overlong
 // forms, surrogates, and code points above U+10FFFF (RFC 3629, section 4).
 [[nodiscard]] inline std::size_t utf8_sequence_length(std::string_view text) {
-  const auto byte = [text](std::size_t i) {
+  const auto byte_at = [text](std::size_t i) {
     return i < text.size() ? static_cast<unsigned char>(text[i]) : 0U;
   };
-  const auto within = [](unsigned value, unsigned low, unsigned high) {
+  const auto is_in_range = [](unsigned value, unsigned low, unsigned high) {
     return value >= low && value <= high;
   };
-  const unsigned first = byte(0);
-  if (first < 0x80) return text.empty() ? 0 : 1;
-  if (within(first, 0xC2, 0xDF)) return within(byte(1), 0x80, 0xBF) ? 2 : 0;
-  if (!within(byte(2), 0x80, 0xBF)) return 0;
-  if (within(first, 0xE0, 0xEF)) {
+  const unsigned first_byte = byte_at(0);
+  if (first_byte < 0x80) return text.empty() ? 0 : 1;
+  if (is_in_range(first_byte, 0xC2, 0xDF)) return is_in_range(byte_at(1), 0x80, 0xBF) ? 2 : 0;
+  if (!is_in_range(byte_at(2), 0x80, 0xBF)) return 0;
+  if (is_in_range(first_byte, 0xE0, 0xEF)) {
     const bool is_second_byte_valid =
-        within(byte(1), first == 0xE0 ? 0xA0 : 0x80, first == 0xED ? 0x9F : 0xBF);
+        is_in_range(byte_at(1), first_byte == 0xE0 ? 0xA0 : 0x80, first_byte == 0xED ? 0x9F : 0xBF);
     return is_second_byte_valid ? 3 : 0;
   }
   const bool is_second_byte_valid =
-      within(byte(1), first == 0xF0 ? 0x90 : 0x80, first == 0xF4 ? 0x8F : 0xBF);
-  return within(first, 0xF0, 0xF4) && is_second_byte_valid && within(byte(3), 0x80, 0xBF) ? 4 : 0;
+      is_in_range(byte_at(1), first_byte == 0xF0 ? 0x90 : 0x80, first_byte == 0xF4 ? 0x8F : 0xBF);
+  return is_in_range(first_byte, 0xF0, 0xF4) && is_second_byte_valid &&
+                 is_in_range(byte_at(3), 0x80, 0xBF)
+             ? 4
+             : 0;
 }
 
 // Returns the code point if `sequence` (valid UTF-8) is a control character, otherwise -1.
 [[nodiscard]] inline int control_character_code(std::string_view sequence) {
-  const unsigned last = static_cast<unsigned char>(sequence.back());
-  if (sequence.size() == 1 && (last < 0x20 || last == 0x7F)) return static_cast<int>(last);
-  if (sequence.size() == 2 && sequence.front() == '\xC2' && last < 0xA0) {
-    return static_cast<int>(last);
+  const unsigned last_byte = static_cast<unsigned char>(sequence.back());
+  if (sequence.size() == 1 && (last_byte < 0x20 || last_byte == 0x7F))
+    return static_cast<int>(last_byte);
+  if (sequence.size() == 2 && sequence.front() == '\xC2' && last_byte < 0xA0) {
+    return static_cast<int>(last_byte);
   }
   return -1;
 }
@@ -260,18 +269,18 @@ inline void append_control_escape(std::string& out, int code) {
 // Whether append_escaped() escapes double quotes and backslashes.
 enum class QuoteEscaping : std::uint8_t { kEscaped, kKept };
 
-inline void append_escaped(std::string& out, std::string_view text, QuoteEscaping quotes) {
+inline void append_escaped(std::string& out, std::string_view text, QuoteEscaping quote_escaping) {
   while (!text.empty()) {
     const std::size_t length = utf8_sequence_length(text);
     const std::string_view sequence = text.substr(0, length == 0 ? 1 : length);
     text.remove_prefix(sequence.size());
     if (length == 0) {
       out += "\xEF\xBF\xBD";  // U+FFFD, the replacement character
-    } else if (const int control = control_character_code(sequence); control >= 0) {
-      append_control_escape(out, control);
+    } else if (const int control_code = control_character_code(sequence); control_code >= 0) {
+      append_control_escape(out, control_code);
     } else {
       const bool is_quote_or_backslash = sequence == "\"" || sequence == "\\";
-      if (is_quote_or_backslash && quotes == QuoteEscaping::kEscaped) out += '\\';
+      if (is_quote_or_backslash && quote_escaping == QuoteEscaping::kEscaped) out += '\\';
       out += sequence;
     }
   }
@@ -286,7 +295,7 @@ inline void append_escaped(std::string& out, std::string_view text, QuoteEscapin
 }
 
 inline void append_field_value(std::string& out, const LogField& field, LogFormat format) {
-  const auto append = [&out, format](const auto& value) {
+  const auto append_value = [&out, format](const auto& value) {
     using Type = std::remove_cvref_t<decltype(value)>;
     if constexpr (std::same_as<Type, bool>) {
       out += value ? "true" : "false";
@@ -300,7 +309,7 @@ inline void append_field_value(std::string& out, const LogField& field, LogForma
       out += std::to_string(value);
     }
   };
-  std::visit(append, field.value);
+  std::visit(append_value, field.value);
 }
 
 inline void append_fields(std::string& out, LogFields fields, LogFormat format) {
@@ -363,28 +372,30 @@ inline void Logger::report_suppressed_lines() const {
     const std::lock_guard lock(shared_state_->mutex);
     if (shared_state_->current_second == second) return;
     shared_state_->current_second = second;
-    previous_repeats.swap(shared_state_->repeats);
+    previous_repeats.swap(shared_state_->repeats_by_message);
   }
   for (const auto& [message, repeats] : previous_repeats) {
-    if (repeats.suppressed_lines == 0) continue;
+    if (repeats.suppressed_count == 0) continue;
     write_line(repeats.level, repeats.component, "repeated lines were left out",
-               {{"event", message}, {"lines", repeats.suppressed_lines}});
+               {{"event", message}, {"lines", repeats.suppressed_count}});
   }
 }
 
 inline bool Logger::check_rate_limit(LogLevel level, std::string_view message) const {
   report_suppressed_lines();
   const std::lock_guard lock(shared_state_->mutex);
-  auto found = shared_state_->repeats.find(message);
-  if (found == shared_state_->repeats.end()) {
-    const bool has_room = shared_state_->repeats.size() < kMaxRepeatCounters;
-    found = shared_state_->repeats.try_emplace(has_room ? std::string(message) : "others").first;
+  auto found = shared_state_->repeats_by_message.find(message);
+  if (found == shared_state_->repeats_by_message.end()) {
+    const bool has_room = shared_state_->repeats_by_message.size() < kMaxRepeatCounters;
+    found =
+        shared_state_->repeats_by_message.try_emplace(has_room ? std::string(message) : "others")
+            .first;
   }
   RepeatCounts& repeats = found->second;
   repeats.level = level;
   repeats.component = component_;
-  if (++repeats.lines <= kMaxRepeatsPerSecond) return true;
-  ++repeats.suppressed_lines;
+  if (++repeats.line_count <= kMaxRepeatsPerSecond) return true;
+  ++repeats.suppressed_count;
   return false;
 }
 
@@ -413,18 +424,18 @@ inline void append_json_string(std::string& out, std::string_view text) {
 
 inline void append_timestamp(std::string& out, std::chrono::system_clock::time_point time) {
   using std::chrono::milliseconds;
-  const auto in_ms = std::chrono::floor<milliseconds>(time);
-  const auto day = std::chrono::floor<std::chrono::days>(in_ms);
+  const auto time_in_ms = std::chrono::floor<milliseconds>(time);
+  const auto day = std::chrono::floor<std::chrono::days>(time_in_ms);
   const std::chrono::year_month_day date(day);
-  const std::chrono::hh_mm_ss<milliseconds> clock(in_ms - day);
+  const std::chrono::hh_mm_ss<milliseconds> time_of_day(time_in_ms - day);
 
   std::array<char, 96> text{};
   std::snprintf(text.data(), text.size(), "%04d-%02u-%02uT%02d:%02d:%02d.%03dZ",
                 static_cast<int>(date.year()), static_cast<unsigned>(date.month()),
-                static_cast<unsigned>(date.day()), static_cast<int>(clock.hours().count()),
-                static_cast<int>(clock.minutes().count()),
-                static_cast<int>(clock.seconds().count()),
-                static_cast<int>(clock.subseconds().count()));
+                static_cast<unsigned>(date.day()), static_cast<int>(time_of_day.hours().count()),
+                static_cast<int>(time_of_day.minutes().count()),
+                static_cast<int>(time_of_day.seconds().count()),
+                static_cast<int>(time_of_day.subseconds().count()));
   out += text.data();
 }
 

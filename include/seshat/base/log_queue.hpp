@@ -91,8 +91,9 @@ class LogQueue {
     WriteCallback write;
     std::mutex mutex;
     std::condition_variable queue_changed;
-    std::string queued_lines;         // complete lines that are not written yet
-    std::uint64_t dropped_lines = 0;  // lines that were dropped because `queued_lines` was full
+    std::string queued_lines;  // complete lines that are not written yet
+    std::uint64_t dropped_line_count =
+        0;  // lines that were dropped because `queued_lines` was full
     bool is_closing = false;
     // Whether all queued lines were written. It is atomic because the crash handler must not lock.
     std::atomic<bool> is_idle = true;
@@ -131,20 +132,20 @@ namespace log_detail {
 
 // Writes `text` to the descriptor `fd`, and returns the number of bytes written. Blocks until the
 // descriptor is writable, even if another process has made it non-blocking.
-inline std::size_t write_to_file(int fd, std::string_view text) {
-  std::size_t written = 0;
-  while (written < text.size()) {
-    const ssize_t size = ::write(fd, text.data() + written, text.size() - written);
+inline std::size_t write_to_fd(int fd, std::string_view text) {
+  std::size_t written_bytes = 0;
+  while (written_bytes < text.size()) {
+    const ssize_t size = ::write(fd, text.data() + written_bytes, text.size() - written_bytes);
     if (size > 0) {
-      written += static_cast<std::size_t>(size);
+      written_bytes += static_cast<std::size_t>(size);
     } else if (size < 0 && errno == EAGAIN) {
-      pollfd writable{fd, POLLOUT, 0};
-      (void)::poll(&writable, 1, -1);
+      pollfd poll_fd{fd, POLLOUT, 0};
+      (void)::poll(&poll_fd, 1, -1);
     } else if (size == 0 || errno != EINTR) {
       break;
     }
   }
-  return written;
+  return written_bytes;
 }
 
 inline std::uint64_t count_lines(std::string_view text) {
@@ -154,7 +155,7 @@ inline std::uint64_t count_lines(std::string_view text) {
 inline constexpr std::array kCrashSignals = {SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV};
 
 struct CrashHandlerState {
-  std::shared_ptr<const void> queue;  // points to the LogQueue::SharedState to flush
+  std::shared_ptr<const void> queue_state;  // points to the LogQueue::SharedState to flush
   std::array<struct sigaction, kCrashSignals.size()> previous_actions{};
 };
 // Returns the crash handler's global state. The state is never destroyed, because a process may
@@ -169,7 +170,7 @@ inline CrashHandlerState& crash_handler_state() {
 inline LogQueue::LogQueue(LogFormat format)
     // Duplicate stderr, because make_stderr_nonblocking() may replace the original.
     : LogQueue(format, [fd = ::fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 3)](std::string_view text) {
-        return log_detail::write_to_file(fd, text);
+        return log_detail::write_to_fd(fd, text);
       }) {}
 
 inline void LogQueue::push(SharedState& state, std::string_view line) {
@@ -179,8 +180,8 @@ inline void LogQueue::push(SharedState& state, std::string_view line) {
   // way the log has one gap with one warning, not many small gaps. An empty queue accepts a line of
   // any length.
   const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
-  if (!state.queued_lines.empty() && (state.dropped_lines != 0 || !has_room)) {
-    ++state.dropped_lines;
+  if (!state.queued_lines.empty() && (state.dropped_line_count != 0 || !has_room)) {
+    ++state.dropped_line_count;
     return;
   }
   state.is_idle = false;
@@ -192,7 +193,7 @@ inline void LogQueue::push(SharedState& state, std::string_view line) {
 // warning before the next line.
 inline void LogQueue::run_writer_thread(SharedState& state) {
   name_this_thread("seshat-log");
-  std::uint64_t lost_lines = 0;
+  std::uint64_t lost_line_count = 0;
   bool ended_mid_line = false;
   std::string lines;
   const Logger loss_logger(LogLevel::kWarn, state.format,
@@ -202,17 +203,17 @@ inline void LogQueue::run_writer_thread(SharedState& state) {
     state.queue_changed.wait(lock, [&] { return !state.queued_lines.empty() || state.is_closing; });
     if (state.queued_lines.empty()) return;
     lines.assign(ended_mid_line ? 1 : 0, '\n');
-    if (lost_lines != 0) loss_logger.warn("log lines were lost", {{"lines", lost_lines}});
+    if (lost_line_count != 0) loss_logger.warn("log lines were lost", {{"lines", lost_line_count}});
     const std::size_t notice_bytes = lines.size();
     lines += state.queued_lines;
     state.queued_lines.clear();
-    const std::uint64_t dropped_lines = std::exchange(state.dropped_lines, 0);
+    const std::uint64_t dropped_line_count = std::exchange(state.dropped_line_count, 0);
     lock.unlock();
-    const std::size_t written = state.write(lines);
-    if (written != 0) ended_mid_line = lines[written - 1] != '\n';
-    lost_lines =
-        dropped_lines + (written < notice_bytes ? lost_lines : 0) +
-        log_detail::count_lines(std::string_view(lines).substr(std::max(written, notice_bytes)));
+    const std::size_t written_bytes = state.write(lines);
+    if (written_bytes != 0) ended_mid_line = lines[written_bytes - 1] != '\n';
+    lost_line_count = dropped_line_count + (written_bytes < notice_bytes ? lost_line_count : 0) +
+                      log_detail::count_lines(
+                          std::string_view(lines).substr(std::max(written_bytes, notice_bytes)));
     lock.lock();
     state.is_idle = state.queued_lines.empty();
   }
@@ -220,7 +221,7 @@ inline void LogQueue::run_writer_thread(SharedState& state) {
 
 inline void LogQueue::install_crash_flush_handler() const {
   log_detail::CrashHandlerState& crash_state = log_detail::crash_handler_state();
-  crash_state.queue = shared_state_;
+  crash_state.queue_state = shared_state_;
   struct sigaction action{};
   action.sa_sigaction = &handle_crash;
   action.sa_flags = SA_SIGINFO;
@@ -235,7 +236,7 @@ inline void LogQueue::install_crash_flush_handler() const {
 // faulting instruction runs again when this handler returns.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& crash_state = log_detail::crash_handler_state();
-  (void)wait_until_idle(*static_cast<const SharedState*>(crash_state.queue.get()));
+  (void)wait_until_idle(*static_cast<const SharedState*>(crash_state.queue_state.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
     (void)::sigaction(log_detail::kCrashSignals.at(i), &crash_state.previous_actions.at(i),
                       nullptr);
@@ -244,9 +245,9 @@ inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
 }
 
 inline void make_stderr_nonblocking() {
-  struct stat status{};
-  if (::fstat(STDERR_FILENO, &status) != 0) return;
-  if (!S_ISFIFO(status.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
+  struct stat stderr_stat{};
+  if (::fstat(STDERR_FILENO, &stderr_stat) != 0) return;
+  if (!S_ISFIFO(stderr_stat.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
   // Reopen stderr instead of calling fcntl(). fcntl() would also set O_NONBLOCK for other processes
   // that share the same open file description.
   const int nonblocking_fd = ::open("/dev/fd/2", O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);

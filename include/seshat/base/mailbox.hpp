@@ -5,7 +5,7 @@
 //                                   └── wake(), at most once between two takes
 //
 // Guarantees: Items of one thread stay in order.
-// Bounds:     At most `max_droppable` droppable items are queued; further ones are refused.
+// Bounds:     At most `max_droppable_items` droppable items are queued; further ones are refused.
 //             Messages from other nodes are droppable, because Raft resends them. All other items
 //             are replies, so the number of outstanding requests bounds them.
 // Threads:    any thread may push; only the consumer thread calls take_all().
@@ -29,8 +29,8 @@ class Mailbox {
  public:
   // Creates an empty mailbox. `wake` must wake the consumer thread without blocking. `wake` is
   // called on the pushing thread, with the mailbox unlocked.
-  Mailbox(std::function<void()> wake, std::size_t max_droppable)
-      : wake_(std::move(wake)), max_droppable_items_(max_droppable) {}
+  Mailbox(std::function<void()> wake, std::size_t max_droppable_items)
+      : wake_(std::move(wake)), max_droppable_items_(max_droppable_items) {}
 
   void push(Item item) {
     bool must_wake = false;

@@ -40,31 +40,31 @@ class OrderedMap {
   [[nodiscard]] virtual Lookup get(std::string_view key, std::string& value) const = 0;
   // A callback for get_many(). It receives kFound or kAbsent and the value, and returns false to
   // stop.
-  using VisitRow = std::function<bool(Lookup lookup, std::string_view value)>;
+  using LookupVisitor = std::function<bool(Lookup lookup, std::string_view value)>;
   // Looks up several keys in one consistent view, and calls `visit` for each key in order. Returns
   // kFound on success. After a failure, `visit` may have been called for some of the keys.
   [[nodiscard]] virtual Lookup get_many(std::span<const std::string> keys,
-                                        const VisitRow& visit) const;
+                                        const LookupVisitor& visit) const;
   // A callback for each row of a scan. It returns false to stop the scan. It may set `skip_to` to a
   // later key to make the scan seek to that key.
-  using VisitOrSkip =
+  using ScanVisitor =
       std::function<bool(std::string_view key, std::string_view value, std::string& skip_to)>;
   // Calls `visit` for the rows in [from, to). If the rows come from a storage engine, the scan sees
   // a consistent snapshot. Returns kFound on success, and kNotInMemory if this map does not support
   // scans.
   [[nodiscard]] virtual Lookup scan_with_skips(std::string_view /*from*/, std::string_view /*to*/,
-                                               const VisitOrSkip& /*visit*/) const {
+                                               const ScanVisitor& /*visit*/) const {
     return Lookup::kNotInMemory;
   }
   // A callback for long runs of tombstones, which are deleted rows that await compaction. It runs
   // after a scan has skipped about a thousand tombstones in a row. All rows before `key` have been
   // visited. The callback returns false to stop the scan.
-  using OnTombstoneRun = std::function<bool(std::string_view key)>;
+  using TombstoneRunCallback = std::function<bool(std::string_view key)>;
   // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
   // deleted rows.
   [[nodiscard]] virtual Lookup scan_with_tombstone_limit(
-      std::string_view from, std::string_view to, const VisitOrSkip& visit,
-      const OnTombstoneRun& /*on_tombstone_run*/) const {
+      std::string_view from, std::string_view to, const ScanVisitor& visit,
+      const TombstoneRunCallback& /*on_tombstone_run*/) const {
     return scan_with_skips(from, to, visit);
   }
   // Calls visit(key, value) for the rows in [from, to), until `visit` returns false.
@@ -82,7 +82,8 @@ class OrderedMap {
 };
 
 // Calls get() for each key. This default suits only maps that do not change during the call.
-inline Lookup OrderedMap::get_many(std::span<const std::string> keys, const VisitRow& visit) const {
+inline Lookup OrderedMap::get_many(std::span<const std::string> keys,
+                                   const LookupVisitor& visit) const {
   std::string value;
   for (const std::string& key : keys) {
     const Lookup lookup = get(key, value);
@@ -99,7 +100,7 @@ class AlwaysFailingMap final : public OrderedMap {
     return Lookup::kFailed;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view /*from*/, std::string_view /*to*/,
-                                       const VisitOrSkip& /*visit*/) const override {
+                                       const ScanVisitor& /*visit*/) const override {
     return Lookup::kFailed;
   }
 };
@@ -121,29 +122,29 @@ struct ChangedRow {
 };
 
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
-using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
+using ChangeFinder = std::function<std::optional<ChangedRow>(std::string_view key)>;
 // Scans the underlying map as if a batch's changes were already applied. Batches use this
 // function to implement scan_with_skips().
 [[nodiscard]] inline Lookup scan_with_changes_applied(const OrderedMap& underlying,
-                                                      const FindFirstChange& first_change,
+                                                      const ChangeFinder& find_first_change,
                                                       std::string_view from, std::string_view to,
-                                                      const OrderedMap::VisitOrSkip& visit) {
-  std::string next(from);  // all rows before this key were visited or skipped
+                                                      const OrderedMap::ScanVisitor& visit) {
+  std::string next_key(from);  // all rows before this key were visited or skipped
   bool should_continue = true;
-  std::optional<ChangedRow> change = first_change(next);
+  std::optional<ChangedRow> change = find_first_change(next_key);
   const auto visit_and_advance = [&](ChangedRow row) {
-    next.clear();
-    should_continue = !row.value || visit(row.key, *row.value, next);
-    if (next.empty()) next.assign(row.key) += '\0';
-    if (change && change->key < next) change = first_change(next);
+    next_key.clear();
+    should_continue = !row.value || visit(row.key, *row.value, next_key);
+    if (next_key.empty()) next_key.assign(row.key) += '\0';
+    if (change && change->key < next_key) change = find_first_change(next_key);
   };
   const Lookup lookup = underlying.scan_with_skips(
       from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
         while (should_continue && change && change->key <= key) visit_and_advance(*change);
-        if (should_continue && next <= key) visit_and_advance({key, value});
-        const bool is_adjacent =
-            next.size() == key.size() + 1 && next.starts_with(key) && next.back() == '\0';
-        if (!is_adjacent) skip_to = next;
+        if (should_continue && next_key <= key) visit_and_advance({key, value});
+        const bool is_next_key_adjacent = next_key.size() == key.size() + 1 &&
+                                          next_key.starts_with(key) && next_key.back() == '\0';
+        if (!is_next_key_adjacent) skip_to = next_key;
         return should_continue;
       });
   while (lookup == Lookup::kFound && should_continue && change && change->key < to)
@@ -151,9 +152,9 @@ using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view
   return lookup;
 }
 
-// Returns a FindFirstChange function over `changes`, a std::map from keys to optional values.
+// Returns a ChangeFinder function over `changes`, a std::map from keys to optional values.
 template <class Changes>
-[[nodiscard]] FindFirstChange make_change_finder(const Changes& changes) {
+[[nodiscard]] ChangeFinder make_change_finder(const Changes& changes) {
   return [&changes](std::string_view key) -> std::optional<ChangedRow> {
     const auto found = changes.lower_bound(key);
     if (found == changes.end()) return std::nullopt;
@@ -173,7 +174,7 @@ class HashingBatch final : public Batch {
     return batch_.get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return batch_.scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {

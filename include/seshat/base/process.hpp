@@ -60,14 +60,14 @@ namespace seshat {
   return kUnlimitedFiles;
 }
 
-// Raises the soft limit on open files towards `wanted`. Also raises the hard limit if permitted.
-inline void raise_open_file_limit([[maybe_unused]] std::size_t wanted) {
+// Raises the soft limit on open files towards `wanted_file_count`. Also raises the hard limit if permitted.
+inline void raise_open_file_limit([[maybe_unused]] std::size_t wanted_file_count) {
 #if __has_include(<sys/resource.h>)
   rlimit limit{};
-  if (getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur >= wanted) return;
-  const rlimit raised{wanted, std::max<rlim_t>(limit.rlim_max, wanted)};
-  if (setrlimit(RLIMIT_NOFILE, &raised) == 0) return;
-  limit.rlim_cur = std::min<rlim_t>(limit.rlim_max, wanted);
+  if (getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur >= wanted_file_count) return;
+  const rlimit raised_limit{wanted_file_count, std::max<rlim_t>(limit.rlim_max, wanted_file_count)};
+  if (setrlimit(RLIMIT_NOFILE, &raised_limit) == 0) return;
+  limit.rlim_cur = std::min<rlim_t>(limit.rlim_max, wanted_file_count);
   (void)setrlimit(RLIMIT_NOFILE, &limit);
 #endif
 }
@@ -88,8 +88,8 @@ inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint6
 [[nodiscard]] std::uint64_t machine_memory_bytes();
 
 // Returns the smallest memory limit of this process' cgroup and its ancestors, or kUnlimitedMemory.
-// Tests pass a `root` that contains their own /proc and /sys.
-[[nodiscard]] std::uint64_t cgroup_memory_limit_bytes(const std::string& root = "");
+// Tests pass a `filesystem_root` that contains their own /proc and /sys.
+[[nodiscard]] std::uint64_t cgroup_memory_limit_bytes(const std::string& filesystem_root = "");
 
 struct ProcessMemoryUsage {
   std::uint64_t resident_bytes = 0;
@@ -156,25 +156,26 @@ struct CgroupMount {
   bool is_v2 = false;
 };
 
-[[nodiscard]] inline bool comma_list_contains(std::string_view names, std::string_view name) {
-  const std::vector<std::string_view> all = split(names, ",");
-  return std::ranges::find(all, name) != all.end();
+[[nodiscard]] inline bool comma_list_contains(std::string_view comma_list, std::string_view name) {
+  const std::vector<std::string_view> items = split(comma_list, ",");
+  return std::ranges::find(items, name) != items.end();
 }
 
 // Returns the mounted cgroup hierarchies that can limit memory. A line of mountinfo has the form
 // "36 35 0:30 TOP PATH OPTIONS ... - TYPE SOURCE OPTIONS"; see proc_pid_mountinfo(5).
-[[nodiscard]] inline std::vector<CgroupMount> cgroup_mounts(const std::string& root) {
+[[nodiscard]] inline std::vector<CgroupMount> cgroup_mounts(const std::string& filesystem_root) {
   std::vector<CgroupMount> mounts;
-  std::ifstream file(root + "/proc/self/mountinfo");
+  std::ifstream file(filesystem_root + "/proc/self/mountinfo");
   for (std::string line; std::getline(file, line);) {
-    const std::size_t dash = line.find(" - ");
-    if (dash == std::string::npos) continue;
-    std::istringstream front(line.substr(0, dash));
-    std::istringstream back(line.substr(dash + 3));
-    std::string skipped, type, options;
+    const std::size_t separator_at = line.find(" - ");
+    if (separator_at == std::string::npos) continue;
+    std::istringstream mount_fields(line.substr(0, separator_at));
+    std::istringstream filesystem_fields(line.substr(separator_at + 3));
+    std::string ignored_field, type, options;
     CgroupMount mount;
-    front >> skipped >> skipped >> skipped >> mount.root_cgroup >> mount.path;
-    back >> type >> skipped >> options;
+    mount_fields >> ignored_field >> ignored_field >> ignored_field >> mount.root_cgroup >>
+        mount.path;
+    filesystem_fields >> type >> ignored_field >> options;
     mount.is_v2 = type == "cgroup2";
     if (mount.is_v2 || (type == "cgroup" && comma_list_contains(options, "memory")))
       mounts.push_back(mount);
@@ -184,23 +185,23 @@ struct CgroupMount {
 
 // Returns the path of this process' cgroup, from a line "0::PATH" (v2) or "4:memory:PATH" (v1); see
 // cgroups(7).
-[[nodiscard]] inline std::string cgroup_path(const std::string& root, bool is_v2) {
-  std::ifstream file(root + "/proc/self/cgroup");
+[[nodiscard]] inline std::string cgroup_path(const std::string& filesystem_root, bool is_v2) {
+  std::ifstream file(filesystem_root + "/proc/self/cgroup");
   for (std::string line; std::getline(file, line);) {
-    const std::size_t first = line.find(':');
-    const std::size_t second = line.find(':', first + 1);
-    if (second == std::string::npos) continue;
+    const std::size_t first_colon = line.find(':');
+    const std::size_t second_colon = line.find(':', first_colon + 1);
+    if (second_colon == std::string::npos) continue;
     const std::string_view controllers =
-        std::string_view(line).substr(first + 1, second - first - 1);
+        std::string_view(line).substr(first_colon + 1, second_colon - first_colon - 1);
     if (is_v2 ? controllers.empty() : comma_list_contains(controllers, "memory"))
-      return line.substr(second + 1);
+      return line.substr(second_colon + 1);
   }
   return "/";
 }
 
 // Reads a cgroup memory limit in bytes. Returns kUnlimitedMemory if the file is missing or says
 // "max".
-[[nodiscard]] inline std::uint64_t read_memory_limit(const std::string& path) {
+[[nodiscard]] inline std::uint64_t read_memory_limit_bytes(const std::string& path) {
   std::ifstream file(path);
   std::uint64_t limit_bytes = 0;
   return file >> limit_bytes ? limit_bytes : kUnlimitedMemory;
@@ -208,7 +209,7 @@ struct CgroupMount {
 
 // Reads the effective limit from a memory.stat file of cgroup v1. That value includes the limits of
 // all ancestors, even those that a container can't see.
-[[nodiscard]] inline std::uint64_t read_hierarchical_memory_limit(const std::string& path) {
+[[nodiscard]] inline std::uint64_t read_hierarchical_limit_bytes(const std::string& path) {
   std::ifstream file(path);
   std::string name;
   for (std::uint64_t value = 0; file >> name >> value;) {
@@ -218,43 +219,44 @@ struct CgroupMount {
 }
 
 // Returns the lowest memory limit of this process's cgroup and its ancestors in `mount`.
-[[nodiscard]] inline std::uint64_t lowest_memory_limit(const CgroupMount& mount,
-                                                       const std::string& root) {
-  std::string group = cgroup_path(root, mount.is_v2);
+[[nodiscard]] inline std::uint64_t lowest_memory_limit_bytes(const CgroupMount& mount,
+                                                             const std::string& filesystem_root) {
+  std::string cgroup = cgroup_path(filesystem_root, mount.is_v2);
   if (mount.root_cgroup != "/") {
-    const bool is_visible = (group + "/").starts_with(mount.root_cgroup + "/");
-    group = is_visible ? group.substr(mount.root_cgroup.size()) : "";
+    const bool is_visible = (cgroup + "/").starts_with(mount.root_cgroup + "/");
+    cgroup = is_visible ? cgroup.substr(mount.root_cgroup.size()) : "";
   }
-  while (group.ends_with('/')) group.pop_back();
-  const std::string mount_path = root + mount.path;
-  std::uint64_t limit_bytes = read_hierarchical_memory_limit(mount_path + group + "/memory.stat");
+  while (cgroup.ends_with('/')) cgroup.pop_back();
+  const std::string mount_path = filesystem_root + mount.path;
+  std::uint64_t limit_bytes = read_hierarchical_limit_bytes(mount_path + cgroup + "/memory.stat");
   while (true) {
     // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
-    for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
-      limit_bytes = std::min(limit_bytes, read_memory_limit(mount_path + group + name));
+    for (const char* file_name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
+      limit_bytes = std::min(limit_bytes, read_memory_limit_bytes(mount_path + cgroup + file_name));
     }
-    if (group.empty()) return limit_bytes;
-    group.resize(group.rfind('/'));
+    if (cgroup.empty()) return limit_bytes;
+    cgroup.resize(cgroup.rfind('/'));
   }
 }
 
 }  // namespace machine_memory_detail
 
-inline std::uint64_t cgroup_memory_limit_bytes(const std::string& root) {
+inline std::uint64_t cgroup_memory_limit_bytes(const std::string& filesystem_root) {
   std::uint64_t limit_bytes = kUnlimitedMemory;
-  for (const auto& mount : machine_memory_detail::cgroup_mounts(root)) {
-    limit_bytes = std::min(limit_bytes, machine_memory_detail::lowest_memory_limit(mount, root));
+  for (const auto& mount : machine_memory_detail::cgroup_mounts(filesystem_root)) {
+    limit_bytes = std::min(
+        limit_bytes, machine_memory_detail::lowest_memory_limit_bytes(mount, filesystem_root));
   }
   return limit_bytes;
 }
 
 inline std::uint64_t machine_memory_bytes() {
-  const long pages = sysconf(_SC_PHYS_PAGES);
+  const long page_count = sysconf(_SC_PHYS_PAGES);
   const long page_bytes = sysconf(_SC_PAGESIZE);
   const std::uint64_t limit_bytes = cgroup_memory_limit_bytes();
-  if (pages <= 0 || page_bytes <= 0) return limit_bytes;
+  if (page_count <= 0 || page_bytes <= 0) return limit_bytes;
   return std::min(limit_bytes,
-                  static_cast<std::uint64_t>(pages) * static_cast<std::uint64_t>(page_bytes));
+                  static_cast<std::uint64_t>(page_count) * static_cast<std::uint64_t>(page_bytes));
 }
 
 // ---- CPU time -----------------------------------------------------------------------------------
@@ -279,8 +281,8 @@ class CpuContentionDetector {
   static constexpr double kMinRunnableRatio = 0.01;
   static constexpr std::chrono::milliseconds kSampleInterval{100};
 
-  explicit CpuContentionDetector(const char* file = "/proc/thread-self/schedstat")
-      : schedstat_fd_(open(file, O_RDONLY | O_CLOEXEC)) {}
+  explicit CpuContentionDetector(const char* schedstat_path = "/proc/thread-self/schedstat")
+      : schedstat_fd_(open(schedstat_path, O_RDONLY | O_CLOEXEC)) {}
   ~CpuContentionDetector() {
     if (schedstat_fd_ >= 0) close(schedstat_fd_);
   }
@@ -291,18 +293,19 @@ class CpuContentionDetector {
   // kSampleInterval, and otherwise returns the previous result.
   [[nodiscard]] bool detect_contention(Clock::time_point now) {
     if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_cpu_contention_;
-    const std::optional<SchedulerTimes> times = read_scheduler_times();
-    if (!times) return has_cpu_contention_ = false;
+    const std::optional<SchedulerTimes> scheduler_times = read_scheduler_times();
+    if (!scheduler_times) return has_cpu_contention_ = false;
     if (last_sample_) {
       const std::chrono::duration<double, std::nano> elapsed = now - last_sample_->taken_at;
-      const double waited_ns = times->waited_ns - last_sample_->times.waited_ns;
-      const double runnable_ns = waited_ns + times->ran_ns - last_sample_->times.ran_ns;
+      const double waited_ns = scheduler_times->waited_ns - last_sample_->scheduler_times.waited_ns;
+      const double runnable_ns =
+          waited_ns + scheduler_times->ran_ns - last_sample_->scheduler_times.ran_ns;
       has_cpu_contention_ =
           runnable_ns > kMinRunnableRatio * elapsed.count() &&
           waited_ns > (has_cpu_contention_ ? kWaitRatioLowWatermark : kWaitRatioHighWatermark) *
                           runnable_ns;
     }
-    last_sample_ = {now, *times};
+    last_sample_ = {now, *scheduler_times};
     return has_cpu_contention_;
   }
 
@@ -315,7 +318,7 @@ class CpuContentionDetector {
   // One reading of the scheduler's statistics.
   struct Sample {
     Clock::time_point taken_at;
-    SchedulerTimes times;
+    SchedulerTimes scheduler_times;
   };
 
   // Reads from schedstat how long the thread has run and how long it has waited for a CPU. Returns
@@ -324,11 +327,11 @@ class CpuContentionDetector {
     std::array<char, 96> text{};
     if (schedstat_fd_ < 0 || pread(schedstat_fd_, text.data(), text.size() - 1, 0) <= 0)
       return std::nullopt;
-    char* next = text.data();
-    const std::uint64_t ran_ns = std::strtoull(next, &next, 10);
-    const char* second = next;
-    const std::uint64_t waited_ns = std::strtoull(second, &next, 10);
-    if (next == second) return std::nullopt;
+    char* parse_end = text.data();
+    const std::uint64_t ran_ns = std::strtoull(parse_end, &parse_end, 10);
+    const char* second_field = parse_end;
+    const std::uint64_t waited_ns = std::strtoull(second_field, &parse_end, 10);
+    if (parse_end == second_field) return std::nullopt;
     return SchedulerTimes{static_cast<double>(ran_ns), static_cast<double>(waited_ns)};
   }
 

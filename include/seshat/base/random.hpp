@@ -21,11 +21,11 @@ namespace seshat {
   return std::uint64_t{device()} << 32 ^ device();
 }
 
-// Returns `digits` unpredictable hexadecimal digits.
-[[nodiscard]] inline std::string random_hex(std::size_t digits) {
+// Returns `digit_count` unpredictable hexadecimal digits.
+[[nodiscard]] inline std::string random_hex(std::size_t digit_count) {
   std::random_device device;
   std::string text;
-  while (text.size() < digits) append_hex(text, device(), 1);
+  while (text.size() < digit_count) append_hex(text, device(), 1);
   return text;
 }
 

@@ -21,7 +21,7 @@ inline void exit_on_signal_if_pid_1(int signal) {
   struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
   if (action.sa_handler != SIG_DFL) return;
-  action.sa_handler = [](int received) { _exit(128 + received); };
+  action.sa_handler = [](int signal_number) { _exit(128 + signal_number); };
   sigaction(signal, &action, nullptr);
 }
 

@@ -42,23 +42,24 @@ inline constexpr int kSendTimeoutMs = 200;
 // an abstract socket. Returns false if `state` was not sent.
 inline bool notify(std::string_view state) {
 #if __has_include(<sys/un.h>)
-  const char* variable = std::getenv("NOTIFY_SOCKET");
-  const std::string_view name = variable == nullptr ? "" : variable;
+  const char* env_value = std::getenv("NOTIFY_SOCKET");
+  const std::string_view socket_name = env_value == nullptr ? "" : env_value;
   sockaddr_un address{};
-  if (name.empty() || name.size() >= sizeof(address.sun_path)) return false;
+  if (socket_name.empty() || socket_name.size() >= sizeof(address.sun_path)) return false;
   address.sun_family = AF_UNIX;
-  std::memcpy(address.sun_path, name.data(), name.size());
-  if (name.front() == '@') address.sun_path[0] = '\0';
+  std::memcpy(address.sun_path, socket_name.data(), socket_name.size());
+  if (socket_name.front() == '@') address.sun_path[0] = '\0';
   const int socket = ::socket(AF_UNIX, SOCK_DGRAM, 0);
   if (socket < 0) return false;
   // Pass the exact address length, because an abstract socket name is not null-terminated.
-  const auto length = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + name.size());
+  const auto address_bytes =
+      static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + socket_name.size());
   const timeval timeout{0, kSendTimeoutMs * 1000};
   (void)::setsockopt(socket, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
-  const ssize_t sent = ::sendto(socket, state.data(), state.size(), 0,
-                                reinterpret_cast<const sockaddr*>(&address), length);
+  const ssize_t sent_bytes = ::sendto(socket, state.data(), state.size(), 0,
+                                      reinterpret_cast<const sockaddr*>(&address), address_bytes);
   ::close(socket);
-  return sent == static_cast<ssize_t>(state.size());
+  return sent_bytes == static_cast<ssize_t>(state.size());
 #else
   (void)state;
   return false;

@@ -47,9 +47,9 @@ inline constexpr int kLowPriorityNiceValue = 5;
 // only on Linux, because other systems have no per-thread nice value.
 inline void lower_thread_priority() {
 #if defined(__linux__)
-  const auto self = static_cast<id_t>(syscall(SYS_gettid));
-  if (getpriority(PRIO_PROCESS, self) < kLowPriorityNiceValue) {
-    setpriority(PRIO_PROCESS, self, kLowPriorityNiceValue);
+  const auto thread_id = static_cast<id_t>(syscall(SYS_gettid));
+  if (getpriority(PRIO_PROCESS, thread_id) < kLowPriorityNiceValue) {
+    setpriority(PRIO_PROCESS, thread_id, kLowPriorityNiceValue);
   }
 #endif
 }

@@ -34,9 +34,9 @@ class ThreadPool {
 
   // Starts the threads. They also run any work that was posted earlier. `name` may have at most 15
   // characters.
-  void start(std::size_t threads, const char* name) {
-    thread_count_ = threads;
-    for (std::size_t i = 0; i < threads; ++i) {
+  void start(std::size_t worker_count, const char* name) {
+    thread_count_ = worker_count;
+    for (std::size_t i = 0; i < worker_count; ++i) {
       threads_.emplace_back([this, name] { run_worker(name); });
     }
   }
@@ -96,23 +96,23 @@ class ThreadPool {
 // class with std::lock_guard.
 class ConcurrencyLimit {
  public:
-  explicit ConcurrencyLimit(std::size_t threads) : free_permits_(threads) {}
+  explicit ConcurrencyLimit(std::size_t max_thread_count) : free_permit_count_(max_thread_count) {}
 
   void lock() {
     std::unique_lock lock(mutex_);
-    permit_freed_condition_.wait(lock, [this] { return free_permits_ > 0; });
-    --free_permits_;
+    permit_freed_condition_.wait(lock, [this] { return free_permit_count_ > 0; });
+    --free_permit_count_;
   }
   void unlock() {
     const std::lock_guard lock(mutex_);
-    ++free_permits_;
+    ++free_permit_count_;
     permit_freed_condition_.notify_one();
   }
 
  private:
   std::mutex mutex_;
   std::condition_variable permit_freed_condition_;
-  std::size_t free_permits_;
+  std::size_t free_permit_count_;
 };
 
 // A thread that calls a function repeatedly and sleeps before each call. The owner calls start()

@@ -38,10 +38,11 @@ class Wakeup {
   // Sleeps until wake() is called or `deadline` is reached. The call may return earlier, so the
   // caller must check for work in a loop.
   void wait_until(std::chrono::steady_clock::time_point deadline) {
-    const auto ns = std::chrono::nanoseconds(deadline.time_since_epoch()).count();
-    const timespec until{static_cast<std::time_t>(ns / 1'000'000'000),
-                         static_cast<long>(ns % 1'000'000'000)};
-    if (::sem_clockwait(&semaphore_, CLOCK_MONOTONIC, &until) == 0) is_woken_.exchange(false);
+    const auto deadline_ns = std::chrono::nanoseconds(deadline.time_since_epoch()).count();
+    const timespec deadline_timespec{static_cast<std::time_t>(deadline_ns / 1'000'000'000),
+                                     static_cast<long>(deadline_ns % 1'000'000'000)};
+    if (::sem_clockwait(&semaphore_, CLOCK_MONOTONIC, &deadline_timespec) == 0)
+      is_woken_.exchange(false);
   }
 
  private:
@@ -56,16 +57,16 @@ class Wakeup {
   void wake() {
     const std::lock_guard lock(mutex_);
     is_woken_ = true;
-    wake_signal_.notify_one();
+    wake_condition_.notify_one();
   }
   void wait_until(std::chrono::steady_clock::time_point deadline) {
     std::unique_lock lock(mutex_);
-    wake_signal_.wait_until(lock, deadline, [this] { return std::exchange(is_woken_, false); });
+    wake_condition_.wait_until(lock, deadline, [this] { return std::exchange(is_woken_, false); });
   }
 
  private:
   std::mutex mutex_;
-  std::condition_variable wake_signal_;
+  std::condition_variable wake_condition_;
   bool is_woken_ = false;
 };
 

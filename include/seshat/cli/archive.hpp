@@ -30,27 +30,28 @@ namespace detail {
 
 // Checks the archived WAL of one PostgreSQL cluster, in the directory `history_dir`. Adds the
 // restorable time ranges, gaps and damaged files to `report`.
-inline void check_wal_history(const std::string& history_dir, postgres::WalArchiveReader& wal,
-                              ArchiveReport& report) {
-  for (auto first = wal.find_record_after(0); first;) {
-    std::uint64_t from_us = 0;
-    std::uint64_t to_us = 0;
-    sql::Lsn end = 0;
-    for (auto record = first; record; record = wal.read_record(end)) {
-      if (from_us == 0) from_us = record->committed_at_us;
-      to_us = std::max(to_us, record->committed_at_us);
-      end = record->next;
+inline void check_wal_history(const std::string& history_dir,
+                              postgres::WalArchiveReader& wal_reader, ArchiveReport& report) {
+  for (auto first_record = wal_reader.find_record_after(0); first_record;) {
+    std::uint64_t first_commit_us = 0;
+    std::uint64_t last_commit_us = 0;
+    sql::Lsn end_lsn = 0;
+    for (auto record = first_record; record; record = wal_reader.read_record(end_lsn)) {
+      if (first_commit_us == 0) first_commit_us = record->committed_at_us;
+      last_commit_us = std::max(last_commit_us, record->committed_at_us);
+      end_lsn = record->next;
     }
-    report.restorable_ranges_text +=
-        to_us == 0 ? "  WAL without a commit\n"
-                   : "  from " + format_iso_time(from_us) + " to " + format_iso_time(to_us) + "\n";
-    for (const std::string& file : wal.damaged_files(first->begin, end))
+    report.restorable_ranges_text += last_commit_us == 0
+                                         ? "  WAL without a commit\n"
+                                         : "  from " + format_iso_time(first_commit_us) + " to " +
+                                               format_iso_time(last_commit_us) + "\n";
+    for (const std::string& file : wal_reader.damaged_files(first_record->begin, end_lsn))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
-    if (wal.has_wal_after(end))
-      report.problems.push_back(history_dir + " has a gap: " + wal.segment_name_at(end) +
+    if (wal_reader.has_wal_after(end_lsn))
+      report.problems.push_back(history_dir + " has a gap: " + wal_reader.segment_name_at(end_lsn) +
                                 " is missing or damaged in the folder of every node. Later times "
                                 "need a backup from after the gap");
-    first = wal.find_record_after(end);
+    first_record = wal_reader.find_record_after(end_lsn);
   }
 }
 
@@ -65,13 +66,16 @@ inline void check_wal_history(const std::string& history_dir, postgres::WalArchi
   for (const std::string& name : *names) {
     if (name.find_first_not_of("0123456789-") != name.npos) continue;
     const std::string history_dir = backup::join_path(directory, name);
-    const auto folders = postgres::list_node_archive_folders(history_dir);
-    auto wal = folders ? postgres::WalArchiveReader::open(*folders) : folders.error();
-    if (!wal) return wal.error();
-    report.restorable_ranges_text += "history " + name + ": " + std::to_string(folders->size()) +
-                                     (folders->size() == 1 ? " folder\n" : " folders\n");
-    if (!wal->find_record_after(0)) report.problems.push_back(history_dir + " has no readable WAL");
-    detail::check_wal_history(history_dir, *wal, report);
+    const auto node_folders = postgres::list_node_archive_folders(history_dir);
+    auto wal_reader =
+        node_folders ? postgres::WalArchiveReader::open(*node_folders) : node_folders.error();
+    if (!wal_reader) return wal_reader.error();
+    report.restorable_ranges_text += "history " + name + ": " +
+                                     std::to_string(node_folders->size()) +
+                                     (node_folders->size() == 1 ? " folder\n" : " folders\n");
+    if (!wal_reader->find_record_after(0))
+      report.problems.push_back(history_dir + " has no readable WAL");
+    detail::check_wal_history(history_dir, *wal_reader, report);
   }
   return report;
 }
@@ -80,24 +84,26 @@ inline void check_wal_history(const std::string& history_dir, postgres::WalArchi
 // node flags that set sql.archive_dir.
 [[nodiscard]] inline int run_archive(Arguments arguments, const Environment& environment,
                                      std::ostream& out, std::ostream& err) {
-  const auto refuse = [&](const std::string& why, int code) {
-    err << "seshat archive: " << why << "\n";
-    return code;
+  const auto report_error = [&](const std::string& message, int exit_code) {
+    err << "seshat archive: " << message << "\n";
+    return exit_code;
   };
   if (!arguments.empty() && !arguments[0].starts_with('-'))
     arguments.insert(arguments.begin(), "--sql.archive_dir");
-  const CommandLine line = parse_command_line(arguments, environment);
-  const std::string& directory = line.config.sql.archive_dir;
-  if (!line.problems.empty()) return refuse(line.problems.front().text(), kBadUsage);
+  const CommandLine command_line = parse_command_line(arguments, environment);
+  const std::string& directory = command_line.config.sql.archive_dir;
+  if (!command_line.problems.empty())
+    return report_error(command_line.problems.front().text(), kBadUsage);
   if (directory.empty() || backup::is_url(directory))
-    return refuse("name a directory, or a --config FILE with sql.archive_dir", kBadUsage);
+    return report_error("name a directory, or a --config FILE with sql.archive_dir", kBadUsage);
   const Result<ArchiveReport> report = check_archive(directory);
-  if (!report) return refuse(report.error().text, kRefused);
+  if (!report) return report_error(report.error().text, kRefused);
   if (report->restorable_ranges_text.empty())
-    return refuse(directory +
-                      " has no WAL: it is not the directory of sql.archive_dir, or no node has "
-                      "written to it yet",
-                  kRefused);
+    return report_error(
+        directory +
+            " has no WAL: it is not the directory of sql.archive_dir, or no node has "
+            "written to it yet",
+        kRefused);
   out << report->restorable_ranges_text
       << "A backup from within such a range can be restored to any later time in it.\n";
   for (const std::string& problem : report->problems) out << "PROBLEM: " << problem << "\n";

@@ -77,10 +77,11 @@ class NodeBackupReader final : public backup::RecordSource {
     if (shards == nullptr) return;
     info_.is_database_0_unsharded = detail::field_as_text(begin_reply, "keep-database-0") == "yes";
     for (const resp::Value& shard : shards->elements) {
-      const auto number = [&](const char* name) {
+      const auto read_number_field = [&](const char* name) {
         return detail::field_as_number(shard, name).value_or(0);
       };
-      info_.shard_log_positions.push_back({number("shard"), number("index"), number("term")});
+      info_.shard_log_positions.push_back(
+          {read_number_field("shard"), read_number_field("index"), read_number_field("term")});
     }
   }
 
@@ -88,7 +89,7 @@ class NodeBackupReader final : public backup::RecordSource {
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
     if (unparsed_bytes_.empty()) {
-      if (Result<void> done = read_chunk(); !done) return done.error();
+      if (Result<void> chunk_read = read_chunk(); !chunk_read) return chunk_read.error();
       if (unparsed_bytes_.empty()) return false;
     }
     if (backup::take_record(unparsed_bytes_, record) == backup::ParseStatus::kRecord) return true;
@@ -139,8 +140,8 @@ class NodeBackupReader final : public backup::RecordSource {
 // A sink that passes records on to another sink and counts the ACL users among them.
 class UserCountingSink final : public backup::RecordSink {
  public:
-  UserCountingSink(backup::RecordSink& next, BackupSummary& summary)
-      : next_sink_(next), summary_(summary) {}
+  UserCountingSink(backup::RecordSink& next_sink, BackupSummary& summary)
+      : next_sink_(next_sink), summary_(summary) {}
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
     if (record.type == backup::RecordType::kUser) ++summary_.user_count;
     return next_sink_.add(record);
@@ -188,42 +189,42 @@ inline CommandOutcome make_refusal_outcome(std::string problem) {
 // Copies the SQL database, and then begins a new backup of the Redis keys. In between, the Redis
 // commands that SQL transactions have queued (the outbox) are held back, so that the two copies are
 // consistent. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
-inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& sql,
+inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& sql_backup,
                                             std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
-  if (Result<void> paused = sql.copy_database_then_pause_outbox(err); !paused)
+  if (Result<void> paused = sql_backup.copy_database_then_pause_outbox(err); !paused)
     return make_refusal_outcome(paused.error().text);
-  CommandOutcome begin_reply = call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
-  if (begin_reply.exit_code != kDone) return begin_reply;
-  const Result<void> finished = sql.resume_outbox_and_finish();
-  return finished ? begin_reply : make_refusal_outcome(finished.error().text);
+  CommandOutcome begin_outcome =
+      call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+  if (begin_outcome.exit_code != kDone) return begin_outcome;
+  const Result<void> finished = sql_backup.resume_outbox_and_finish();
+  return finished ? begin_outcome : make_refusal_outcome(finished.error().text);
 }
 
-// Sends SESHAT.BACKUP with the subcommand `step`, and retries after temporary errors.
+// Sends SESHAT.BACKUP with the subcommand `subcommand_name`, and retries after temporary errors.
 inline Result<void> send_backup_subcommand(const Options& options, Client& client,
-                                           const char* step) {
+                                           const char* subcommand_name) {
   const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);
   for (;; std::this_thread::sleep_for(kMinRetryDelay)) {
-    const Result<resp::Value> reply =
-        client.call({"SESHAT.BACKUP", step}, deadline_after_ms(options.reply_timeout_ms));
+    const Result<resp::Value> reply = client.call({"SESHAT.BACKUP", subcommand_name},
+                                                  deadline_after_ms(options.reply_timeout_ms));
     if (!reply) return reply.error();
     if (reply->kind != resp::Kind::kError) return {};
     if (!is_temporary_failure(*reply) || SteadyClock::now() > deadline) return Error{reply->text};
   }
 }
 
-inline Result<void> copy_records_with_progress(NodeBackupReader& records,
-                                               backup::RecordSink& writer, std::ostream& err,
-                                               BackupSummary& summary) {
+inline Result<void> copy_records_with_progress(NodeBackupReader& reader, backup::RecordSink& writer,
+                                               std::ostream& err, BackupSummary& summary) {
   ProgressLine progress(err);
   UserCountingSink sink(writer, summary);
-  const Result<std::uint64_t> copied =
-      backup::copy_records(records, sink, [&](std::uint64_t count) {
+  const Result<std::uint64_t> copied_key_count =
+      backup::copy_records(reader, sink, [&](std::uint64_t count) {
         if (progress.is_redraw_due())
-          progress.redraw(count, records.info().key_count, count, summary.size_bytes);
+          progress.redraw(count, reader.info().key_count, count, summary.size_bytes);
       });
-  if (!copied) return copied.error();
-  summary.key_count = *copied;
+  if (!copied_key_count) return copied_key_count.error();
+  summary.key_count = *copied_key_count;
   return {};
 }
 
@@ -239,45 +240,46 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
                     ? ""
                     : backup::join_path(options.positional_argument, "next.partial"));
   if (!file) return make_refusal_outcome(file.error().text);
-  const auto write = [&](std::string_view bytes) {
+  const auto write_to_file = [&](std::string_view bytes) {
     summary.size_bytes += bytes.size();
     return file->write(bytes);
   };
   std::unique_ptr<Client> connection;
-  CommandOutcome begin_reply =
+  CommandOutcome begin_outcome =
       call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, connection, err);
-  if (begin_reply.exit_code != kDone) return begin_reply;
+  if (begin_outcome.exit_code != kDone) return begin_outcome;
   const bool is_rdb = location.ends_with(".rdb");
-  const bool has_sql = field_as_text(begin_reply.reply, "sql") == "yes";
-  backup::Writer writer({}, write);
+  const bool has_sql = field_as_text(begin_outcome.reply, "sql") == "yes";
+  backup::Writer writer({}, write_to_file);
   if (has_sql && is_rdb) {
     err << "seshat: this backup has only the keys; for the SQL database, name a file that does not "
            "end in .rdb\n";
-  } else if (has_sql && !options.without_sql) {
-    SqlBackup sql(options, writer);
-    begin_reply = begin_backup_with_sql(options, sql, connection, err);
-    if (begin_reply.exit_code != kDone) return begin_reply;
-    summary.sql_size_bytes = sql.copied_bytes();
+  } else if (has_sql && !options.omits_sql) {
+    SqlBackup sql_backup(options, writer);
+    begin_outcome = begin_backup_with_sql(options, sql_backup, connection, err);
+    if (begin_outcome.exit_code != kDone) return begin_outcome;
+    summary.sql_size_bytes = sql_backup.copied_bytes();
   }
 
   const std::shared_ptr<Client> client = std::move(connection);
-  const bool has_users =
-      !is_rdb && !field_as_text(begin_reply.reply, "version").starts_with("1.0.");
+  const bool includes_users =
+      !is_rdb && !field_as_text(begin_outcome.reply, "version").starts_with("1.0.");
   if (const Result<void> users_requested =
-          has_users ? send_backup_subcommand(options, *client, "USERS") : Result<void>();
+          includes_users ? send_backup_subcommand(options, *client, "USERS") : Result<void>();
       !users_requested)
     return make_refusal_outcome("the ACL users can't be copied: " + users_requested.error().text);
-  NodeBackupReader records(client, begin_reply.reply, options);
-  writer.set_info(summary.info = records.info());
-  std::optional<backup::RdbWriter> rdb;
-  Result<void> done =
-      is_rdb ? copy_records_with_progress(records, rdb.emplace(summary.info, write), err, summary)
-             : copy_records_with_progress(records, writer, err, summary);
-  if (done) done = file->commit();
-  if (!done) return make_refusal_outcome(done.error().text);
-  if (!has_users && !is_rdb)
+  NodeBackupReader reader(client, begin_outcome.reply, options);
+  writer.set_info(summary.info = reader.info());
+  std::optional<backup::RdbWriter> rdb_writer;
+  Result<void> result =
+      is_rdb ? copy_records_with_progress(reader, rdb_writer.emplace(summary.info, write_to_file),
+                                          err, summary)
+             : copy_records_with_progress(reader, writer, err, summary);
+  if (result) result = file->commit();
+  if (!result) return make_refusal_outcome(result.error().text);
+  if (!includes_users && !is_rdb)
     err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
-  const bool is_full_backup = has_users && has_sql == (summary.sql_size_bytes != 0);
+  const bool is_full_backup = includes_users && has_sql == (summary.sql_size_bytes != 0);
   if (is_full_backup && !send_backup_subcommand(options, *client, "DONE"))
     err << "seshat: the backup is complete, but the cluster could not record its time\n";
   return {kDone};
@@ -285,14 +287,14 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
 
 // Prints the summary of a backup or restore. After a failure, prints the error instead. Returns the
 // exit code.
-inline int report_backup_result(const Options& options, const CommandOutcome& answer,
+inline int report_backup_result(const Options& options, const CommandOutcome& outcome,
                                 const BackupSummary& summary, std::ostream& out,
                                 std::ostream& err) {
   const bool is_backup_on_stdout =
       options.subcommand->is_backup && !options.verify && options.positional_argument == "-";
   std::ostream& report_stream = is_backup_on_stdout ? err : out;
-  if (answer.exit_code != kDone) return report_failure(options, answer, report_stream, err);
-  report_stream << format_backup_summary(summary, options.json) << std::flush;
+  if (outcome.exit_code != kDone) return report_failure(options, outcome, report_stream, err);
+  report_stream << format_backup_summary(summary, options.prints_json) << std::flush;
   return kDone;
 }
 
@@ -306,9 +308,9 @@ inline void report_skipped_keys(const backup::RecordSource& source, std::ostream
 // Runs `seshat backup FILE`, and returns the exit code.
 [[nodiscard]] inline int run_backup(const Options& options, std::ostream& out, std::ostream& err) {
   BackupSummary summary;
-  const detail::CommandOutcome answer =
+  const detail::CommandOutcome outcome =
       detail::make_backup(options, options.positional_argument, err, summary);
-  return detail::report_backup_result(options, answer, summary, out, err);
+  return detail::report_backup_result(options, outcome, summary, out, err);
 }
 
 }  // namespace seshat::cli

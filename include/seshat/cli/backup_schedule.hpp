@@ -27,15 +27,16 @@ namespace detail {
 
 using WallClock = std::chrono::system_clock;
 
-// Returns the file name for a scheduled backup. `at` is the backup's start time. The names sort by
+// Returns the file name for a scheduled backup. `started_at` is the backup's start time. The names sort by
 // time. `cluster_suffix` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
-inline std::string backup_file_name(WallClock::time_point at,
+inline std::string backup_file_name(WallClock::time_point started_at,
                                     const std::string& cluster_suffix = {}) {
-  const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
-  std::string time =
-      format_iso8601_time(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
-  std::erase(time, ':');
-  return "seshat-" + time + cluster_suffix + ".backup";
+  const auto since_epoch =
+      std::chrono::duration_cast<std::chrono::milliseconds>(started_at.time_since_epoch());
+  std::string time_text = format_iso8601_time(
+      static_cast<std::uint64_t>(std::max<std::int64_t>(since_epoch.count(), 1)));
+  std::erase(time_text, ':');
+  return "seshat-" + time_text + cluster_suffix + ".backup";
 }
 
 inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name) {
@@ -63,10 +64,10 @@ inline std::optional<std::string> read_backup_cluster_suffix(const std::string& 
 // dated in the future: they come from a wrong clock and must not delay the next backup.
 inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::time_point now,
                               std::chrono::seconds interval) {
-  const std::string earliest = backup_file_name(now - interval);
-  const std::string latest = backup_file_name(now);
+  const std::string earliest_name = backup_file_name(now - interval);
+  const std::string latest_name = backup_file_name(now);
   return std::ranges::any_of(
-      names, [&](const std::string& name) { return name > earliest && name <= latest; });
+      names, [&](const std::string& name) { return name > earliest_name && name <= latest_name; });
 }
 
 // Sorts backup names into the order of deletion, oldest first. A date in the future means that the
@@ -75,8 +76,9 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
 inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
                                                     WallClock::time_point now) {
   std::sort(names.begin(), names.end());
-  const auto future = std::upper_bound(names.begin(), names.end(), backup_file_name(now));
-  std::rotate(names.begin(), future, names.end());
+  const auto first_future_backup =
+      std::upper_bound(names.begin(), names.end(), backup_file_name(now));
+  std::rotate(names.begin(), first_future_backup, names.end());
   return names;
 }
 
@@ -93,47 +95,52 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   if (!names) return names.error();
   if (backup::is_url(location) && names->size() == 1 && location.ends_with("/" + names->front()))
     return location;
-  std::map<std::string, std::string> newest;  // cluster suffix -> name of its newest backup
+  std::map<std::string, std::string>
+      newest_by_cluster;  // cluster suffix -> name of its newest backup
   for (const std::string& name : *names) {
     const auto cluster_suffix = read_backup_cluster_suffix(location, name);
     if (cluster_suffix && (!until_us || parse_backup_time_us(name) <= until_us))
-      newest[*cluster_suffix] = name;
+      newest_by_cluster[*cluster_suffix] = name;
   }
-  if (newest.size() == 1) return backup::join_path(location, newest.begin()->second);
+  if (newest_by_cluster.size() == 1)
+    return backup::join_path(location, newest_by_cluster.begin()->second);
   if (backup::is_url(location) && names->empty())
     return Error{location + ": " += backup::Rclone::kNotFoundMessage};
-  if (newest.empty())
+  if (newest_by_cluster.empty())
     return Error{location + " is a directory without backups of `seshat backup --every`" +
                  (until_us ? " from before that time" : "") + ": name a file"};
-  std::string text =
+  std::string error_text =
       location + " has backups of several clusters or kinds. Name one of their newest:";
-  for (const auto& [cluster_suffix, name] : newest)
-    text += "\n  " + backup::join_path(location, name);
-  return Error{text};
+  for (const auto& [cluster_suffix, name] : newest_by_cluster)
+    error_text += "\n  " + backup::join_path(location, name);
+  return Error{error_text};
 }
 
-// Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest_kept`. WAL
+// Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest_kept_backup`. WAL
 // that other clusters wrote to the same archive is kept.
-inline Result<void> prune_wal_archive(const std::string& archive, const std::string& oldest_kept) {
-  Result<backup::InputFile> file = backup::InputFile::open(oldest_kept);
+inline Result<void> prune_wal_archive(const std::string& archive_dir,
+                                      const std::string& oldest_kept_backup) {
+  Result<backup::InputFile> file = backup::InputFile::open(oldest_kept_backup);
   if (!file) return file.error();
-  std::optional<postgres::BackupWalOrigin> origin;
+  std::optional<postgres::BackupWalOrigin> wal_origin;
   (void)backup::Reader::open(
       std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
         if (first_chunk.starts_with(backup::kWalOriginFileName) && first_chunk.size() > 512)
-          origin = postgres::BackupWalOrigin::parse(first_chunk.substr(512));
+          wal_origin = postgres::BackupWalOrigin::parse(first_chunk.substr(512));
         return Result<void>(Error{"the rest is not needed"});
       });
-  if (!origin) return {};
-  const auto folders =
-      postgres::list_node_archive_folders(backup::join_path(archive, origin->history_name));
-  if (!folders) return folders.error();
-  if (folders->empty()) return Error{archive + " has no WAL of this cluster: check --archive"};
-  for (const std::string& folder : *folders) {
+  if (!wal_origin) return {};
+  const auto node_folders =
+      postgres::list_node_archive_folders(backup::join_path(archive_dir, wal_origin->history_name));
+  if (!node_folders) return node_folders.error();
+  if (node_folders->empty())
+    return Error{archive_dir + " has no WAL of this cluster: check --archive"};
+  for (const std::string& folder : *node_folders) {
     const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
-      if (postgres::parse_segment_start_lsn(name).value_or(origin->start_lsn) >= origin->start_lsn)
+      if (postgres::parse_segment_start_lsn(name).value_or(wal_origin->start_lsn) >=
+          wal_origin->start_lsn)
         continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder, name)); !removed)
         return removed;
@@ -165,13 +172,13 @@ class BackupScheduler {
     if (const auto names = backup::list_folder(folder_); !names)
       return report_failure(names.error().text);
     for (;;) {
-      const int code = back_up_from_any_node();
-      if (options_.runs_once || code == kBadUsage) return code;
-      const auto next_check = Clock::now() + std::min(interval_, std::chrono::seconds(60));
+      const int exit_code = back_up_from_any_node();
+      if (options_.runs_once || exit_code == kBadUsage) return exit_code;
+      const auto next_check_at = Clock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
         std::this_thread::sleep_for(std::chrono::seconds(1));
-      } while (Clock::now() < next_check &&
-               (code != kDone ||
+      } while (Clock::now() < next_check_at &&
+               (exit_code != kDone ||
                 detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)));
     }
   }
@@ -179,66 +186,68 @@ class BackupScheduler {
  private:
   using Clock = detail::WallClock;
 
-  [[nodiscard]] int report_failure(const std::string& why) const {
-    return detail::report_failure(options_, detail::make_refusal_outcome(why), out_, err_);
+  [[nodiscard]] int report_failure(const std::string& message) const {
+    return detail::report_failure(options_, detail::make_refusal_outcome(message), out_, err_);
   }
 
   // Makes a backup if one is due, and then deletes old backups. Tries the known nodes in turn,
   // starting with the one that worked last time. Returns an exit code.
   [[nodiscard]] int back_up_from_any_node() {
-    int code = kNotReachable;
-    for (std::size_t i = 0; i < node_addresses_.size() && code != kDone && code != kBadUsage; ++i) {
+    int exit_code = kNotReachable;
+    for (std::size_t i = 0;
+         i < node_addresses_.size() && exit_code != kDone && exit_code != kBadUsage; ++i) {
       options_.address = node_addresses_[i];
-      code = back_up_if_due();
-      if (code == kDone) std::swap(node_addresses_[0], node_addresses_[i]);
+      exit_code = back_up_if_due();
+      if (exit_code == kDone) std::swap(node_addresses_[0], node_addresses_[i]);
     }
-    if (code != kDone || options_.backups_to_keep == 0) return code;
-    const Result<void> rotated = delete_old_backups();
-    return rotated ? kDone : report_failure(rotated.error().text);
+    if (exit_code != kDone || options_.backups_to_keep == 0) return exit_code;
+    const Result<void> deletion_result = delete_old_backups();
+    return deletion_result ? kDone : report_failure(deletion_result.error().text);
   }
 
   // Fetches the cluster's id and node addresses, and sets `cluster_suffix_`. If the ACL user is not
   // allowed to run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;
-    detail::CommandOutcome answer = detail::connect(options_, client);
-    if (answer.exit_code != kDone) return answer;
+    detail::CommandOutcome outcome = detail::connect(options_, client);
+    if (outcome.exit_code != kDone) return outcome;
     if (const auto slots = client->call({"CLUSTER", "SLOTS"}, detail::deadline_after_ms(10'000))) {
       for (const HostPort& node : detail::nodes_in_slots_reply(*slots)) {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
     }
-    std::string id = detail::fetch_info_field(*client, "raft", "raft_cluster_id");
-    if (id.empty()) {
-      answer = detail::call_with_retries(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
-      id = detail::field_as_text(answer.reply, "cluster");
+    std::string cluster_id = detail::fetch_info_field(*client, "raft", "raft_cluster_id");
+    if (cluster_id.empty()) {
+      outcome = detail::call_with_retries(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
+      cluster_id = detail::field_as_text(outcome.reply, "cluster");
     }
-    cluster_suffix_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
-    return answer.exit_code == kDone && id.empty()
+    cluster_suffix_ = "-" + cluster_id.substr(0, 8) + (options_.omits_sql ? "-keys" : "");
+    return outcome.exit_code == kDone && cluster_id.empty()
                ? detail::make_refusal_outcome("the cluster is still being founded")
-               : answer;
+               : outcome;
   }
 
   [[nodiscard]] int back_up_if_due() {
-    if (const detail::CommandOutcome discovered = discover_cluster(); discovered.exit_code != kDone)
-      return detail::report_failure(options_, discovered, out_, err_);
+    if (const detail::CommandOutcome discovery_outcome = discover_cluster();
+        discovery_outcome.exit_code != kDone)
+      return detail::report_failure(options_, discovery_outcome, out_, err_);
     auto names = backup::list_folder(folder_);
     if (!names) return report_failure(names.error().text);
     cluster_backup_names_ = file_names_in_folder_ = *std::move(names);
     std::erase_if(cluster_backup_names_,
                   [this](const std::string& name) { return !is_backup_of_this_cluster(name); });
     if (detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) {
-      if (options_.runs_once && !options_.json)
+      if (options_.runs_once && !options_.prints_json)
         out_ << "no backup is due; the newest is "
              << backup::join_path(folder_, cluster_backup_names_.back()) << "\n";
       return kDone;
     }
     BackupSummary summary;
     const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
-    const detail::CommandOutcome answer =
+    const detail::CommandOutcome outcome =
         detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
-    if (answer.exit_code == kDone) cluster_backup_names_.push_back(name);
-    return detail::report_backup_result(options_, answer, summary, out_, err_);
+    if (outcome.exit_code == kDone) cluster_backup_names_.push_back(name);
+    return detail::report_backup_result(options_, outcome, summary, out_, err_);
   }
 
   // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
@@ -250,29 +259,33 @@ class BackupScheduler {
   // separate SQL file. Partial uploads are deleted after a day. With --archive, obsolete WAL is
   // deleted too.
   [[nodiscard]] Result<void> delete_old_backups() {
-    std::vector<std::string> old = detail::sorted_oldest_first(cluster_backup_names_, Clock::now());
-    const auto first_kept = old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
-                                            options_.backups_to_keep, old.size()));
-    const std::string oldest_kept = *std::min_element(first_kept, old.end());
-    old.erase(first_kept, old.end());
-    const std::string yesterday = detail::backup_file_name(Clock::now() - std::chrono::hours(24));
+    std::vector<std::string> old_backups =
+        detail::sorted_oldest_first(cluster_backup_names_, Clock::now());
+    const auto first_kept = old_backups.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
+                                                    options_.backups_to_keep, old_backups.size()));
+    const std::string oldest_kept_backup = *std::min_element(first_kept, old_backups.end());
+    old_backups.erase(first_kept, old_backups.end());
+    const std::string day_old_backup_name =
+        detail::backup_file_name(Clock::now() - std::chrono::hours(24));
     for (const std::string& name : file_names_in_folder_) {
-      const std::string stem = name.substr(0, name.find('.')) + ".backup";
+      const std::string backup_name = name.substr(0, name.find('.')) + ".backup";
       const bool is_old =
-          std::ranges::count(old, stem) != 0 &&
-          (name == stem || name == stem + std::string(backup::kSqlBackupFileSuffix));
-      const bool is_abandoned_upload = name == stem + std::string(backup::kPartialUploadSuffix) &&
-                                       is_backup_of_this_cluster(stem) && stem < yesterday;
+          std::ranges::count(old_backups, backup_name) != 0 &&
+          (name == backup_name || name == backup_name + std::string(backup::kSqlBackupFileSuffix));
+      const bool is_abandoned_upload =
+          name == backup_name + std::string(backup::kPartialUploadSuffix) &&
+          is_backup_of_this_cluster(backup_name) && backup_name < day_old_backup_name;
       if (!is_old && !is_abandoned_upload) continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
         return removed;
-      if (!options_.json)
+      if (!options_.prints_json)
         out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
-    if (options_.sql.archive_dir.empty() || oldest_kept == wal_pruned_up_to_backup_) return {};
+    if (options_.sql.archive_dir.empty() || oldest_kept_backup == wal_pruned_up_to_backup_)
+      return {};
     Result<void> pruned = detail::prune_wal_archive(options_.sql.archive_dir,
-                                                    backup::join_path(folder_, oldest_kept));
-    if (pruned) wal_pruned_up_to_backup_ = oldest_kept;
+                                                    backup::join_path(folder_, oldest_kept_backup));
+    if (pruned) wal_pruned_up_to_backup_ = oldest_kept_backup;
     return pruned;
   }
 

@@ -63,7 +63,7 @@ namespace seshat::cli {
 
 struct ServerUrl {
   HostPort address = {};
-  bool has_tls = false;
+  bool uses_tls = false;
   std::string user = {};  // empty: the default user
   std::string password = {};
   std::optional<std::uint16_t> database = {};  // nullopt: all databases
@@ -74,15 +74,15 @@ namespace detail {
 // Decodes the %XX escapes of a URL: "a%40b" becomes "a@b". All other text is left unchanged.
 inline std::string percent_decoded(std::string_view text) {
   std::string out;
-  for (std::size_t at = 0; at < text.size(); ++at) {
+  for (std::size_t i = 0; i < text.size(); ++i) {
     std::uint8_t byte = 0;
-    const std::string_view digits = text.substr(at + 1, 2);
+    const std::string_view hex_digits = text.substr(i + 1, 2);
     const auto [end, error] =
-        std::from_chars(digits.data(), digits.data() + digits.size(), byte, 16);
-    const bool is_encoded = text[at] == '%' && digits.size() == 2 && error == std::errc{} &&
-                            end == digits.data() + digits.size();
-    out += is_encoded ? static_cast<char>(byte) : text[at];
-    if (is_encoded) at += 2;
+        std::from_chars(hex_digits.data(), hex_digits.data() + hex_digits.size(), byte, 16);
+    const bool is_encoded = text[i] == '%' && hex_digits.size() == 2 && error == std::errc{} &&
+                            end == hex_digits.data() + hex_digits.size();
+    out += is_encoded ? static_cast<char>(byte) : text[i];
+    if (is_encoded) i += 2;
   }
   return out;
 }
@@ -96,22 +96,22 @@ inline std::string percent_decoded(std::string_view text) {
       "the URL must be redis://HOST:PORT, such as redis://127.0.0.1:6379. Possible additions are "
       "rediss://USER:PASSWORD@HOST:PORT/DATABASE"};
   ServerUrl parsed;
-  parsed.has_tls = url.starts_with("rediss://");
-  if (!parsed.has_tls && !url.starts_with("redis://")) return invalid_url;
+  parsed.uses_tls = url.starts_with("rediss://");
+  if (!parsed.uses_tls && !url.starts_with("redis://")) return invalid_url;
   url.remove_prefix(url.find("://") + 3);
-  if (const std::size_t at = url.rfind('@'); at != std::string_view::npos) {
-    const std::string_view login = url.substr(0, at);
-    const std::size_t colon = login.find(':');
-    parsed.user = detail::percent_decoded(login.substr(0, colon));
+  if (const std::size_t at_sign = url.rfind('@'); at_sign != std::string_view::npos) {
+    const std::string_view credentials = url.substr(0, at_sign);
+    const std::size_t colon = credentials.find(':');
+    parsed.user = detail::percent_decoded(credentials.substr(0, colon));
     if (colon != std::string_view::npos) {
-      parsed.password = detail::percent_decoded(login.substr(colon + 1));
+      parsed.password = detail::percent_decoded(credentials.substr(colon + 1));
     }
-    url.remove_prefix(at + 1);
+    url.remove_prefix(at_sign + 1);
   }
   if (const std::size_t slash = url.find('/'); slash != std::string_view::npos) {
-    const std::string_view digits = url.substr(slash + 1);
-    if (!digits.empty()) parsed.database = parse_number<std::uint16_t>(digits);
-    if (!digits.empty() && !parsed.database) return invalid_url;
+    const std::string_view database_text = url.substr(slash + 1);
+    if (!database_text.empty()) parsed.database = parse_number<std::uint16_t>(database_text);
+    if (!database_text.empty() && !parsed.database) return invalid_url;
     url = url.substr(0, slash);
   }
   auto address = split_host_port(url);
@@ -149,9 +149,10 @@ class Client {
   // Enables TLS. Must be called before connect(). If `host` is not empty, the server's certificate
   // must contain that name. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
-    if (const auto fault =
+    if (const auto load_error =
             tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kRequired)) {
-      return Error{fault->setting_name + " " + fault->path + ": " + fault->description};
+      return Error{load_error->setting_name + " " + load_error->path + ": " +
+                   load_error->description};
     }
     tls_session_ = std::make_unique<tls::Session>(tls_context_, host);
     return {};
@@ -163,25 +164,25 @@ class Client {
                                      const LoginOptions& login = {}) {
     asio::error_code error;
     Tcp::resolver resolver(io_context_);
-    const auto found = resolver.resolve(address.host, std::to_string(address.port), error);
+    const auto endpoints = resolver.resolve(address.host, std::to_string(address.port), error);
     if (error) return Error{detail::socket_error_text(error)};
-    error = run_with_deadline(deadline,
-                              [&](auto handler) { asio::async_connect(socket_, found, handler); });
+    error = run_with_deadline(
+        deadline, [&](auto handler) { asio::async_connect(socket_, endpoints, handler); });
     if (error) return Error{detail::socket_error_text(error)};
     socket_.set_option(Tcp::no_delay(true), error);
     if (tls_session_) {
-      if (Result<void> done = do_tls_handshake(deadline); !done) return done;
+      if (Result<void> handshake = do_tls_handshake(deadline); !handshake) return handshake;
     }
-    const Result<resp::Value> greeting = send_hello(login, deadline);
-    if (!greeting) return greeting.error();
+    const Result<resp::Value> hello_reply = send_hello(login, deadline);
+    if (!hello_reply) return hello_reply.error();
     has_server_replied_ = true;
-    if (greeting->kind != resp::Kind::kError) return {};
+    if (hello_reply->kind != resp::Kind::kError) return {};
     constexpr std::array<std::string_view, 3> kAuthErrorPrefixes = {"NOAUTH ", "WRONGPASS ",
                                                                     "ERR invalid password"};
     const bool is_auth_error = std::ranges::any_of(kAuthErrorPrefixes, [&](std::string_view code) {
-      return greeting->text.starts_with(code);
+      return hello_reply->text.starts_with(code);
     });
-    if (!is_auth_error) return Error{greeting->text};
+    if (!is_auth_error) return Error{hello_reply->text};
     std::string problem = "the password is wrong";
     if (login.user != "default") problem = "the user name or the password is wrong";
     if (login.password.empty()) problem = "a password is required";
@@ -201,17 +202,17 @@ class Client {
     return std::move(replies->front());
   }
 
-  // Sends RESP-encoded requests as one pipeline, and returns the next `count` replies. The replies
+  // Sends RESP-encoded requests as one pipeline, and returns the next `reply_count` replies. The replies
   // must be small in total. They are read only after all requests are sent, so large replies could
   // fill the buffers and stall the connection.
   [[nodiscard]] Result<std::vector<resp::Value>> send_pipeline(std::string requests,
-                                                               std::size_t count,
+                                                               std::size_t reply_count,
                                                                Deadline deadline) {
     if (tls_session_ && !tls_session_->encrypt(requests))
       return Error{tls_session_->failure_reason()};
     if (Result<void> sent = send_bytes(requests, deadline); !sent) return sent.error();
     std::vector<resp::Value> replies;
-    while (replies.size() < count) {
+    while (replies.size() < reply_count) {
       Result<resp::Value> reply = read_reply(deadline);
       if (!reply) return reply.error();
       replies.push_back(*std::move(reply));
@@ -221,26 +222,28 @@ class Client {
 
   // Appends incoming bytes to a string without parsing them. Waits up to `wait_ms` for bytes to
   // arrive. Receiving nothing is not an error.
-  [[nodiscard]] Result<void> receive_raw_bytes(std::string& into, int wait_ms) {
-    pollfd ready{socket_.native_handle(), POLLIN, 0};
-    if (parsed_bytes_ == input_buffer_.size() && ::poll(&ready, 1, wait_ms) > 0) {
-      if (Result<void> read = read_from_socket(Deadline::clock::now() + std::chrono::minutes(1));
-          !read)
-        return read;
+  [[nodiscard]] Result<void> receive_raw_bytes(std::string& buffer, int wait_ms) {
+    pollfd poll_request{socket_.native_handle(), POLLIN, 0};
+    if (parsed_bytes_ == input_buffer_.size() && ::poll(&poll_request, 1, wait_ms) > 0) {
+      if (Result<void> read_result =
+              read_from_socket(Deadline::clock::now() + std::chrono::minutes(1));
+          !read_result)
+        return read_result;
     }
-    into.append(input_buffer_, std::exchange(parsed_bytes_, input_buffer_.size()));
+    buffer.append(input_buffer_, std::exchange(parsed_bytes_, input_buffer_.size()));
     return {};
   }
 
  private:
   using Tcp = asio::ip::tcp;
 
-  // Starts an asynchronous socket operation by calling `start(handler)`, and waits for its result.
+  // Starts an asynchronous socket operation by calling `start_operation(handler)`, and waits for its result.
   // At the deadline, closes the socket to cancel the operation.
-  template <class Start>
-  [[nodiscard]] asio::error_code run_with_deadline(Deadline deadline, Start start) {
+  template <class StartOperation>
+  [[nodiscard]] asio::error_code run_with_deadline(Deadline deadline,
+                                                   StartOperation start_operation) {
     std::optional<asio::error_code> result;
-    start([&result](const asio::error_code& error, const auto&) { result = error; });
+    start_operation([&result](const asio::error_code& error, const auto&) { result = error; });
     io_context_.restart();
     io_context_.run_until(deadline);
     if (result) return *result;
@@ -253,15 +256,16 @@ class Client {
 
   // Logs in with HELLO 3. Falls back to AUTH or PING for Redis 5 and older, which lack HELLO.
   [[nodiscard]] Result<resp::Value> send_hello(const LoginOptions& login, Deadline deadline) {
-    std::vector<std::string> hello = {"HELLO", "3"};
+    std::vector<std::string> hello_command = {"HELLO", "3"};
     // Any user other than "default" needs AUTH, even without a password.
     const bool needs_auth = !login.password.empty() || login.user != "default";
-    if (needs_auth) hello.insert(hello.end(), {"AUTH", login.user, login.password});
-    if (!login.client_name.empty()) hello.insert(hello.end(), {"SETNAME", login.client_name});
-    Result<resp::Value> greeting = call(hello, deadline);
-    const bool lacks_hello = greeting && greeting->kind == resp::Kind::kError &&
-                             greeting->text.starts_with("ERR unknown command");
-    if (!lacks_hello) return greeting;
+    if (needs_auth) hello_command.insert(hello_command.end(), {"AUTH", login.user, login.password});
+    if (!login.client_name.empty())
+      hello_command.insert(hello_command.end(), {"SETNAME", login.client_name});
+    Result<resp::Value> hello_reply = call(hello_command, deadline);
+    const bool lacks_hello = hello_reply && hello_reply->kind == resp::Kind::kError &&
+                             hello_reply->text.starts_with("ERR unknown command");
+    if (!lacks_hello) return hello_reply;
     return login.password.empty() ? call({"PING"}, deadline)
                                   : call({"AUTH", login.password}, deadline);
   }
@@ -275,19 +279,20 @@ class Client {
       if (status == resp::Status::kError) {
         return Error{"not the Redis protocol: " + std::string(parser_.error())};
       }
-      if (Result<void> read = read_from_socket(deadline); !read) return read.error();
+      if (Result<void> read_result = read_from_socket(deadline); !read_result)
+        return read_result.error();
     }
   }
 
   [[nodiscard]] Result<void> do_tls_handshake(Deadline deadline) {
-    std::size_t end = 0;
+    std::size_t plaintext_end = 0;
     (void)tls_session_->decrypt({}, input_buffer_,
-                                end);  // starts the handshake
+                                plaintext_end);  // starts the handshake
     while (!tls_session_->is_established()) {
       if (Result<void> sent = send_bytes(tls_session_->pending_output(), deadline); !sent)
         return sent;
-      if (Result<void> read = read_from_socket(deadline); !read) {
-        return Error{"no TLS connection: " + read.error().text};
+      if (Result<void> read_result = read_from_socket(deadline); !read_result) {
+        return Error{"no TLS connection: " + read_result.error().text};
       }
     }
     return {};
@@ -305,25 +310,25 @@ class Client {
   // `input_buffer_`.
   [[nodiscard]] Result<void> read_from_socket(Deadline deadline) {
     input_buffer_.erase(0, std::exchange(parsed_bytes_, 0));
-    std::array<char, 65'536> bytes;
-    std::size_t size = 0;
+    std::array<char, 65'536> read_buffer;
+    std::size_t received_bytes = 0;
     const asio::error_code error = run_with_deadline(deadline, [&](auto handler) {
       socket_.async_read_some(
-          asio::buffer(bytes),
-          [&size, handler](const asio::error_code& read_error, std::size_t read) {
-            size = read;
-            handler(read_error, read);
+          asio::buffer(read_buffer),
+          [&received_bytes, handler](const asio::error_code& read_error, std::size_t bytes_read) {
+            received_bytes = bytes_read;
+            handler(read_error, bytes_read);
           });
     });
     if (error) return Error{detail::socket_error_text(error)};
     if (!tls_session_) {
-      input_buffer_.append(bytes.data(), size);
+      input_buffer_.append(read_buffer.data(), received_bytes);
       return {};
     }
-    std::size_t end = input_buffer_.size();
+    std::size_t plaintext_end = input_buffer_.size();
     const tls::Session::Status status =
-        tls_session_->decrypt({bytes.data(), size}, input_buffer_, end);
-    input_buffer_.resize(end);
+        tls_session_->decrypt({read_buffer.data(), received_bytes}, input_buffer_, plaintext_end);
+    input_buffer_.resize(plaintext_end);
     if (status == tls::Session::Status::kFailed) return Error{tls_session_->failure_reason()};
     return {};
   }
@@ -346,7 +351,7 @@ struct Options {
   const Subcommand* subcommand = nullptr;
   std::string positional_argument;  // for example, a node id or a file name
   // The words of the Redis command for `seshat trace`, or of the action for `seshat sql`.
-  std::vector<std::string> command;
+  std::vector<std::string> command_words;
   HostPort address = {"127.0.0.1", 6379};
   std::string user = "default";
   std::string password;  // empty: no password
@@ -354,18 +359,18 @@ struct Options {
   std::optional<tls::PemFiles> tls = std::nullopt;
   // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
   bool verifies_host_name = false;
-  bool force = false;
+  bool is_forced = false;
   bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
-  bool json = false;
-  bool help = false;
+  bool prints_json = false;
+  bool shows_help = false;
   std::uint64_t shard = 0;  // --shard: the shard for `seshat transfer-leader`; 0: not given
   // Flags of `seshat reshard` and `seshat move`.
   bool should_cancel_move = false;  // --cancel: stop the move that is in progress
   // --keep-database-0: keep all of database 0 in one shard.
   bool keeps_database_0_unsharded = false;
-  std::string slots;         // --slots: the slot range to move
-  std::string database;      // --database: the number of the database to move
-  std::string target_shard;  // --to: the number of the destination shard, or "new"
+  std::string slots_to_move;     // --slots: the slot range to move
+  std::string database_to_move;  // --database: the number of the database to move
+  std::string target_shard;      // --to: the number of the destination shard, or "new"
   // Flags of `seshat backup`, `seshat restore` and `seshat import`.
   bool verify = false;  // set by `seshat backup verify` and `seshat import --verify`
   bool should_skip_unsupported = false;  // skip keys and writes that Seshat does not support
@@ -387,7 +392,7 @@ struct Options {
   std::optional<std::uint64_t> sql_restore_until_us;
   Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
   // --without-sql: leave the SQL database out of the backup or restore.
-  bool without_sql = false;
+  bool omits_sql = false;
   bool runs_once = false;  // --once: make a backup if one is due, then exit
   // Nodes that a scheduled backup tries if `address` fails.
   std::vector<HostPort> fallback_addresses;
@@ -441,7 +446,7 @@ inline bool is_temporary_failure(const resp::Value& reply) {
 inline std::vector<std::string> build_request(const Options& options) {
   std::vector<std::string> words = {std::string(options.subcommand->resp_command)};
   if (!options.positional_argument.empty()) words.push_back(options.positional_argument);
-  if (options.force) words.emplace_back("FORCE");
+  if (options.is_forced) words.emplace_back("FORCE");
   if (options.shard != 0) words.insert(words.end(), {"SHARD", std::to_string(options.shard)});
   return words;
 }
@@ -459,8 +464,8 @@ inline std::string error_text_for_user(const std::string& error, const std::stri
   return error;
 }
 
-inline Deadline deadline_after_ms(std::uint64_t ms) {
-  return SteadyClock::now() + std::chrono::milliseconds(ms);
+inline Deadline deadline_after_ms(std::uint64_t delay_ms) {
+  return SteadyClock::now() + std::chrono::milliseconds(delay_ms);
 }
 
 // Turns 0.0.0.0 into 127.0.0.1, and :: into ::1. Other addresses are returned unchanged.
@@ -472,11 +477,11 @@ inline HostPort replace_wildcard_with_loopback(HostPort address) {
 
 // Returns the TLS files for connecting to a node. They are taken from the node's [client] settings.
 // If the settings name no CA file, the node's own certificate is trusted instead.
-inline tls::PemFiles tls_files_from_config(const Config::Client& client) {
-  const std::string& ca_file =
-      client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
-  return {{"client.tls_cert_file", client.tls_cert_file},
-          {"client.tls_key_file", client.tls_key_file},
+inline tls::PemFiles tls_files_from_config(const Config::Client& client_settings) {
+  const std::string& ca_file = client_settings.tls_ca_file.empty() ? client_settings.tls_cert_file
+                                                                   : client_settings.tls_ca_file;
+  return {{"client.tls_cert_file", client_settings.tls_cert_file},
+          {"client.tls_key_file", client_settings.tls_key_file},
           {"client.tls_ca_file", ca_file}};
 }
 
@@ -491,9 +496,9 @@ inline std::string expected_certificate_host(const HostPort& address) {
 inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
   if (options.tls) {
-    const Result<void> ready = client->enable_tls(
+    const Result<void> tls_enabled = client->enable_tls(
         *options.tls, options.verifies_host_name ? expected_certificate_host(options.address) : "");
-    if (!ready) return {kBadUsage, ready.error().text};
+    if (!tls_enabled) return {kBadUsage, tls_enabled.error().text};
   }
   LoginOptions login{options.password, options.user};
   // Name the connection, so that the admin web page can hide it from its list of clients. The
@@ -516,33 +521,33 @@ inline CommandOutcome connect_and_call(const Options& options,
                                        const std::vector<std::string>& words,
                                        std::unique_ptr<Client>& client) {
   const std::string address = join_host_port(options.address.host, options.address.port);
-  CommandOutcome answer = connect(options, client);
-  if (answer.exit_code != kDone) return answer;
-  answer.exit_code = kNotReachable;
+  CommandOutcome outcome = connect(options, client);
+  if (outcome.exit_code != kDone) return outcome;
+  outcome.exit_code = kNotReachable;
   constexpr std::uint64_t kDayMs = 86'400'000;
   const bool is_long_running = options.subcommand != nullptr && options.subcommand->is_long_running;
   Result<resp::Value> reply =
       client->call(words, deadline_after_ms(is_long_running ? kDayMs : options.reply_timeout_ms));
   if (!reply) {
-    answer.error_message = "no answer from " + address + ": " + reply.error().text;
+    outcome.error_message = "no answer from " + address + ": " + reply.error().text;
     if (!options.subcommand->success_message.empty()) {
-      answer.exit_code = kInProgress;
-      answer.error_message +=
+      outcome.exit_code = kInProgress;
+      outcome.error_message +=
           "; it may or may not have been done, see `seshat status` and `seshat members`";
     }
-    return answer;
+    return outcome;
   }
   if (reply->kind == resp::Kind::kError) {
-    answer.exit_code = error_code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
-    answer.error_message = error_text_for_user(reply->text, address);
+    outcome.exit_code = error_code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
+    outcome.error_message = error_text_for_user(reply->text, address);
   } else if (is_empty_member_list(*reply)) {
-    answer.exit_code = kRefused;
-    answer.error_message = kNoMembersYetMessage;
+    outcome.exit_code = kRefused;
+    outcome.error_message = kNoMembersYetMessage;
   } else {
-    answer.exit_code = kDone;
+    outcome.exit_code = kDone;
   }
-  answer.reply = *std::move(reply);
-  return answer;
+  outcome.reply = *std::move(reply);
+  return outcome;
 }
 
 // Sends a request, and retries it while the cluster is not ready. Afterwards, `client` is connected
@@ -552,32 +557,32 @@ inline CommandOutcome call_with_retries(const Options& options,
                                         std::unique_ptr<Client>& client, std::ostream& err) {
   const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);
   const std::string timeout_text = std::to_string(options.retry_timeout_ms / 1000) + " s";
-  auto wait = kMinRetryDelay;
+  auto retry_delay = kMinRetryDelay;
   bool has_reported_retry = false;
   bool request_may_take_effect = false;
   for (;;) {
-    CommandOutcome answer = connect_and_call(options, words, client);
-    if (answer.exit_code == kDone) return answer;
-    request_may_take_effect = request_may_take_effect || answer.exit_code == kInProgress;
-    const bool is_timed_out = SteadyClock::now() + wait > deadline;
-    if (!is_temporary_failure(answer.reply) || is_timed_out) {
+    CommandOutcome outcome = connect_and_call(options, words, client);
+    if (outcome.exit_code == kDone) return outcome;
+    request_may_take_effect = request_may_take_effect || outcome.exit_code == kInProgress;
+    const bool is_timed_out = SteadyClock::now() + retry_delay > deadline;
+    if (!is_temporary_failure(outcome.reply) || is_timed_out) {
       const bool mentions_unknown_outcome =
-          answer.exit_code == kInProgress && answer.reply.kind != resp::Kind::kError;
-      if (request_may_take_effect) answer.exit_code = kInProgress;
+          outcome.exit_code == kInProgress && outcome.reply.kind != resp::Kind::kError;
+      if (request_may_take_effect) outcome.exit_code = kInProgress;
       if (request_may_take_effect && !mentions_unknown_outcome)
-        answer.error_message += "; it may still happen";
-      if (is_temporary_failure(answer.reply)) {
-        answer.error_message += "; gave up after " + timeout_text +
-                                "; see the node's log, or wait longer with --timeout SECONDS";
+        outcome.error_message += "; it may still happen";
+      if (is_temporary_failure(outcome.reply)) {
+        outcome.error_message += "; gave up after " + timeout_text +
+                                 "; see the node's log, or wait longer with --timeout SECONDS";
       }
-      return answer;
+      return outcome;
     }
     if (!has_reported_retry)
-      err << "seshat: " << answer.error_message << "; trying again for up to " << timeout_text
+      err << "seshat: " << outcome.error_message << "; trying again for up to " << timeout_text
           << "\n";
     has_reported_retry = true;
-    std::this_thread::sleep_for(wait);
-    wait = std::min(2 * wait, kMaxRetryDelay);
+    std::this_thread::sleep_for(retry_delay);
+    retry_delay = std::min(2 * retry_delay, kMaxRetryDelay);
   }
 }
 
@@ -623,29 +628,29 @@ inline std::string fetch_info_field(Client& client, const char* section, const s
 // Returns the distinct node addresses in a reply of CLUSTER SLOTS, starting with the leader of the
 // first slot range.
 inline std::vector<HostPort> nodes_in_slots_reply(const resp::Value& slots) {
-  std::vector<HostPort> members;
+  std::vector<HostPort> addresses;
   for (const resp::Value& range : slots.elements) {
-    for (const resp::Value& member : range.elements) {
-      if (member.elements.size() < 2) continue;  // skip the two slot numbers of the range
-      const HostPort address{member.elements[0].text,
-                             static_cast<std::uint16_t>(member.elements[1].integer)};
-      if (std::ranges::count(members, address) == 0) members.push_back(address);
+    for (const resp::Value& node : range.elements) {
+      if (node.elements.size() < 2) continue;  // skip the two slot numbers of the range
+      const HostPort address{node.elements[0].text,
+                             static_cast<std::uint16_t>(node.elements[1].integer)};
+      if (std::ranges::count(addresses, address) == 0) addresses.push_back(address);
     }
   }
-  return members;
+  return addresses;
 }
 
-// Prints the error message of `answer`, and returns its exit code.
-inline int report_failure(const Options& options, const CommandOutcome& answer, std::ostream& out,
+// Prints the error message of `outcome`, and returns its exit code.
+inline int report_failure(const Options& options, const CommandOutcome& outcome, std::ostream& out,
                           std::ostream& err) {
-  if (options.json) {
+  if (options.prints_json) {
     out << format_json_line({{"ok", false},
-                             {"exit_code", static_cast<std::uint64_t>(answer.exit_code)},
-                             {"error", answer.error_message}})
+                             {"exit_code", static_cast<std::uint64_t>(outcome.exit_code)},
+                             {"error", outcome.error_message}})
         << std::flush;
   }
-  err << "seshat: " << answer.error_message << "\n";
-  return answer.exit_code;
+  err << "seshat: " << outcome.error_message << "\n";
+  return outcome.exit_code;
 }
 
 }  // namespace detail

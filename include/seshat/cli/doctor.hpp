@@ -80,13 +80,13 @@ namespace seshat::cli {
 
 // Returns whether a running node holds the lock on the data directory.
 [[nodiscard]] inline bool is_data_dir_locked(const std::string& data_dir) {
-  const int file = ::open((data_dir + "/LOCK").c_str(), O_RDWR | O_CLOEXEC);
-  if (file < 0) return false;
+  const int lock_fd = ::open((data_dir + "/LOCK").c_str(), O_RDWR | O_CLOEXEC);
+  if (lock_fd < 0) return false;
   struct flock lock{};
   lock.l_type = F_WRLCK;
   lock.l_whence = SEEK_SET;
-  const bool is_locked = ::fcntl(file, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
-  ::close(file);
+  const bool is_locked = ::fcntl(lock_fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
+  ::close(lock_fd);
   return is_locked;
 }
 
@@ -95,61 +95,62 @@ namespace seshat::cli {
 // Measures free space and fsync latency by writing a few blocks to a temporary file in `dir`. If
 // `dir` does not exist, its nearest existing ancestor is used.
 [[nodiscard]] inline DiskProbeResult probe_disk(const std::string& dir) {
-  DiskProbeResult disk;
+  DiskProbeResult probe;
   std::error_code error;
   std::filesystem::path path = std::filesystem::absolute(dir, error);
   while (!std::filesystem::exists(path, error) && path.has_relative_path()) {
     path = path.parent_path();
   }
-  disk.dir = path.string();
+  probe.dir = path.string();
   const std::filesystem::space_info space = std::filesystem::space(path, error);
-  if (!error) disk.free_bytes = space.available;
-  if (!error) disk.size_bytes = space.capacity;
-  std::string name = disk.dir + "/seshat-doctor-XXXXXX";
-  const int file = ::mkstemp(name.data());
-  if (file < 0) {
-    disk.error = std::strerror(errno);
-    return disk;
+  if (!error) probe.free_bytes = space.available;
+  if (!error) probe.size_bytes = space.capacity;
+  std::string temp_file_path = probe.dir + "/seshat-doctor-XXXXXX";
+  const int fd = ::mkstemp(temp_file_path.data());
+  if (fd < 0) {
+    probe.error = std::strerror(errno);
+    return probe;
   }
-  ::unlink(name.c_str());  // unlink now, so that even a crash leaves no file behind
+  ::unlink(temp_file_path.c_str());  // unlink now, so that even a crash leaves no file behind
   using Clock = std::chrono::steady_clock;
   constexpr std::size_t kSampleWriteCount = 20;
   const auto deadline = Clock::now() + std::chrono::seconds(2);
   const std::array<char, 4096> block{};
-  while (disk.fsync_durations_us.size() < kSampleWriteCount && Clock::now() < deadline) {
-    const auto began = Clock::now();
-    const auto written = ::write(file, block.data(), block.size());
-    if (written != static_cast<ssize_t>(block.size()) || !backup::sync_file(file)) {
-      disk.error = std::strerror(errno);
+  while (probe.fsync_durations_us.size() < kSampleWriteCount && Clock::now() < deadline) {
+    const auto started_at = Clock::now();
+    const auto written_bytes = ::write(fd, block.data(), block.size());
+    if (written_bytes != static_cast<ssize_t>(block.size()) || !backup::sync_file(fd)) {
+      probe.error = std::strerror(errno);
       break;
     }
-    const auto took = std::chrono::duration_cast<std::chrono::microseconds>(Clock::now() - began);
-    disk.fsync_durations_us.push_back(static_cast<std::uint64_t>(took.count()));
+    const auto fsync_duration =
+        std::chrono::duration_cast<std::chrono::microseconds>(Clock::now() - started_at);
+    probe.fsync_durations_us.push_back(static_cast<std::uint64_t>(fsync_duration.count()));
   }
-  ::close(file);
-  return disk;
+  ::close(fd);
+  return probe;
 }
 
-// Tries to listen on `addr`, and returns the outcome. `key` names the address's setting.
-[[nodiscard]] inline PortProbeResult probe_listen_address(std::string_view key,
+// Tries to listen on `addr`, and returns the outcome. `setting_name` names the address's setting.
+[[nodiscard]] inline PortProbeResult probe_listen_address(std::string_view setting_name,
                                                           const std::string& addr) {
   using Tcp = asio::ip::tcp;
-  PortProbeResult port{key, addr, {}};
+  PortProbeResult probe{setting_name, addr, {}};
   const std::optional<HostPort> address = split_host_port(addr);
-  if (!address) return port;  // check_settings() reports invalid addresses
+  if (!address) return probe;  // check_settings() reports invalid addresses
   asio::io_context io;
   asio::error_code error;
   Tcp::resolver resolver(io);
-  const auto found =
+  const auto endpoints =
       resolver.resolve(address->host, std::to_string(address->port), Tcp::resolver::passive, error);
   Tcp::acceptor acceptor(io);
-  if (!error && found.empty()) error = asio::error::host_not_found;
-  if (!error) acceptor.open(found.begin()->endpoint().protocol(), error);
+  if (!error && endpoints.empty()) error = asio::error::host_not_found;
+  if (!error) acceptor.open(endpoints.begin()->endpoint().protocol(), error);
   if (!error) acceptor.set_option(Tcp::acceptor::reuse_address(true), error);
-  if (!error) acceptor.bind(found.begin()->endpoint(), error);
+  if (!error) acceptor.bind(endpoints.begin()->endpoint(), error);
   if (!error) acceptor.listen(1, error);
-  if (error) port.error = error.message();
-  return port;
+  if (error) probe.error = error.message();
+  return probe;
 }
 
 // Runs the checks of `seshat doctor` and collects their findings.
@@ -207,9 +208,9 @@ class Doctor {
         reserve_client_descriptors(config_, config_.limits.max_concurrent_client_connections),
         config_));
 #if __has_include(<sys/timex.h>)
-    timex clock{};
-    const int state = ntp_adjtime(&clock);
-    if (state >= 0) clock_probe_result_.is_synchronized = state != TIME_ERROR;
+    timex clock_status{};
+    const int clock_state = ntp_adjtime(&clock_status);
+    if (clock_state >= 0) clock_probe_result_.is_synchronized = clock_state != TIME_ERROR;
 #endif
     add_findings(diagnose(clock_probe_result_));
   }
@@ -254,11 +255,12 @@ class Doctor {
 
   void check_postgres() {
     if (!config_.sql.enabled) return;
-    const std::uint32_t major =
-        postgres::data_directory_version(config_.node.data_dir + "/sql/data");
-    const auto found = postgres::find_installation(config_.sql.postgres_dir, major);
-    if (!found) return add_findings({{Severity::kProblem, found.error().text}});
-    completed_checks_.push_back("PostgreSQL " + found->version + " in " + found->bin_dir);
+    const std::uint32_t major_version =
+        postgres::data_directory_major_version(config_.node.data_dir + "/sql/data");
+    const auto installation = postgres::find_installation(config_.sql.postgres_dir, major_version);
+    if (!installation) return add_findings({{Severity::kProblem, installation.error().text}});
+    completed_checks_.push_back("PostgreSQL " + installation->version + " in " +
+                                installation->bin_dir);
     const auto account = postgres::find_postgres_account(config_.sql.user);
     if (!account) return add_findings({{Severity::kProblem, account.error().text}});
     const Result<std::string> settings_error = postgres::find_sql_settings_error(config_);
@@ -271,10 +273,10 @@ class Doctor {
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     completed_checks_.push_back("the archive in " + config_.sql.archive_dir);
-    if (const auto nodes = is_node_running_
-                               ? send_request(config_.node.client_addr, {"SESHAT.SQL", "STATUS"})
-                               : Error{}) {
-      for (const resp::Value& node : nodes->elements) {
+    if (const auto sql_status =
+            is_node_running_ ? send_request(config_.node.client_addr, {"SESHAT.SQL", "STATUS"})
+                             : Error{}) {
+      for (const resp::Value& node : sql_status->elements) {
         const std::string problem = detail::field_as_text(node, "problem");
         if (problem.find("sql.archive_dir") != problem.npos)
           return add_findings({{Severity::kProblem,
@@ -307,13 +309,14 @@ class Doctor {
       add_findings(diagnose(probe_listen_address("sql.replica_addr", config_.sql.replica_addr)));
     }
     if (!kHasHttp || config_.admin.can_use_fallback_port()) return;
-    Findings http = diagnose(probe_listen_address("admin.http_addr", config_.admin.http_addr));
+    Findings http_findings =
+        diagnose(probe_listen_address("admin.http_addr", config_.admin.http_addr));
     // Only warn if the default HTTP port is in use: the node still starts, but serves no metrics.
-    const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
-    for (Finding& finding : http) {
-      finding.severity = is_default ? Severity::kWarning : Severity::kProblem;
+    const bool is_default_address = config_.admin.http_addr == Config().admin.http_addr;
+    for (Finding& finding : http_findings) {
+      finding.severity = is_default_address ? Severity::kWarning : Severity::kProblem;
     }
-    add_findings(std::move(http));
+    add_findings(std::move(http_findings));
   }
 
   // ---- The other nodes
@@ -384,16 +387,19 @@ class Doctor {
                                                  const std::vector<std::string>& words) const {
     const std::optional<HostPort> address = split_host_port(client_addr);
     if (!address) return Error{"its address for clients is unknown"};
-    HostPort to = detail::replace_wildcard_with_loopback(*address);
+    HostPort target_address = detail::replace_wildcard_with_loopback(*address);
     Client client;
-    const Config::Client& settings = config_.client;
-    if (settings.tls_only) {
-      const Result<void> ready = client.enable_tls(detail::tls_files_from_config(settings), "");
-      if (!ready) return ready.error();
-      to.port = static_cast<std::uint16_t>(settings.tls_port);
+    const Config::Client& client_settings = config_.client;
+    if (client_settings.tls_only) {
+      const Result<void> tls_enabled =
+          client.enable_tls(detail::tls_files_from_config(client_settings), "");
+      if (!tls_enabled) return tls_enabled.error();
+      target_address.port = static_cast<std::uint16_t>(client_settings.tls_port);
     }
     const auto deadline = std::chrono::steady_clock::now() + kRequestTimeout;
-    if (Result<void> connected = client.connect(to, deadline, {settings.requirepass}); !connected) {
+    if (Result<void> connected =
+            client.connect(target_address, deadline, {client_settings.requirepass});
+        !connected) {
       return connected.error();
     }
     // Send CLUSTER SLOTS first. Until a client has sent it, a node may present itself as a
@@ -408,12 +414,12 @@ class Doctor {
   // address, the certificates and the secret are right. The reply also shows whether the peer
   // belongs to the same cluster.
   void probe_peers(std::vector<PeerProbeResult>& peers) const {
-    MultiNodeCall calls;
-    calls.request.from = local_node_.id;
-    calls.request.cluster_id = local_node_.cluster_id;
-    for (const PeerProbeResult& peer : peers) calls.addrs.push_back(peer.addr);
+    MultiNodeCall multi_node_call;
+    multi_node_call.request.from = local_node_.id;
+    multi_node_call.request.cluster_id = local_node_.cluster_id;
+    for (const PeerProbeResult& peer : peers) multi_node_call.addrs.push_back(peer.addr);
     const std::vector<Result<CallReply>> replies =
-        call_nodes(calls, settings_.credentials.peer_security);
+        call_nodes(multi_node_call, settings_.credentials.peer_security);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (!replies[i]) peers[i].error = replies[i].error().text;
       peers[i].is_in_other_cluster =
@@ -427,11 +433,11 @@ class Doctor {
   void probe_clock_and_membership(PeerProbeResult& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::system_time_ms()); };
     const std::int64_t began_ms = now_ms();
-    const Result<resp::Value> time = send_request(client_addr, {"TIME"});
+    const Result<resp::Value> time_reply = send_request(client_addr, {"TIME"});
     const std::int64_t ended_ms = now_ms();
-    if (!time || time->elements.size() != 2) return;
-    const auto seconds = resp::parse_integer(time->elements[0].text);
-    const auto micros = resp::parse_integer(time->elements[1].text);
+    if (!time_reply || time_reply->elements.size() != 2) return;
+    const auto seconds = resp::parse_integer(time_reply->elements[0].text);
+    const auto micros = resp::parse_integer(time_reply->elements[1].text);
     if (!seconds || !micros) return;
     clock_probe_result_.peer_clocks.push_back(
         {client_addr, *seconds * 1000 + *micros / 1000 - ended_ms,

@@ -58,13 +58,13 @@ using Findings = std::vector<Finding>;
         kSeverityLabels.at(static_cast<std::size_t>(finding.severity)) + finding.description + "\n";
     if (!finding.advice.empty()) text += "         -> " + finding.advice + "\n";
   }
-  for (const std::string& what : completed_checks) text += "checked  " + what + "\n";
-  const auto count = [&](Severity severity, const std::string& what) {
-    const auto number = std::ranges::count(findings, severity, &Finding::severity);
-    return std::to_string(number) + " " + what + (number == 1 ? "" : "s");
+  for (const std::string& check : completed_checks) text += "checked  " + check + "\n";
+  const auto format_count = [&](Severity severity, const std::string& noun) {
+    const auto finding_count = std::ranges::count(findings, severity, &Finding::severity);
+    return std::to_string(finding_count) + " " + noun + (finding_count == 1 ? "" : "s");
   };
-  return text + count(Severity::kProblem, "problem") + ", " + count(Severity::kWarning, "warning") +
-         "\n";
+  return text + format_count(Severity::kProblem, "problem") + ", " +
+         format_count(Severity::kWarning, "warning") + "\n";
 }
 
 // ---- The machine --------------------------------------------------------------------------------
@@ -80,8 +80,8 @@ struct DiskProbeResult {
 
 // Returns the problems of the data disk, such as failed writes, low free space or slow fsync.
 [[nodiscard]] inline Findings diagnose(const DiskProbeResult& disk, const Config& config) {
-  const std::uint64_t needed_bytes = config.limits.min_free_disk_mb << 20;
-  const bool is_full = disk.size_bytes != 0 && disk.free_bytes < needed_bytes;
+  const std::uint64_t min_free_bytes = config.limits.min_free_disk_mb << 20;
+  const bool is_full = disk.size_bytes != 0 && disk.free_bytes < min_free_bytes;
   if (disk.error) {
     return {{Severity::kProblem,
              "the data directory " + disk.dir + " can't be written: " + *disk.error,
@@ -92,26 +92,26 @@ struct DiskProbeResult {
   const std::string free_space_text =
       "the disk of " + disk.dir + " has " + format_byte_size(disk.free_bytes) + " left";
   if (is_full) {
-    findings.push_back(
-        {Severity::kProblem,
-         free_space_text + "; below " + format_byte_size(needed_bytes) + ", nodes refuse new data",
-         "free some space: delete keys, or enlarge the disk"});
-  } else if (disk.free_bytes < std::max(2 * needed_bytes, disk.size_bytes / 10)) {
+    findings.push_back({Severity::kProblem,
+                        free_space_text + "; below " + format_byte_size(min_free_bytes) +
+                            ", nodes refuse new data",
+                        "free some space: delete keys, or enlarge the disk"});
+  } else if (disk.free_bytes < std::max(2 * min_free_bytes, disk.size_bytes / 10)) {
     findings.push_back({Severity::kWarning,
                         free_space_text + " of " + format_byte_size(disk.size_bytes),
                         "free some space, or use a larger disk"});
   }
   if (disk.fsync_durations_us.empty()) return findings;
-  std::vector<std::uint64_t> sorted = disk.fsync_durations_us;
-  std::sort(sorted.begin(), sorted.end());
-  const std::uint64_t median_us = sorted[sorted.size() / 2];
+  std::vector<std::uint64_t> sorted_durations_us = disk.fsync_durations_us;
+  std::sort(sorted_durations_us.begin(), sorted_durations_us.end());
+  const std::uint64_t median_us = sorted_durations_us[sorted_durations_us.size() / 2];
   constexpr std::uint64_t kSlowFsyncThresholdUs = 10'000;
   constexpr std::uint64_t kMinPlausibleFsyncUs = 5;
   if (median_us >= kSlowFsyncThresholdUs) {
     findings.push_back({Severity::kWarning,
                         "an fsync on the disk of " + disk.dir + " takes " +
                             std::to_string(median_us / 1000) + " ms, and up to " +
-                            std::to_string(sorted.back() / 1000) +
+                            std::to_string(sorted_durations_us.back() / 1000) +
                             " ms; every write of a client waits for one",
                         "use an SSD, and no other program that writes much to the same disk"});
   } else if (median_us < kMinPlausibleFsyncUs) {
@@ -125,14 +125,14 @@ struct DiskProbeResult {
 }
 
 // Warns if the open-file limit is too low for the configured number of client connections.
-// `allowed_connections` is the number of connections that the limit allows.
-[[nodiscard]] inline Findings check_open_file_limit(std::size_t allowed_connections,
+// `allowed_connection_count` is the number of connections that the limit allows.
+[[nodiscard]] inline Findings check_open_file_limit(std::size_t allowed_connection_count,
                                                     const Config& config) {
-  const std::uint64_t wanted = config.limits.max_concurrent_client_connections;
-  if (allowed_connections >= wanted) return {};
+  const std::uint64_t max_connection_count = config.limits.max_concurrent_client_connections;
+  if (allowed_connection_count >= max_connection_count) return {};
   return {{Severity::kWarning,
-           "the limit of open files allows only " + std::to_string(allowed_connections) + " of " +
-               std::to_string(wanted) + " client connections",
+           "the limit of open files allows only " + std::to_string(allowed_connection_count) +
+               " of " + std::to_string(max_connection_count) + " client connections",
            "raise it (ulimit -n, or LimitNOFILE= of the service), or lower "
            "limits.max_concurrent_client_connections"}};
 }
@@ -155,13 +155,13 @@ struct ClockProbeResult {
     findings.push_back({Severity::kWarning, "the clock of this machine is not synchronized",
                         "run an NTP client, such as chrony: keys expire by the leader's clock"});
   }
-  for (const ClockProbeResult::PeerClock& other : clock.peer_clocks) {
-    const std::int64_t skew_ms = std::abs(other.ahead_ms);
-    if (skew_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
+  for (const ClockProbeResult::PeerClock& peer_clock : clock.peer_clocks) {
+    const std::int64_t skew_ms = std::abs(peer_clock.ahead_ms);
+    if (skew_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(peer_clock.uncertainty_ms)) continue;
     findings.push_back(
         {Severity::kWarning,
-         "the clock of the node at " + other.addr + " is " + std::to_string(skew_ms / 1000) +
-             " s " + (other.ahead_ms > 0 ? "ahead of" : "behind") +
+         "the clock of the node at " + peer_clock.addr + " is " + std::to_string(skew_ms / 1000) +
+             " s " + (peer_clock.ahead_ms > 0 ? "ahead of" : "behind") +
              " this one: after a change of leader, keys expire earlier or later by that",
          "run an NTP client, such as chrony, on both machines"});
   }
@@ -267,29 +267,32 @@ inline std::string describe_peer(const PeerProbeResult& peer) {
 
 // Returns a finding if the peer does not list the local node as a current member. Also returns a
 // finding if the peer expects the local node to have a different data directory.
-inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
-                                                   const LocalNodeInfo& self) {
-  if (!peer.local_node_entry || self.is_joining) return std::nullopt;
+inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer,
+                                                     const LocalNodeInfo& local_node) {
+  if (!peer.local_node_entry || local_node.is_joining) return std::nullopt;
   const std::string peer_says_prefix = describe_peer(peer) + " says that ";
-  const std::string this_node = "node " + std::to_string(self.id.value);
+  const std::string local_node_text = "node " + std::to_string(local_node.id.value);
   const std::string rejoin_advice =
       "start this node with an empty data directory, and let it join (seshat join)";
   if (peer.local_node_entry->state.empty()) {
     return Finding{Severity::kProblem,
-                   peer_says_prefix + this_node + " is not a member of its cluster", rejoin_advice};
+                   peer_says_prefix + local_node_text + " is not a member of its cluster",
+                   rejoin_advice};
   }
   if (peer.local_node_entry->state == "removed") {
     return Finding{Severity::kProblem,
-                   peer_says_prefix + this_node + " was removed from the cluster", rejoin_advice};
+                   peer_says_prefix + local_node_text + " was removed from the cluster",
+                   rejoin_advice};
   }
   const bool is_other_incarnation =
-      self.incarnation != 0 && !peer.local_node_entry->incarnation.empty() &&
+      local_node.incarnation != 0 && !peer.local_node_entry->incarnation.empty() &&
       peer.local_node_entry->incarnation != to_padded_hex(0) &&
-      peer.local_node_entry->incarnation != to_padded_hex(self.incarnation);
+      peer.local_node_entry->incarnation != to_padded_hex(local_node.incarnation);
   if (!is_other_incarnation) return std::nullopt;
-  return Finding{Severity::kProblem, peer_says_prefix + this_node + " had another data directory",
+  return Finding{Severity::kProblem,
+                 peer_says_prefix + local_node_text + " had another data directory",
                  "put the old directory back (node.data_dir), or run `seshat leave " +
-                     std::to_string(self.id.value) + "` and let it join again"};
+                     std::to_string(local_node.id.value) + "` and let it join again"};
 }
 
 }  // namespace detail
@@ -297,7 +300,7 @@ inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
 // Checks that the other members (`peers`) are reachable, belong to the same cluster and accept this
 // node. Also checks that a majority is available.
 [[nodiscard]] inline Findings diagnose(const std::vector<PeerProbeResult>& peers,
-                                       const LocalNodeInfo& self) {
+                                       const LocalNodeInfo& local_node) {
   Findings findings;
   std::size_t reachable_count = 1;  // starts at 1 to count this node
   bool has_membership_finding = false;
@@ -310,7 +313,7 @@ inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
     }
     if (peer.is_in_other_cluster) {
       findings.push_back(
-          self.cluster_id.empty()
+          local_node.cluster_id.empty()
               ? Finding{Severity::kProblem,
                         detail::describe_peer(peer) +
                             " already has a cluster, and this node has no data",
@@ -318,24 +321,25 @@ inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
                         "(seshat leave)"}
               : Finding{Severity::kProblem,
                         detail::describe_peer(peer) +
-                            " belongs to another cluster than this node (" + self.cluster_id + ")",
+                            " belongs to another cluster than this node (" + local_node.cluster_id +
+                            ")",
                         "check its address, and the data directories of both"});
       continue;
     }
     ++reachable_count;
     if (has_membership_finding) continue;
-    if (auto finding = detail::check_own_membership(peer, self)) {
+    if (auto finding = detail::check_local_membership(peer, local_node)) {
       has_membership_finding = true;
       findings.push_back(*std::move(finding));
     }
   }
-  const std::size_t needed = raft::majority_of(peers.size() + 1);
-  if (!self.is_joining && reachable_count < needed) {
+  const std::size_t majority_count = raft::majority_of(peers.size() + 1);
+  if (!local_node.is_joining && reachable_count < majority_count) {
     findings.push_back({Severity::kProblem,
                         "only " + std::to_string(reachable_count) + " of " +
                             std::to_string(peers.size() + 1) +
-                            " members can be reached, and a majority is " + std::to_string(needed) +
-                            ": the cluster accepts no writes",
+                            " members can be reached, and a majority is " +
+                            std::to_string(majority_count) + ": the cluster accepts no writes",
                         "start the other nodes. If they are gone for good, see `seshat recover`"});
   }
   return findings;

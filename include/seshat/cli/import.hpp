@@ -78,13 +78,13 @@ class ImportCheckpoint {
     std::string run_id;
     std::string cluster_id;
     std::string saved_cursor;
-    std::uint64_t count = 0;
+    std::uint64_t saved_key_count = 0;
     std::ifstream file(path_);
-    const bool has_same_servers = file >> run_id >> cluster_id >> saved_cursor >> count &&
+    const bool has_same_servers = file >> run_id >> cluster_id >> saved_cursor >> saved_key_count &&
                                   run_id == source_run_id_ && cluster_id == target_cluster_id_;
     if (!has_same_servers) return false;
     scan_cursor = std::move(saved_cursor);
-    copied_key_count = count;
+    copied_key_count = saved_key_count;
     return true;
   }
   // Writes the server ids, the scan cursor and the key count to a file, so that the import can
@@ -120,65 +120,67 @@ class ImportCheckpoint {
 };
 
 // Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
-inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& keys, ClusterWriter& cluster,
+inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& scanner, ClusterWriter& writer,
                                                ImportCheckpoint& checkpoint,
                                                ProgressLine& progress) {
   constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
   std::uint64_t checkpointed_key_count = checkpoint.copied_key_count;
-  std::uint64_t size_bytes = 0;
+  std::uint64_t copied_bytes = 0;
   for (backup::Record record;;) {
-    const Result<bool> more = keys.next(record);
-    if (!more) return more.error();
-    if (!*more) return cluster.finish();
-    if (Result<void> added = cluster.add(record); !added) return added;
+    const Result<bool> has_record = scanner.next(record);
+    if (!has_record) return has_record.error();
+    if (!*has_record) return writer.finish();
+    if (Result<void> added = writer.add(record); !added) return added;
     if (record.is_first_record_of_key()) ++checkpoint.copied_key_count;
-    size_bytes += record.value.size();
+    copied_bytes += record.value.size();
     if (progress.is_redraw_due()) {
-      progress.redraw(checkpoint.copied_key_count, keys.info().key_count,
-                      checkpoint.copied_key_count, size_bytes);
+      progress.redraw(checkpoint.copied_key_count, scanner.info().key_count,
+                      checkpoint.copied_key_count, copied_bytes);
     }
-    const bool is_due = checkpoint.copied_key_count - checkpointed_key_count >= kKeysPerCheckpoint;
-    if (!is_due || !keys.is_scan_page_exhausted()) continue;
-    if (Result<void> written = cluster.finish(); !written) return written;
+    const bool is_checkpoint_due =
+        checkpoint.copied_key_count - checkpointed_key_count >= kKeysPerCheckpoint;
+    if (!is_checkpoint_due || !scanner.is_scan_page_exhausted()) continue;
+    if (Result<void> written = writer.finish(); !written) return written;
     checkpointed_key_count = checkpoint.copied_key_count;
-    if (keys.scan_position().empty()) continue;  // no SCAN cursor to save at a database's end
-    checkpoint.scan_cursor = keys.scan_position();
+    if (scanner.scan_position().empty()) continue;  // no SCAN cursor to save at a database's end
+    checkpoint.scan_cursor = scanner.scan_position();
     if (Result<void> stored = checkpoint.save(); !stored) return stored;
   }
 }
 
-inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScanner& keys,
+inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScanner& scanner,
                                           std::ostream& err, std::uint64_t& key_count) {
   std::unique_ptr<Client> client;
-  const std::string info =
+  const std::string target_info =
       call_with_retries(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
   ImportCheckpoint checkpoint(options);
-  checkpoint.set_server_ids(keys.source_run_id(), parse_info_field(info, "raft_cluster_id"));
+  checkpoint.set_server_ids(scanner.source_run_id(),
+                            parse_info_field(target_info, "raft_cluster_id"));
   // The options for writing to the target cluster.
   Options target_options = options;
-  backup::RecordStats contents;
+  backup::RecordStats record_stats;
   ProgressLine progress(err);
-  if (!parse_keyspace_info(info).empty() && checkpoint.try_load()) {
+  if (!parse_keyspace_info(target_info).empty() && checkpoint.try_load()) {
     err << "seshat: continuing after " << format_with_commas(checkpoint.copied_key_count)
         << " keys\n";
-    keys.resume_scan_at(checkpoint.scan_cursor);
-    contents.highest_database = keys.highest_database();
-    target_options.force = true;
+    scanner.resume_scan_at(checkpoint.scan_cursor);
+    record_stats.highest_database = scanner.highest_database();
+    target_options.is_forced = true;
   } else {
-    const Result<backup::RecordStats> scanned = keys.collect_key_stats(progress, err);
-    if (!scanned) return make_refusal_outcome(scanned.error().text);
-    contents = *scanned;
+    const Result<backup::RecordStats> scanned_stats = scanner.collect_key_stats(progress, err);
+    if (!scanned_stats) return make_refusal_outcome(scanned_stats.error().text);
+    record_stats = *scanned_stats;
   }
-  ClusterWriter cluster(target_options, err);
-  if (Result<void> ready = cluster.check_can_restore(contents); !ready)
-    return make_refusal_outcome(ready.error().text);
+  ClusterWriter writer(target_options, err);
+  if (Result<void> restore_check = writer.check_can_restore(record_stats); !restore_check)
+    return make_refusal_outcome(restore_check.error().text);
   if (Result<void> stored = checkpoint.save(); !stored)
     return make_refusal_outcome(stored.error().text);
-  const Result<void> copied = copy_keys_with_checkpoints(keys, cluster, checkpoint, progress);
+  const Result<void> copied = copy_keys_with_checkpoints(scanner, writer, checkpoint, progress);
   key_count = checkpoint.copied_key_count;
   if (!copied) {
-    return {cluster.may_have_written_keys() ? kInProgress : kRefused,
+    return {writer.may_have_written_keys() ? kInProgress : kRefused,
             copied.error().text +
                 ". Repeat the command to continue. If it then refuses a cluster that is not empty, "
                 "add --force"};
@@ -187,23 +189,23 @@ inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScann
   return {kDone};
 }
 
-inline CommandOutcome import_into_directory(const Options& options, ServerKeyScanner& keys,
+inline CommandOutcome import_into_directory(const Options& options, ServerKeyScanner& scanner,
                                             std::ostream& err, std::uint64_t& key_count) {
   ProgressLine progress(err);
-  const Result<backup::RecordStats> contents = keys.collect_key_stats(progress, err);
-  if (!contents) return make_refusal_outcome(contents.error().text);
-  auto cluster = NewClusterWriter::create(options.data_dir);
+  const Result<backup::RecordStats> record_stats = scanner.collect_key_stats(progress, err);
+  if (!record_stats) return make_refusal_outcome(record_stats.error().text);
+  auto writer = NewClusterWriter::create(options.data_dir);
   const Result<void> started =
-      cluster ? (*cluster)->start_node_and_wait(
-                    {options.node_id, std::max<std::uint64_t>(options.shard_count, 1)})
-              : cluster.error();
+      writer ? (*writer)->start_node_and_wait(
+                   {options.node_id, std::max<std::uint64_t>(options.shard_count, 1)})
+             : writer.error();
   if (!started) return make_refusal_outcome(started.error().text + "; nothing was written");
-  const Result<std::uint64_t> copied =
-      backup::copy_records(keys, **cluster, [&](std::uint64_t count) {
-        if (progress.is_redraw_due()) progress.redraw(count, contents->key_count, count, 0);
+  const Result<std::uint64_t> copied_key_count =
+      backup::copy_records(scanner, **writer, [&](std::uint64_t count) {
+        if (progress.is_redraw_due()) progress.redraw(count, record_stats->key_count, count, 0);
       });
-  if (!copied) return make_refusal_outcome(copied.error().text);
-  key_count = *copied;
+  if (!copied_key_count) return make_refusal_outcome(copied_key_count.error().text);
+  key_count = *copied_key_count;
   return {kDone};
 }
 
@@ -217,32 +219,32 @@ inline CommandOutcome verify_import(const Options& options, std::ostream& err,
   KeyspaceComparison comparison;
   {
     ProgressLine progress(err);
-    Result<std::uint64_t> read = comparison.collect_digests(source, KeyspaceComparison::kSource,
-                                                            options.source.database, progress);
-    if (!read) return make_refusal_outcome(read.error().text);
+    Result<std::uint64_t> digested_key_count = comparison.collect_digests(
+        source, KeyspaceComparison::kSource, options.source.database, progress);
+    if (!digested_key_count) return make_refusal_outcome(digested_key_count.error().text);
     std::unique_ptr<Client> client;
-    CommandOutcome begin_reply =
+    CommandOutcome begin_outcome =
         call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
-    if (begin_reply.exit_code != kDone) return begin_reply;
-    NodeBackupReader target(std::move(client), begin_reply.reply, options);
-    read = comparison.collect_digests(target, KeyspaceComparison::kTarget, options.target_database,
-                                      progress);
-    if (!read) return make_refusal_outcome(read.error().text);
-    key_count = *read;
+    if (begin_outcome.exit_code != kDone) return begin_outcome;
+    NodeBackupReader target(std::move(client), begin_outcome.reply, options);
+    digested_key_count = comparison.collect_digests(target, KeyspaceComparison::kTarget,
+                                                    options.target_database, progress);
+    if (!digested_key_count) return make_refusal_outcome(digested_key_count.error().text);
+    key_count = *digested_key_count;
   }
   report_skipped_keys(source, err);
-  const auto found = comparison.compare(LeaderClock::system_time_ms());
-  if (!found) return make_refusal_outcome(found.error().text);
-  if (found->count == 0) return {kDone};
-  return make_refusal_outcome("keys or fields differ, " + format_with_commas(found->count) +
+  const auto differences = comparison.compare(LeaderClock::system_time_ms());
+  if (!differences) return make_refusal_outcome(differences.error().text);
+  if (differences->count == 0) return {kDone};
+  return make_refusal_outcome("keys or fields differ, " + format_with_commas(differences->count) +
                               " in all (writes during the comparison count, too):\n  " +
-                              join_strings(found->examples, "\n  "));
+                              join_strings(differences->examples, "\n  "));
 }
 
 inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream& out,
                                            std::ostream& err, std::uint64_t& key_count) {
   // Test the connections first, so that a wrong address or password fails at once.
-  if (!options.should_finish_import || !options.force) {
+  if (!options.should_finish_import || !options.is_forced) {
     if (const auto connected = ImportSource(options).connect(options.source.address); !connected)
       return connected.error();
   }
@@ -254,23 +256,23 @@ inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream&
   if (options.should_follow_source) return ContinuousImport(options, out, err).run();
   if (options.should_finish_import) return finish_import(options, err, verify);
   if (options.verify) return verify();
-  ServerKeyScanner keys(options);
-  if (Result<void> connected = keys.connect_to_masters(); !connected)
+  ServerKeyScanner scanner(options);
+  if (Result<void> connected = scanner.connect_to_masters(); !connected)
     return make_refusal_outcome(connected.error().text);
-  if (!keys.function_list_error().empty())
-    err << "seshat: functions are not copied: " << keys.function_list_error() << "\n";
-  CommandOutcome answer = options.targets_running_cluster
-                              ? import_into_cluster(options, keys, err, key_count)
-                              : import_into_directory(options, keys, err, key_count);
-  if (options.should_skip_unsupported) keys.report_skipped_keys(err);
-  return answer;
+  if (!scanner.function_list_error().empty())
+    err << "seshat: functions are not copied: " << scanner.function_list_error() << "\n";
+  CommandOutcome outcome = options.targets_running_cluster
+                               ? import_into_cluster(options, scanner, err, key_count)
+                               : import_into_directory(options, scanner, err, key_count);
+  if (options.should_skip_unsupported) scanner.report_skipped_keys(err);
+  return outcome;
 }
 
 inline std::string import_summary_text(const Options& options, const std::string& finish_message,
                                        std::uint64_t key_count) {
   const bool shows_key_count =
       options.verify || !(options.should_follow_source || options.should_finish_import);
-  if (options.json)
+  if (options.prints_json)
     return shows_key_count ? format_json_line({{"ok", true}, {"keys", key_count}})
                            : format_json_line({{"ok", true}, {"message", finish_message}});
   if (options.should_follow_source) return "the import was finished\n";
@@ -287,9 +289,9 @@ inline std::string import_summary_text(const Options& options, const std::string
 // Runs `seshat import`, and returns the exit code.
 [[nodiscard]] inline int run_import(const Options& options, std::ostream& out, std::ostream& err) {
   std::uint64_t key_count = 0;
-  const detail::CommandOutcome answer = detail::dispatch_import_mode(options, out, err, key_count);
-  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
-  out << detail::import_summary_text(options, answer.reply.text, key_count) << std::flush;
+  const detail::CommandOutcome outcome = detail::dispatch_import_mode(options, out, err, key_count);
+  if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
+  out << detail::import_summary_text(options, outcome.reply.text, key_count) << std::flush;
   return kDone;
 }
 

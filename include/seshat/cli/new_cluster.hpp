@@ -51,16 +51,16 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
                          // below.
                          "--node.client_addr=localhost:1", "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
-  const auto set = [&](const char* key, std::uint64_t value) {
+  const auto add_setting = [&](const char* key, std::uint64_t value) {
     arguments.push_back("--" + std::string(key) + "=" + std::to_string(value));
   };
-  set("node.id", options.node_id);
-  set("cluster.shards",
-      std::max<std::uint64_t>(options.shard_count, options.has_databases_above_15 ? 2 : 1));
-  set("limits.max_steps_per_write", 100'000'000'000);
-  set("limits.min_free_disk_mb", 64);
-  set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
-  set("storage.memory_mb", std::min(default_memory_mb(), kMaxMemoryMb));
+  add_setting("node.id", options.node_id);
+  add_setting("cluster.shards",
+              std::max<std::uint64_t>(options.shard_count, options.has_databases_above_15 ? 2 : 1));
+  add_setting("limits.max_steps_per_write", 100'000'000'000);
+  add_setting("limits.min_free_disk_mb", 64);
+  add_setting("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
+  add_setting("storage.memory_mb", std::min(default_memory_mb(), kMaxMemoryMb));
   Settings settings = load_settings(arguments, {});
   // Use the highest possible size limits, so that data from any cluster fits. Set them after
   // load_settings(), which would reject them as too high for this node's memory.
@@ -128,10 +128,10 @@ class NewClusterWriter final : public backup::RecordSink {
   // Opens the in-process node in the staging directory, and runs the node on a new thread.
   [[nodiscard]] Result<void> start_node(const NewClusterOptions& options) {
     settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
-    const CommandLine& line = settings_.command_line;
-    if (!line.problems.empty()) return Error{line.problems.front().text()};
-    const Logger logger(LogLevel::kError, line.config.log.format);
-    auto server = open_server(line.config, settings_.credentials, logger, nullptr);
+    const CommandLine& command_line = settings_.command_line;
+    if (!command_line.problems.empty()) return Error{command_line.problems.front().text()};
+    const Logger logger(LogLevel::kError, command_line.config.log.format);
+    auto server = open_server(command_line.config, settings_.credentials, logger, nullptr);
     if (!server) return server.error();
     server_ = *std::move(server);
     node_thread_ = std::thread([this] { run_node(); });
@@ -141,9 +141,9 @@ class NewClusterWriter final : public backup::RecordSink {
   // unexpected.
   void run_node() {
     name_this_thread("seshat");
-    const Result<void> ended = server_->run();
+    const Result<void> run_result = server_->run();
     const std::lock_guard lock(mutex_);
-    if (first_error_.empty() && !ended) first_error_ = ended.error().text;
+    if (first_error_.empty() && !run_result) first_error_ = run_result.error().text;
     if (first_error_.empty() && !is_stopping_) first_error_ = "the node has stopped";
     state_changed_condition_.notify_all();
   }
@@ -155,21 +155,21 @@ class NewClusterWriter final : public backup::RecordSink {
   void send_batch(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
-      ++batches_in_flight_;
+      ++in_flight_batch_count_;
     }
     server_->execute(std::move(requests), [this](const std::string& replies) {
       std::string error = detail::first_error_reply(replies);
       const std::lock_guard lock(mutex_);
-      --batches_in_flight_;
+      --in_flight_batch_count_;
       if (first_error_.empty()) first_error_ = std::move(error);
       state_changed_condition_.notify_all();
     });
   }
-  // Waits until at most `count` batches are in flight. Fails if a write or the node has failed.
-  [[nodiscard]] Result<void> wait_for_in_flight_batches(std::size_t count) {
+  // Waits until at most `max_batch_count` batches are in flight. Fails if a write or the node has failed.
+  [[nodiscard]] Result<void> wait_for_in_flight_batches(std::size_t max_batch_count) {
     std::unique_lock lock(mutex_);
     state_changed_condition_.wait(
-        lock, [&] { return batches_in_flight_ <= count || !first_error_.empty(); });
+        lock, [&] { return in_flight_batch_count_ <= max_batch_count || !first_error_.empty(); });
     if (first_error_.empty()) return {};
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
                  detail::explain_write_error(first_error_, settings_.command_line.config.limits)};
@@ -192,10 +192,11 @@ class NewClusterWriter final : public backup::RecordSink {
     if (Result<void> chowned = backup::chown_to_directory_owner(data_dir_); !chowned)
       return chowned;
     std::error_code error;
-    for (const std::filesystem::path name :
+    for (const std::filesystem::path staged_path :
          {"sql", "node/durable-mark", "node/snapshots", "node/rocksdb"}) {
-      if (!std::filesystem::exists(staging_dir() / name)) continue;
-      std::filesystem::rename(staging_dir() / name, data_dir_ / name.filename(), error);
+      if (!std::filesystem::exists(staging_dir() / staged_path)) continue;
+      std::filesystem::rename(staging_dir() / staged_path, data_dir_ / staged_path.filename(),
+                              error);
       if (error) return Error{staging_dir().string() + " can't be moved: " + error.message()};
     }
     std::filesystem::remove_all(staging_dir(), error);
@@ -215,7 +216,7 @@ class NewClusterWriter final : public backup::RecordSink {
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_condition_;
-  std::size_t batches_in_flight_ = 0;
+  std::size_t in_flight_batch_count_ = 0;
   std::string first_error_;  // the first error reply, or why the node has ended
   bool is_stopping_ = false;
 };
@@ -228,23 +229,23 @@ class NewClusterWriter final : public backup::RecordSink {
 
 inline Result<std::unique_ptr<NewClusterWriter>> NewClusterWriter::create(
     const std::string& data_dir) {
-  std::unique_ptr<NewClusterWriter> cluster(new NewClusterWriter(data_dir));
-  if (Result<void> created = cluster->create_staging_dir(); !created) return created.error();
-  return cluster;
+  std::unique_ptr<NewClusterWriter> writer(new NewClusterWriter(data_dir));
+  if (Result<void> created = writer->create_staging_dir(); !created) return created.error();
+  return writer;
 }
 
 // Starts the in-process node and waits until it is ready. Then reshards the empty cluster if
 // `options` asks for a layout that a new cluster can't start with, such as one shard with more than
 // 16 databases.
 inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOptions& options) {
-  Result<void> done = start_node(options);
-  if (done)
-    done = poll_until_reply_contains(
+  Result<void> result = start_node(options);
+  if (result)
+    result = poll_until_reply_contains(
         {"INFO", "raft"}, "cluster_version:" + cluster_version_to_string(ClusterVersion::kNewest));
-  if (done) done = poll_until_reply_contains({"DBSIZE"}, ":0\r\n");
+  if (result) result = poll_until_reply_contains({"DBSIZE"}, ":0\r\n");
   const bool needs_reshard =
       options.shard_count == 1 ? options.has_databases_above_15 : options.is_database_0_unsharded;
-  if (!done || !needs_reshard) return done;
+  if (!result || !needs_reshard) return result;
   return poll_until_reply_contains(
       {"SESHAT.RESHARD", std::to_string(options.shard_count), "KEEPDB0"},
       move_plans::kNothingToMoveMessage);
@@ -255,25 +256,26 @@ inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOption
 inline Result<void> NewClusterWriter::create_staging_dir() {
   std::error_code error;
   std::filesystem::create_directories(data_dir_, error);
-  const std::string name = data_dir_.string();
-  if (error) return Error{name + " can't be created: " + error.message()};
-  data_dir_lock_ = backup::FileHandle(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  const std::string data_dir_text = data_dir_.string();
+  if (error) return Error{data_dir_text + " can't be created: " + error.message()};
+  data_dir_lock_ =
+      backup::FileHandle(::open(data_dir_text.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
   if (::flock(data_dir_lock_.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
-    return Error{name + " is in use: another restore into it still runs"};
+    return Error{data_dir_text + " is in use: another restore into it still runs"};
   if (std::filesystem::exists(staging_dir(), error) &&
       !std::filesystem::exists(data_dir_ / "rocksdb", error)) {
     for (const char* leftover : {"sql", "durable-mark", "snapshots", "LOCK", "restoring"})
       std::filesystem::remove_all(data_dir_ / leftover, error);
   }
-  for (std::filesystem::directory_iterator at(data_dir_, error), end; !error && at != end;
-       at.increment(error)) {
-    const std::string found = at->path().filename().string();
-    if (found == "lost+found") continue;
-    std::string text = name + " is not empty: it contains ";
-    text.append(found).append(". Name an empty or new directory");
-    return Error{std::move(text)};
+  for (std::filesystem::directory_iterator entry(data_dir_, error), end; !error && entry != end;
+       entry.increment(error)) {
+    const std::string file_name = entry->path().filename().string();
+    if (file_name == "lost+found") continue;
+    std::string error_text = data_dir_text + " is not empty: it contains ";
+    error_text.append(file_name).append(". Name an empty or new directory");
+    return Error{std::move(error_text)};
   }
-  if (error) return Error{name + " can't be read: " + error.message()};
+  if (error) return Error{data_dir_text + " can't be read: " + error.message()};
   restrict_permissions_to_owner(data_dir_.string());
   std::filesystem::create_directory(staging_dir(), error);
   if (error) return Error{staging_dir().string() + " can't be created: " + error.message()};
@@ -307,11 +309,11 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
 // elements stay in order.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.command_line.config.cluster.shards;
-  if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;
-      record.database >= count) {
+  if (const std::uint32_t database_count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;
+      record.database >= database_count) {
     return Error{"the data has keys in database " + std::to_string(record.database) +
                  ", but a cluster with " + format_shard_count(shards) + " has only " +
-                 std::to_string(count) + ", from 0 on" +
+                 std::to_string(database_count) + ", from 0 on" +
                  (shards > 1 ? "" : ". Give it more with --shards")};
   }
   if (record.is_continuation() && pending_batch_.request_count() == 0) {

@@ -60,8 +60,8 @@ inline std::string roff_escaped(std::string_view text) {
   for (const char c : text) {
     const bool starts_line = out.empty() || out.back() == '\n';
     if (starts_line && c == '.') out += "\\&";
-    const std::size_t special = kSpecialCharacters.find(c);
-    special == std::string_view::npos ? out += c : out += kEscapeSequences.at(special);
+    const std::size_t special_index = kSpecialCharacters.find(c);
+    special_index == std::string_view::npos ? out += c : out += kEscapeSequences.at(special_index);
   }
   return out;
 }
@@ -69,9 +69,9 @@ inline std::string roff_escaped(std::string_view text) {
 // Appends `text` as roff paragraphs, split at empty lines. Indented lines are kept verbatim.
 inline void append_paragraphs(std::string& out, std::string_view text) {
   while (!text.empty()) {
-    const std::size_t end = std::min(text.find('\n'), text.size());
-    const std::string_view line = text.substr(0, end);
-    text.remove_prefix(std::min(end + 1, text.size()));
+    const std::size_t line_end = std::min(text.find('\n'), text.size());
+    const std::string_view line = text.substr(0, line_end);
+    text.remove_prefix(std::min(line_end + 1, text.size()));
     if (line.empty()) {
       out += ".PP\n";
     } else if (line.front() == ' ') {
@@ -88,10 +88,11 @@ inline void append_list_item(std::string& out, std::string_view term,
   out += ".TP\n\\fB" + roff_escaped(term) + "\\fR\n" + roff_escaped(description) + "\n";
 }
 
-inline std::string man_page_header(std::string_view title, char section, std::string_view manual) {
+inline std::string man_page_header(std::string_view title, char section,
+                                   std::string_view manual_name) {
   std::string out = ".\\\" Made by `seshat generate`. Do not edit.\n.TH ";
   out.append(title).append(" ").append(1, section).append(" \"\" \"seshat ").append(kVersion);
-  return out.append("\" \"").append(manual).append("\"\n.SH NAME\n");
+  return out.append("\" \"").append(manual_name).append("\"\n.SH NAME\n");
 }
 
 inline std::string flag_with_argument(std::string_view flag, std::string_view argument) {
@@ -124,7 +125,7 @@ inline void append_subcommands_section(std::string& out) {
   }
   out += ".SS Options of subcommands\n";
   for (const SubcommandFlag& flag : kSubcommandFlags) {
-    append_list_item(out, flag_with_argument(flag.name, flag.argument), flag.help_text);
+    append_list_item(out, flag_with_argument(flag.name, flag.value_placeholder), flag.help_text);
   }
 }
 
@@ -233,11 +234,12 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
   if (subcommand.resp_command.empty()) flags = node_startup_flags();
   for (const SubcommandFlag& flag : kSubcommandFlags) {
     if (!accepts_flag(subcommand, flag)) continue;
-    const bool is_path = flag.argument == "FILE" || flag.argument == "DIR";
-    const FlagValueKind value = flag.argument.empty() ? FlagValueKind::kNone
-                                : is_path             ? FlagValueKind::kFile
-                                                      : FlagValueKind::kOther;
-    flags.push_back({std::string(flag.name), detail::shorten_help_text(flag.help_text), value});
+    const bool is_path = flag.value_placeholder == "FILE" || flag.value_placeholder == "DIR";
+    const FlagValueKind value_kind = flag.value_placeholder.empty() ? FlagValueKind::kNone
+                                     : is_path                      ? FlagValueKind::kFile
+                                                                    : FlagValueKind::kOther;
+    flags.push_back(
+        {std::string(flag.name), detail::shorten_help_text(flag.help_text), value_kind});
   }
   return flags;
 }
@@ -257,19 +259,19 @@ inline std::vector<Flag> all_flags() {
   return flags;
 }
 
-inline std::vector<Flag> flags_with_value_kind(FlagValueKind value) {
+inline std::vector<Flag> flags_with_value_kind(FlagValueKind wanted_kind) {
   std::vector<Flag> flags = all_flags();
-  std::erase_if(flags, [&](const Flag& flag) { return flag.value_kind != value; });
+  std::erase_if(flags, [&](const Flag& flag) { return flag.value_kind != wanted_kind; });
   return flags;
 }
 
 inline std::vector<Flag> subcommand_completions() {
-  std::vector<Flag> names;
-  names.reserve(std::size(kSubcommands));
+  std::vector<Flag> completions;
+  completions.reserve(std::size(kSubcommands));
   for (const Subcommand& subcommand : kSubcommands) {
-    names.push_back({std::string(subcommand.name), std::string(subcommand.summary)});
+    completions.push_back({std::string(subcommand.name), std::string(subcommand.summary)});
   }
-  return names;
+  return completions;
 }
 
 // Returns `text` in single quotes. `escaped_quote` is the shell's escape sequence for a single quote.
@@ -401,9 +403,9 @@ inline constexpr auto kGeneratedFiles = std::to_array<GeneratedFile>({
     {"seshat.fish", detail::fish_completion},
 });
 
-// Returns the contents of the generated file named `file`, or nullopt if there is no such file.
-[[nodiscard]] inline std::optional<std::string> generate_file_contents(std::string_view file) {
-  const auto found = std::ranges::find(kGeneratedFiles, file, &GeneratedFile::name);
+// Returns the contents of the generated file named `file_name`, or nullopt if there is no such file.
+[[nodiscard]] inline std::optional<std::string> generate_file_contents(std::string_view file_name) {
+  const auto found = std::ranges::find(kGeneratedFiles, file_name, &GeneratedFile::name);
   return found == kGeneratedFiles.end() ? std::nullopt : std::optional(found->make_contents());
 }
 

@@ -31,12 +31,13 @@ namespace seshat::cli {
 namespace detail {
 
 inline std::string other_members_text(const StoppedNodeSummary& node) {
-  std::string others;
+  std::string member_list;
   for (const auto& [id, info] : node.membership.members) {
     if (id == node.identity.id || info.state == MemberState::kRemoved) continue;
-    others += (others.empty() ? "" : ", ") + std::to_string(id.value) + " (" + info.addr + ")";
+    member_list +=
+        (member_list.empty() ? "" : ", ") + std::to_string(id.value) + " (" + info.addr + ")";
   }
-  return others.empty() ? "" : "; the others were " + others;
+  return member_list.empty() ? "" : "; the others were " + member_list;
 }
 
 // Returns "entry" for a count of 1, and otherwise text such as "3 entries".
@@ -58,14 +59,14 @@ inline bool has_sql_group(const StoppedNodeSummary& node) {
 // Returns one line of text per shard and one for the SQL group. Each line shows the last Raft log
 // position. Returns an empty string for a cluster with one shard and no SQL.
 inline std::string log_positions_text(const StoppedNodeSummary& node) {
-  const bool has_shards = std::ranges::count(node.group_log_ends, GroupKind::kData,
-                                             &StoppedNodeSummary::GroupLogEnd::kind) > 1;
+  const bool has_multiple_shards = std::ranges::count(node.group_log_ends, GroupKind::kData,
+                                                      &StoppedNodeSummary::GroupLogEnd::kind) > 1;
   std::string text;
   for (const auto& [id, kind, term, last_index, last_write_at_ms] : node.group_log_ends) {
-    if (kind == GroupKind::kData && !has_shards && !has_sql_group(node)) continue;
-    std::string name = kind == GroupKind::kSql ? "SQL" : "shard " + std::to_string(id.value);
-    name.resize(16, ' ');
-    text += name + "term " + std::to_string(term.value) + ", entry " +
+    if (kind == GroupKind::kData && !has_multiple_shards && !has_sql_group(node)) continue;
+    std::string group_label = kind == GroupKind::kSql ? "SQL" : "shard " + std::to_string(id.value);
+    group_label.resize(16, ' ');
+    text += group_label + "term " + std::to_string(term.value) + ", entry " +
             std::to_string(last_index.value) +
             (last_write_at_ms == 0 ? "" : ", last write " + format_iso8601_time(last_write_at_ms)) +
             "\n";
@@ -93,10 +94,10 @@ inline std::string describe_data_loss(const RecoveryLosses& losses) {
   if (!losses.outdated_keys.empty())
     text += "- LOST: all changes of " + losses.outdated_keys.to_string() +
             " since they moved to another shard. This node has only their old copy.\n";
-  if (losses.sql == RecoveryLosses::SqlLossExtent::kAll)
+  if (losses.sql_loss == RecoveryLosses::SqlLossExtent::kAll)
     text +=
         "- LOST: the SQL database. This node has no copy of it, and would create an empty one.\n";
-  if (losses.sql == RecoveryLosses::SqlLossExtent::kLaterCommits)
+  if (losses.sql_loss == RecoveryLosses::SqlLossExtent::kLaterCommits)
     text +=
         "- LOST: all SQL commits since this node last had the primary or a replica, although its "
         "log\n  is newer. Its copy needed a rewind or a clone.\n";
@@ -144,14 +145,14 @@ inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
 [[nodiscard]] inline std::string describe_stopped_node(const StoppedNodeSummary& node,
                                                        std::uint64_t now_ms) {
   const std::string id = std::to_string(node.identity.id.value);
-  const std::string cluster = node.identity.cluster_id.empty()
-                                  ? " of a cluster without an id"
-                                  : " of cluster " + node.identity.cluster_id;
-  const std::string age = format_time_ago(node.last_write_at_ms, now_ms);
-  return "data directory  " + node.data_dir + "\nnode            " + id + cluster +
+  const std::string cluster_text = node.identity.cluster_id.empty()
+                                       ? " of a cluster without an id"
+                                       : " of cluster " + node.identity.cluster_id;
+  const std::string age_text = format_time_ago(node.last_write_at_ms, now_ms);
+  return "data directory  " + node.data_dir + "\nnode            " + id + cluster_text +
          detail::other_members_text(node) + "\nlast write      " +
-         (age.empty() ? "at an unknown time"
-                      : format_iso8601_time(node.last_write_at_ms) + ", " + age) +
+         (age_text.empty() ? "at an unknown time"
+                           : format_iso8601_time(node.last_write_at_ms) + ", " + age_text) +
          (detail::has_sql_group(node) ? ", of a key; SQL may be newer" : "") + " (term " +
          std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last_index.value) +
          ")\nkeys            " + std::to_string(node.key_count) +
@@ -169,11 +170,11 @@ namespace detail {
 inline std::optional<std::string> data_dir_from_arguments(const Arguments& arguments,
                                                           const Environment& environment,
                                                           std::ostream& err) {
-  const CommandLine line = parse_command_line(arguments, environment);
-  for (const ConfigDiagnostic& problem : line.problems)
+  const CommandLine command_line = parse_command_line(arguments, environment);
+  for (const ConfigDiagnostic& problem : command_line.problems)
     err << "seshat recover: " << problem.text() << "\n";
-  if (!line.problems.empty()) return std::nullopt;
-  if (line.locations.contains("node.data_dir")) return line.config.node.data_dir;
+  if (!command_line.problems.empty()) return std::nullopt;
+  if (command_line.locations.contains("node.data_dir")) return command_line.config.node.data_dir;
   err << "seshat recover: which data directory? Use --data-dir DIR, or --config FILE\n";
   return std::nullopt;
 }
@@ -209,8 +210,8 @@ inline std::optional<int> print_and_check_recovery_plan(const std::string& data_
 // Runs `seshat recover --shards`, and returns the exit code.
 inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, std::ostream& out,
                               std::ostream& err) {
-  const auto refuse = [&](const std::string& why) {
-    err << "seshat recover: " << why << "\n";
+  const auto refuse = [&](const std::string& reason) {
+    err << "seshat recover: " << reason << "\n";
     return kRefused;
   };
   const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);
@@ -226,9 +227,9 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
                   ". They would lack old keys. Restore a backup; seshat recover without --shards "
                   "shows what this node alone can keep. Nothing was changed");
   }
-  const std::string shards = shard_list_text(node->shards_without_quorum);
+  const std::string shard_list = shard_list_text(node->shards_without_quorum);
   out << "Node " << node->identity.id.value << " has the last replica of these shards: "
-      << (shards.empty() ? "none that it knows of" : shards)
+      << (shard_list.empty() ? "none that it knows of" : shard_list)
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
          "- That may be one part of a command over several shards.\n"
          "- It continues any shard whose other replicas are all "
@@ -239,10 +240,11 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
            "repeat this command with --yes.\n";
     return kRefused;
   }
-  if (const auto done = recover_stopped_node(data_dir, RecoveryMode::kTakeOverShards); !done)
-    return refuse(done.error().text);
-  if (const auto chowned = backup::chown_to_directory_owner(data_dir); !chowned)
-    return refuse(chowned.error().text);
+  if (const auto takeover_result = recover_stopped_node(data_dir, RecoveryMode::kTakeOverShards);
+      !takeover_result)
+    return refuse(takeover_result.error().text);
+  if (const auto chown_result = backup::chown_to_directory_owner(data_dir); !chown_result)
+    return refuse(chown_result.error().text);
   out << "Done. Start the node as before. `seshat shards` shows what it has recovered.\n";
   return kDone;
 }
@@ -255,14 +257,14 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
                                      std::ostream& out, std::ostream& err) {
   const bool is_confirmed = std::erase(arguments, "--yes") != 0;
   const bool force = std::erase(arguments, "--force") != 0;
-  const bool only_shards = std::erase(arguments, "--shards") != 0;
+  const bool recovers_only_shards = std::erase(arguments, "--shards") != 0;
   const std::optional<std::string> data_dir =
       detail::data_dir_from_arguments(arguments, environment, err);
   if (!data_dir) return kBadUsage;
-  if (only_shards) return detail::run_recover_shards(*data_dir, is_confirmed, out, err);
-  if (const std::optional<int> code =
+  if (recovers_only_shards) return detail::run_recover_shards(*data_dir, is_confirmed, out, err);
+  if (const std::optional<int> exit_code =
           detail::print_and_check_recovery_plan(*data_dir, force, out, err))
-    return *code;
+    return *exit_code;
   if (!is_confirmed) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
            "only member, copy the directory first, then repeat this command with --yes.\n";
@@ -275,8 +277,9 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;
   }
-  if (const Result<void> chowned = backup::chown_to_directory_owner(*data_dir); !chowned) {
-    err << "seshat recover: " << chowned.error().text << "\n";
+  if (const Result<void> chown_result = backup::chown_to_directory_owner(*data_dir);
+      !chown_result) {
+    err << "seshat recover: " << chown_result.error().text << "\n";
     return kRefused;
   }
   out << "Done: node " << node->identity.id.value << " is the only member of a new cluster.\n"

@@ -25,12 +25,13 @@ namespace seshat::cli {
 [[nodiscard]] inline std::string find_reshard_usage_error(const Options& options) {
   if (options.should_cancel_move) return {};
   if (options.subcommand->is_move) {
-    if (options.slots.empty() == options.database.empty())
+    if (options.slots_to_move.empty() == options.database_to_move.empty())
       return "say either --slots FIRST-LAST or --database NUMBER";
     return options.target_shard.empty() ? "--to SHARD is missing" : "";
   }
-  const std::uint32_t shards = parse_number<std::uint32_t>(options.positional_argument).value_or(0);
-  return shards == 0 || shards > kMaxShards ? "NUMBER must be from 1 to 32" : "";
+  const std::uint32_t shard_count =
+      parse_number<std::uint32_t>(options.positional_argument).value_or(0);
+  return shard_count == 0 || shard_count > kMaxShards ? "NUMBER must be from 1 to 32" : "";
 }
 
 namespace detail {
@@ -38,8 +39,8 @@ namespace detail {
 // Formats the reply of SESHAT.MOVES as one line of progress.
 inline std::string format_reshard_progress(const resp::Value& status) {
   std::string text = field_as_text(status, "percent") + "%, " + field_as_text(status, "step");
-  if (const auto bytes = field_as_number(status, "sent-bytes"); bytes > 100'000U)
-    text += " (" + format_byte_size(*bytes) + " copied)";
+  if (const auto sent_bytes = field_as_number(status, "sent-bytes"); sent_bytes > 100'000U)
+    text += " (" + format_byte_size(*sent_bytes) + " copied)";
   return field_as_text(status, "problem").empty()
              ? text
              : text + "; waiting: " + field_as_text(status, "problem");
@@ -50,42 +51,44 @@ inline std::vector<std::string> build_reshard_or_move_request(const Options& opt
   std::vector<std::string> words = build_request(options);
   if (options.keeps_database_0_unsharded) words.emplace_back("KEEPDB0");
   if (options.subcommand->is_move)
-    words.insert(words.begin() + 1, {options.slots.empty() ? "DATABASE" : "SLOTS",
-                                     options.slots + options.database, options.target_shard});
+    words.insert(words.begin() + 1,
+                 {options.slots_to_move.empty() ? "DATABASE" : "SLOTS",
+                  options.slots_to_move + options.database_to_move, options.target_shard});
   return words;
 }
 
 // Returns connection options for each member, starting with the node that the user named.
 inline std::vector<Options> fetch_member_connect_options(const Options& options, Client& client) {
-  std::vector<Options> members = {options};
-  members[0].retry_timeout_ms = 0;
-  members[0].reply_timeout_ms = 5'000;
-  const Result<resp::Value> listed = client.call({"SESHAT.MEMBERS"}, deadline_after_ms(5'000));
-  if (!listed) return members;
-  for (const resp::Value& member : listed->elements) {
+  std::vector<Options> member_options = {options};
+  member_options[0].retry_timeout_ms = 0;
+  member_options[0].reply_timeout_ms = 5'000;
+  const Result<resp::Value> members_reply =
+      client.call({"SESHAT.MEMBERS"}, deadline_after_ms(5'000));
+  if (!members_reply) return member_options;
+  for (const resp::Value& member : members_reply->elements) {
     std::optional<HostPort> address = split_host_port(field_as_text(member, "client-addr"));
     if (!address || field_as_text(member, "self") == "yes" ||
         field_as_text(member, "state") == "removed")
       continue;
     if (options.tls && address->host != options.address.host) address->port = options.address.port;
-    members.push_back(members[0]);
-    members.back().address = *address;
+    member_options.push_back(member_options[0]);
+    member_options.back().address = *address;
   }
-  return members;
+  return member_options;
 }
 
 // Returns a warning that commands across slots or databases may fail after sharding. It includes
 // how many such commands the nodes have run so far.
-inline std::string build_cross_shard_warning(const std::vector<Options>& members,
+inline std::string build_cross_shard_warning(const std::vector<Options>& member_options,
                                              bool splits_database_0) {
   std::uint64_t cross_slot_count = 0;
   std::uint64_t cross_database_count = 0;
   std::size_t reply_count = 0;
-  for (const Options& member : members) {
+  for (const Options& member : member_options) {
     std::unique_ptr<Client> client;
-    const CommandOutcome info = connect_and_call(member, {"INFO", "stats"}, client);
-    reply_count += info.exit_code == kDone ? 1 : 0;
-    for (const std::string_view line : split(info.reply.text, "\r\n")) {
+    const CommandOutcome info_outcome = connect_and_call(member, {"INFO", "stats"}, client);
+    reply_count += info_outcome.exit_code == kDone ? 1 : 0;
+    for (const std::string_view line : split(info_outcome.reply.text, "\r\n")) {
       const std::uint64_t count =
           parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
       if (line.starts_with("cross_slot_commands:")) cross_slot_count += count;
@@ -95,7 +98,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
   std::string text =
       "nothing was changed, because many shards allow fewer commands (docs/shards.md).\nSince "
       "their start, " +
-      std::to_string(reply_count) + " of " + std::to_string(members.size()) +
+      std::to_string(reply_count) + " of " + std::to_string(member_options.size()) +
       " nodes have counted:\n\n";
   if (splits_database_0)
     text += "  " + format_with_commas(cross_slot_count) +
@@ -104,7 +107,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
   text += "  " + format_with_commas(cross_database_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do it anyway, add --force.";
-  if (splits_database_0 && members[0].subcommand->is_reshard)
+  if (splits_database_0 && member_options[0].subcommand->is_reshard)
     text +=
         " To keep database 0 in one shard, where all its commands work,\nadd --keep-database-0, "
         "too.";
@@ -114,7 +117,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
 // Polls the cluster's nodes until the resharding with the id `plan_id` has ended. Returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
-inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members,
+inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& member_options,
                                            std::uint64_t plan_id, std::uint64_t timeout_ms,
                                            std::ostream& err) {
   Deadline deadline = deadline_after_ms(timeout_ms);
@@ -122,29 +125,30 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members,
   std::string last_copy_step;
   for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
     std::unique_ptr<Client> client;
-    CommandOutcome status =
-        connect_and_call(members[member_index % members.size()], {"SESHAT.MOVES"}, client);
-    if (status.exit_code != kDone || field_as_number(status.reply, "plan") < plan_id) {
-      if (++member_index >= members.size() && SteadyClock::now() > deadline)
+    CommandOutcome moves_outcome = connect_and_call(
+        member_options[member_index % member_options.size()], {"SESHAT.MOVES"}, client);
+    if (moves_outcome.exit_code != kDone ||
+        field_as_number(moves_outcome.reply, "plan") < plan_id) {
+      if (++member_index >= member_options.size() && SteadyClock::now() > deadline)
         return {kInProgress,
                 "no node reports the progress. The change continues when the cluster runs; see "
                 "`seshat shards`"};
       continue;
     }
     deadline = deadline_after_ms(timeout_ms);
-    if (field_as_number(status.reply, "plan") > plan_id)
+    if (field_as_number(moves_outcome.reply, "plan") > plan_id)
       return {kInProgress, "another change has begun since; see `seshat shards`"};
-    if (field_as_text(status.reply, "state") != "active") return status;
-    const std::string current_step = field_as_text(status.reply, "step");
+    if (field_as_text(moves_outcome.reply, "state") != "active") return moves_outcome;
+    const std::string current_step = field_as_text(moves_outcome.reply, "step");
     const bool is_new_copy_step = current_step.starts_with("copying") &&
-                                  field_as_text(status.reply, "problem").empty() &&
+                                  field_as_text(moves_outcome.reply, "problem").empty() &&
                                   std::exchange(last_copy_step, current_step) != current_step;
     if (!is_new_copy_step && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
-    err << format_reshard_progress(status.reply) << "\n" << std::flush;
+    err << format_reshard_progress(moves_outcome.reply) << "\n" << std::flush;
     // If the polled node reports a problem, it may be cut off from the others, so poll another node
     // next.
-    if (!field_as_text(status.reply, "problem").empty()) ++member_index;
+    if (!field_as_text(moves_outcome.reply, "problem").empty()) ++member_index;
   }
 }
 
@@ -164,32 +168,33 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members,
 [[nodiscard]] inline int run_reshard_or_move(const Options& options, std::ostream& out,
                                              std::ostream& err) {
   std::unique_ptr<Client> client;
-  detail::CommandOutcome answer = detail::call_with_retries(
+  detail::CommandOutcome outcome = detail::call_with_retries(
       options, detail::build_reshard_or_move_request(options), client, err);
   const bool splits_database_0 =
-      answer.error_message.starts_with(move_plans::kSplitsDatabase0ErrorPrefix);
+      outcome.error_message.starts_with(move_plans::kSplitsDatabase0ErrorPrefix);
   if (splits_database_0 ||
-      answer.error_message.starts_with(move_plans::kSeparatesDatabasesErrorPrefix))
-    answer.error_message = detail::build_cross_shard_warning(
+      outcome.error_message.starts_with(move_plans::kSeparatesDatabasesErrorPrefix))
+    outcome.error_message = detail::build_cross_shard_warning(
         detail::fetch_member_connect_options(options, *client), splits_database_0);
-  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
-  std::string message = answer.reply.text;
+  if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
+  std::string message = outcome.reply.text;
   if (const auto plan_id = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
     if (!options.should_cancel_move)
       err << "The cluster continues by itself after Ctrl-C; --cancel stops it.\n";
-    answer = detail::wait_for_reshard_end(detail::fetch_member_connect_options(options, *client),
-                                          *plan_id, options.retry_timeout_ms, err);
-    if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
-    const bool is_cancelled = detail::field_as_text(answer.reply, "state") == "cancelled";
+    outcome = detail::wait_for_reshard_end(detail::fetch_member_connect_options(options, *client),
+                                           *plan_id, options.retry_timeout_ms, err);
+    if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
+    const bool is_cancelled = detail::field_as_text(outcome.reply, "state") == "cancelled";
     message =
-        (is_cancelled ? "cancelled at " + detail::field_as_text(answer.reply, "percent") + "%: "
+        (is_cancelled ? "cancelled at " + detail::field_as_text(outcome.reply, "percent") + "%: "
                       : "done: ") +
-        detail::field_as_text(answer.reply, "goal");
+        detail::field_as_text(outcome.reply, "goal");
     if (is_cancelled) message += "; `seshat shards` shows what has moved";
     if (is_cancelled && !options.should_cancel_move)
       return detail::report_failure(options, {kInProgress, message}, out, err);
   }
-  out << (options.json ? format_json_line({{"ok", true}, {"message", message}}) : message + "\n");
+  out << (options.prints_json ? format_json_line({{"ok", true}, {"message", message}})
+                              : message + "\n");
   return kDone;
 }
 

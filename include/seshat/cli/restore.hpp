@@ -31,28 +31,28 @@ inline std::string hint_for_starting_node(const Options& options) {
          (options.node_id == 1 ? "" : " --id " + std::to_string(options.node_id));
 }
 
-// Opens `file` as a Seshat backup or a Redis dump. If the backup has an SQL database, `on_sql`
+// Opens `file` as a Seshat backup or a Redis dump. If the backup has an SQL database, `on_sql_chunk`
 // receives that database in chunks.
 inline Result<std::unique_ptr<backup::RecordSource>> open_backup_source(
     const Options& options, backup::InputFile& file,
-    const backup::Writer::WriteCallback& on_sql = {}) {
-  const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
+    const backup::Writer::WriteCallback& on_sql_chunk = {}) {
+  const auto read = [&file](char* buffer, std::size_t size) { return file.read(buffer, size); };
   if (backup::has_rdb_magic(file.first_bytes())) {
-    auto dump = backup::RdbReader::open(read);
-    if (!dump) return dump.error();
-    if (options.should_skip_unsupported) (*dump)->skip_unsupported_types();
-    return std::unique_ptr<backup::RecordSource>(*std::move(dump));
+    auto rdb_reader = backup::RdbReader::open(read);
+    if (!rdb_reader) return rdb_reader.error();
+    if (options.should_skip_unsupported) (*rdb_reader)->skip_unsupported_types();
+    return std::unique_ptr<backup::RecordSource>(*std::move(rdb_reader));
   }
-  auto reader = backup::Reader::open(read, on_sql);
+  auto reader = backup::Reader::open(read, on_sql_chunk);
   if (!reader) return reader.error();
   return std::unique_ptr<backup::RecordSource>(*std::move(reader));
 }
 
 // Returns a per-record callback that shows how much of `file` has been read.
 inline auto make_progress_callback(const backup::InputFile& file, ProgressLine& progress) {
-  return [&](std::uint64_t count) {
+  return [&](std::uint64_t key_count) {
     if (progress.is_redraw_due())
-      progress.redraw(file.bytes_read(), file.size_bytes(), count, file.bytes_read());
+      progress.redraw(file.bytes_read(), file.size_bytes(), key_count, file.bytes_read());
   };
 }
 
@@ -60,12 +60,12 @@ inline Result<void> copy_backup_to(backup::RecordSink& sink, backup::RecordSourc
                                    const backup::InputFile& file, std::ostream& err,
                                    BackupSummary& summary) {
   ProgressLine progress(err);
-  const Result<std::uint64_t> copied =
+  const Result<std::uint64_t> copied_count =
       backup::copy_records(source, sink, make_progress_callback(file, progress));
-  if (!copied) return copied.error();
+  if (!copied_count) return copied_count.error();
   report_skipped_keys(source, err);
   summary.info = source.info();
-  summary.key_count = *copied;
+  summary.key_count = *copied_count;
   summary.size_bytes = file.bytes_read();
   return {};
 }
@@ -76,7 +76,7 @@ inline Result<void> copy_backup_to(backup::RecordSink& sink, backup::RecordSourc
 inline Result<backup::RecordStats> validate_backup_file(const Options& options,
                                                         backup::InputFile& file,
                                                         std::ostream& err) {
-  if (Result<void> rewound = file.rewind(); !rewound) return rewound.error();
+  if (Result<void> rewind_result = file.rewind(); !rewind_result) return rewind_result.error();
   bool has_sql = false;
   const auto source = open_backup_source(options, file, [&](std::string_view) {
     has_sql = true;
@@ -84,33 +84,34 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   });
   if (!source) return source.error();
   ProgressLine progress(err);
-  Result<backup::RecordStats> contents =
+  Result<backup::RecordStats> record_stats =
       backup::collect_record_stats(**source, make_progress_callback(file, progress));
-  if (contents && (has_sql || (*source)->info().has_sql_file || contents->user_count != 0))
+  if (record_stats && (has_sql || (*source)->info().has_sql_file || record_stats->user_count != 0))
     err << "seshat: --into restores only the keys and functions; users and the SQL database need "
            "--data-dir DIR\n";
-  if (Result<void> rewound = file.rewind(); !rewound) return rewound.error();
-  return contents;
+  if (Result<void> rewind_result = file.rewind(); !rewind_result) return rewind_result.error();
+  return record_stats;
 }
 
 inline CommandOutcome restore_into_running_cluster(const Options& options, backup::InputFile& file,
                                                    std::ostream& err, BackupSummary& summary) {
-  const Result<backup::RecordStats> contents = validate_backup_file(options, file, err);
-  const auto source = contents ? open_backup_source(options, file) : contents.error();
+  const Result<backup::RecordStats> record_stats = validate_backup_file(options, file, err);
+  const auto source = record_stats ? open_backup_source(options, file) : record_stats.error();
   if (!source)
     return make_refusal_outcome(file.name() + ": " + source.error().text + "; nothing was written");
   // Test the connection first, so that a wrong address or password fails at once.
   std::unique_ptr<Client> client;
-  if (CommandOutcome connected = connect(options, client); connected.exit_code != kDone)
-    return connected;
-  ClusterWriter cluster(options, err);
-  Result<void> done = cluster.check_can_restore(*contents);
-  if (done) done = copy_backup_to(cluster, **source, file, err, summary);
-  if (done) return {kDone};
-  if (!cluster.may_have_written_keys()) return make_refusal_outcome(done.error().text);
-  return {
-      kInProgress,
-      done.error().text + ". Some keys were written: repeat the command with --force to write all"};
+  if (CommandOutcome connect_outcome = connect(options, client); connect_outcome.exit_code != kDone)
+    return connect_outcome;
+  ClusterWriter cluster_writer(options, err);
+  Result<void> restore_result = cluster_writer.check_can_restore(*record_stats);
+  if (restore_result) restore_result = copy_backup_to(cluster_writer, **source, file, err, summary);
+  if (restore_result) return {kDone};
+  if (!cluster_writer.may_have_written_keys())
+    return make_refusal_outcome(restore_result.error().text);
+  return {kInProgress,
+          restore_result.error().text +
+              ". Some keys were written: repeat the command with --force to write all"};
 }
 
 // ---- Into a data directory ----------------------------------------------------------------------
@@ -119,14 +120,14 @@ inline CommandOutcome restore_into_running_cluster(const Options& options, backu
 // separate file.
 inline Result<void> read_legacy_sql_file(const std::string& location,
                                          const backup::BackupInfo& backup_info,
-                                         const backup::Writer::WriteCallback& on_sql) {
+                                         const backup::Writer::WriteCallback& on_sql_chunk) {
   Result<backup::InputFile> file =
       backup::InputFile::open(location + std::string(backup::kSqlBackupFileSuffix));
   if (!file)
     return Error{"its SQL database is in a second file, which is missing (" + file.error().text +
                  "); --without-sql restores only the keys"};
-  const Result<void> rewound = file->rewind();
-  return rewound ? backup::read_sql_file(*file, backup_info, on_sql) : rewound;
+  const Result<void> rewind_result = file->rewind();
+  return rewind_result ? backup::read_sql_file(*file, backup_info, on_sql_chunk) : rewind_result;
 }
 
 // Returns whether the backup was made after the --until time. Users see a backup's time in whole
@@ -137,53 +138,55 @@ inline bool is_backup_after_target_time(const backup::BackupInfo& info, const Op
          *options.sql_restore_until_us != info.taken_at_ms / 1000 * 1'000'000;
 }
 
-inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster, const Options& options,
-                                             backup::InputFile& file, std::ostream& err,
-                                             BackupSummary& summary) {
-  std::optional<postgres::DatabaseRestorer> database;
-  const auto on_sql = [&](std::string_view bytes) -> Result<void> {
-    if (options.without_sql) return {};
-    if (!database) {
+inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
+                                             const Options& options, backup::InputFile& file,
+                                             std::ostream& err, BackupSummary& summary) {
+  std::optional<postgres::DatabaseRestorer> sql_restorer;
+  const auto on_sql_chunk = [&](std::string_view bytes) -> Result<void> {
+    if (options.omits_sql) return {};
+    if (!sql_restorer) {
       Result<postgres::PostgresHome> home =
-          postgres::PostgresHome::open(cluster.staging_dir(), options.sql.user);
+          postgres::PostgresHome::open(cluster_writer.staging_dir(), options.sql.user);
       if (!home) return home.error();
-      database.emplace(*std::move(home), options.sql);
+      sql_restorer.emplace(*std::move(home), options.sql);
     }
     summary.sql_size_bytes += bytes.size();
-    return database->unpack_backup_chunk(bytes);
+    return sql_restorer->unpack_backup_chunk(bytes);
   };
-  const auto source = open_backup_source(options, file, on_sql);
+  const auto source = open_backup_source(options, file, on_sql_chunk);
   if (!source) return source.error();
   const backup::BackupInfo& info = (*source)->info();
   summary.info = info;
   if (is_backup_after_target_time(info, options))
     return Error{"this backup was made after " + format_iso_time(*options.sql_restore_until_us) +
                  ": use an older one"};
-  if (info.has_sql_file && !options.without_sql) {
-    if (Result<void> read = read_legacy_sql_file(file.name(), info, on_sql); !read) return read;
+  if (info.has_sql_file && !options.omits_sql) {
+    if (Result<void> read_result = read_legacy_sql_file(file.name(), info, on_sql_chunk);
+        !read_result)
+      return read_result;
   }
-  if (options.sql_restore_until_us && !database)
+  if (options.sql_restore_until_us && !sql_restorer)
     return Error{"--until needs a backup with an SQL database"};
-  if (database) {
-    const Result<std::uint64_t> until_us = database->replay_wal_and_finish(
-        info.taken_at_ms, options.sql_restore_until_us, options.force);
-    if (!until_us) return until_us.error();
-    for (const std::string& name : database->unusable_databases())
+  if (sql_restorer) {
+    const Result<std::uint64_t> restored_to_us = sql_restorer->replay_wal_and_finish(
+        info.taken_at_ms, options.sql_restore_until_us, options.is_forced);
+    if (!restored_to_us) return restored_to_us.error();
+    for (const std::string& name : sql_restorer->unusable_databases())
       err << "seshat: the database " << name << " is restored, but can't be opened\n";
     if (options.sql_restore_until_us)
-      summary.sql_restored_to_us = *until_us != 0 ? *until_us : info.taken_at_ms * 1000;
+      summary.sql_restored_to_us = *restored_to_us != 0 ? *restored_to_us : info.taken_at_ms * 1000;
   }
-  const std::uint64_t shards =
+  const std::uint64_t shard_count =
       options.shard_count != 0
           ? options.shard_count
           : std::clamp<std::uint64_t>(info.shard_log_positions.size(), 1, kMaxShards);
   const bool has_databases_above_15 =
       info.has_databases_above_15 || info.shard_log_positions.size() == 1;
-  const Result<void> started =
-      cluster.start_node_and_wait({options.node_id, shards, info.is_database_0_unsharded,
-                                   has_databases_above_15, database.has_value()});
-  UserCountingSink sink(cluster, summary);
-  return started ? copy_backup_to(sink, **source, file, err, summary) : started;
+  const Result<void> start_result = cluster_writer.start_node_and_wait(
+      {options.node_id, shard_count, info.is_database_0_unsharded, has_databases_above_15,
+       sql_restorer.has_value()});
+  UserCountingSink sink(cluster_writer, summary);
+  return start_result ? copy_backup_to(sink, **source, file, err, summary) : start_result;
 }
 
 inline CommandOutcome restore_from_file(const std::string& location, const Options& options,
@@ -194,12 +197,13 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
   if (options.targets_running_cluster)
     return restore_into_running_cluster(options, *file, err, summary);
   const std::string error_suffix = options.verify ? "" : "; nothing was written";
-  const auto cluster = NewClusterWriter::create(options.data_dir);
-  if (!cluster) return make_refusal_outcome(cluster.error().text + error_suffix);
-  const Result<void> restored = restore_into_new_cluster(**cluster, options, *file, err, summary);
-  return restored
-             ? CommandOutcome{kDone}
-             : make_refusal_outcome(file->name() + ": " + restored.error().text + error_suffix);
+  const auto cluster_writer = NewClusterWriter::create(options.data_dir);
+  if (!cluster_writer) return make_refusal_outcome(cluster_writer.error().text + error_suffix);
+  const Result<void> restore_result =
+      restore_into_new_cluster(**cluster_writer, options, *file, err, summary);
+  return restore_result ? CommandOutcome{kDone}
+                        : make_refusal_outcome(file->name() + ": " + restore_result.error().text +
+                                               error_suffix);
 }
 
 // Chooses a backup by the start time in its file name, and restores it. A backup that started
@@ -211,10 +215,10 @@ inline CommandOutcome choose_and_restore_backup(const Options& options, std::ost
         choose_backup_to_restore(options.positional_argument, latest_start_us);
     if (!location) return make_refusal_outcome(location.error().text);
     summary = {};
-    CommandOutcome answer = restore_from_file(*location, options, err, summary);
+    CommandOutcome outcome = restore_from_file(*location, options, err, summary);
     if (*location == options.positional_argument ||
         !is_backup_after_target_time(summary.info, options))
-      return answer;
+      return outcome;
     latest_start_us =
         parse_backup_time_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
   }
@@ -223,17 +227,18 @@ inline CommandOutcome choose_and_restore_backup(const Options& options, std::ost
 // Returns a private temporary directory for `backup verify`, and a lock on it. Reuses a directory
 // that a killed run has left behind.
 inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_directory() {
-  for (int number = 0;; ++number) {
+  for (int dir_number = 0;; ++dir_number) {
     const std::string path =
-        backup::temporary_directory() + "/seshat-verify-" + std::to_string(number);
+        backup::temporary_directory() + "/seshat-verify-" + std::to_string(dir_number);
     if (::mkdir(path.c_str(), 0700) != 0 && errno != EEXIST)
       return backup::detail::file_error(path, "can't be created (set TMPDIR)");
-    backup::FileHandle lock(::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC));
-    if (::flock(lock.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) continue;
+    backup::FileHandle dir_handle(
+        ::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC));
+    if (::flock(dir_handle.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) continue;
     struct ::stat file_status{};
-    if (::fstat(lock.fd(), &file_status) == 0 && file_status.st_uid == ::geteuid() &&
+    if (::fstat(dir_handle.fd(), &file_status) == 0 && file_status.st_uid == ::geteuid() &&
         file_status.st_nlink != 0)
-      return std::pair(path, std::move(lock));
+      return std::pair(path, std::move(dir_handle));
   }
 }
 
@@ -242,9 +247,9 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
 // Runs `seshat restore`, and returns the exit code.
 [[nodiscard]] inline int run_restore(const Options& options, std::ostream& out, std::ostream& err) {
   BackupSummary summary;
-  const detail::CommandOutcome answer = detail::choose_and_restore_backup(options, err, summary);
-  if (answer.exit_code != kDone || options.json)
-    return detail::report_backup_result(options, answer, summary, out, err);
+  const detail::CommandOutcome outcome = detail::choose_and_restore_backup(options, err, summary);
+  if (outcome.exit_code != kDone || options.prints_json)
+    return detail::report_backup_result(options, outcome, summary, out, err);
   out << "restored " << describe_backup_contents(summary) << " from " << summary.file
       << detail::hint_for_starting_node(options)
       << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n"
@@ -254,19 +259,20 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
 
 // Runs `seshat backup verify`, and returns the exit code.
 [[nodiscard]] inline int verify_backup(Options options, std::ostream& out, std::ostream& err) {
-  const auto scratch = detail::acquire_scratch_directory();
-  if (!scratch)
-    return detail::report_failure(options, detail::make_refusal_outcome(scratch.error().text), out,
-                                  err);
-  options.data_dir = scratch->first + "/data";
-  std::error_code ignored;
-  std::filesystem::remove_all(options.data_dir, ignored);
+  const auto scratch_dir = detail::acquire_scratch_directory();
+  if (!scratch_dir)
+    return detail::report_failure(options, detail::make_refusal_outcome(scratch_dir.error().text),
+                                  out, err);
+  options.data_dir = scratch_dir->first + "/data";
+  std::error_code ignored_error;
+  std::filesystem::remove_all(options.data_dir, ignored_error);
   BackupSummary summary;
-  const detail::CommandOutcome answer = detail::choose_and_restore_backup(options, err, summary);
-  std::filesystem::remove_all(scratch->first, ignored);
-  const int code = detail::report_backup_result(options, answer, summary, out, err);
-  if (code == kDone && !options.json) out << "verified: a trial restore has succeeded\n";
-  return code;
+  const detail::CommandOutcome outcome = detail::choose_and_restore_backup(options, err, summary);
+  std::filesystem::remove_all(scratch_dir->first, ignored_error);
+  const int exit_code = detail::report_backup_result(options, outcome, summary, out, err);
+  if (exit_code == kDone && !options.prints_json)
+    out << "verified: a trial restore has succeeded\n";
+  return exit_code;
 }
 
 }  // namespace seshat::cli

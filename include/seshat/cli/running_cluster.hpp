@@ -54,10 +54,10 @@ inline const resp::Value* find_error(const resp::Value& reply) {
 
 using Words = std::vector<std::string_view>;
 
-// Calls `add` with the commands that write the next batch of a collection's elements. Returns
+// Calls `emit_command` with the commands that write the next batch of a collection's elements. Returns
 // whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
-                                  const std::function<void(const Words&)>& add) {
+                                  const std::function<void(const Words&)>& emit_command) {
   // This limit keeps a write far below limits.max_steps_per_write, even if each element touches a
   // different storage page. It does not apply to lists: their elements are all appended at the end,
   // so they touch few pages.
@@ -66,54 +66,57 @@ inline bool emit_element_commands(const backup::Record& record, backup::ElementR
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
       "", "HSET"};  // indexed by backup::RecordType
   Words words = {kAddCommandByType.at(static_cast<std::size_t>(record.type)), record.key};
-  std::deque<std::string> scores;
-  std::size_t count = 0;
-  for (backup::Element element; count < kMaxElementsPerBatch && elements.next(element);) {
-    if (record.type != backup::RecordType::kList) ++count;
+  std::deque<std::string> score_texts;
+  std::size_t element_count = 0;
+  for (backup::Element element; element_count < kMaxElementsPerBatch && elements.next(element);) {
+    if (record.type != backup::RecordType::kList) ++element_count;
     if (element.expires_at_ms != 0) {
-      const std::string at_ms =
+      const std::string expiry_ms_text =
           std::to_string(std::min(element.expires_at_ms, collections::kLatestFieldExpiryTimeMs));
-      add({"HSETEX", record.key, "PXAT", at_ms, "FIELDS", "1", element.name, element.value});
+      emit_command({"HSETEX", record.key, "PXAT", expiry_ms_text, "FIELDS", "1", element.name,
+                    element.value});
       continue;
     }
     if (record.type == backup::RecordType::kSortedSet)
-      words.push_back(scores.emplace_back(resp::number_text(element.score)));
+      words.push_back(score_texts.emplace_back(resp::number_text(element.score)));
     words.push_back(element.name);
     if (is_hash(record.type)) words.push_back(element.value);
   }
-  if (words.size() > 2) add(words);
-  return count == kMaxElementsPerBatch;
+  if (words.size() > 2) emit_command(words);
+  return element_count == kMaxElementsPerBatch;
 }
 
-// Calls `add` with each Redis command that is needed to restore `record`. A large collection is
+// Calls `emit_command` with each Redis command that is needed to restore `record`. A large collection is
 // restored in several transactions. Each of them also sets the key's expiry time, if any, so that
 // clients never see the key without it.
 inline void emit_record_commands(const backup::Record& record,
-                                 const std::function<void(const Words&)>& add) {
+                                 const std::function<void(const Words&)>& emit_command) {
   if (record.type == backup::RecordType::kUser) {
     Words words = split(record.value, "\n");
     words.insert(words.begin(), {"ACL", "SETUSER", record.key, "reset"});
-    return add(words);
+    return emit_command(words);
   }
   if (record.type == backup::RecordType::kLibrary)
-    return add({"FUNCTION", "LOAD", "REPLACE", record.value});
-  const std::string at_ms =
+    return emit_command({"FUNCTION", "LOAD", "REPLACE", record.value});
+  const std::string expiry_ms_text =
       std::to_string(std::max<std::uint64_t>(record.expires_at_ms.value_or(0), 1));
   if (record.type == backup::RecordType::kString) {
-    return record.expires_at_ms ? add({"SET", record.key, record.value, "PXAT", at_ms})
-                                : add({"SET", record.key, record.value});
+    return record.expires_at_ms
+               ? emit_command({"SET", record.key, record.value, "PXAT", expiry_ms_text})
+               : emit_command({"SET", record.key, record.value});
   }
   backup::ElementReader elements(record);
-  for (bool is_first = true, has_more = true; has_more; is_first = false) {
-    add({"MULTI"});
-    if (is_first && !record.is_continuation()) {
-      add({"DEL", record.key});
-    } else if (is_first && record.type == backup::RecordType::kList) {
-      add({"LTRIM", record.key, "0", std::to_string(elements.first_element_index() - 1)});
+  for (bool is_first_batch = true, has_more_elements = true; has_more_elements;
+       is_first_batch = false) {
+    emit_command({"MULTI"});
+    if (is_first_batch && !record.is_continuation()) {
+      emit_command({"DEL", record.key});
+    } else if (is_first_batch && record.type == backup::RecordType::kList) {
+      emit_command({"LTRIM", record.key, "0", std::to_string(elements.first_element_index() - 1)});
     }
-    has_more = emit_element_commands(record, elements, add);
-    if (record.expires_at_ms) add({"PEXPIREAT", record.key, at_ms});
-    add({"EXEC"});
+    has_more_elements = emit_element_commands(record, elements, emit_command);
+    if (record.expires_at_ms) emit_command({"PEXPIREAT", record.key, expiry_ms_text});
+    emit_command({"EXEC"});
   }
 }
 
@@ -172,16 +175,18 @@ struct DatabaseSize {
 // "db1:keys=2,expires=0,avg_ttl=0".
 inline std::vector<DatabaseSize> parse_keyspace_info(const std::string& info) {
   std::vector<DatabaseSize> databases;
-  for (std::size_t at = info.find("\ndb"); at != std::string::npos; at = info.find("\ndb", at)) {
-    at += 3;
+  for (std::size_t position = info.find("\ndb"); position != std::string::npos;
+       position = info.find("\ndb", position)) {
+    position += 3;
     const char* const end = info.data() + info.size();
-    DatabaseSize found;
-    const char* after = std::from_chars(info.data() + at, end, found.database).ptr;
+    DatabaseSize database_size;
+    const char* number_end =
+        std::from_chars(info.data() + position, end, database_size.database).ptr;
     constexpr std::string_view kKeyCountLabel = ":keys=";
-    const std::string_view rest(after, static_cast<std::size_t>(end - after));
-    if (!rest.starts_with(kKeyCountLabel)) continue;
-    (void)std::from_chars(after + kKeyCountLabel.size(), end, found.key_count);
-    databases.push_back(found);
+    const std::string_view remaining_text(number_end, static_cast<std::size_t>(end - number_end));
+    if (!remaining_text.starts_with(kKeyCountLabel)) continue;
+    (void)std::from_chars(number_end + kKeyCountLabel.size(), end, database_size.key_count);
+    databases.push_back(database_size);
   }
   return databases;
 }
@@ -195,24 +200,24 @@ class ClusterWriter final : public backup::RecordSink {
   // apply to all nodes.
   ClusterWriter(Options options, std::ostream& err) : options_(std::move(options)), err_(err) {}
 
-  // Checks that the cluster is empty and accepts the databases and sizes in `contents`. With
-  // options.force, the cluster need not be empty. Call this before add().
-  [[nodiscard]] Result<void> check_can_restore(const backup::RecordStats& contents) {
+  // Checks that the cluster is empty and accepts the databases and sizes in `record_stats`. With
+  // options.is_forced, the cluster need not be empty. Call this before add().
+  [[nodiscard]] Result<void> check_can_restore(const backup::RecordStats& record_stats) {
     return retry_at_leader([&] {
-      detail::CommandOutcome answer =
-          check_database_exists(options_.target_database.value_or(contents.highest_database));
-      if (answer.exit_code == kDone && !options_.force)
-        answer = check_empty(
+      detail::CommandOutcome outcome =
+          check_database_exists(options_.target_database.value_or(record_stats.highest_database));
+      if (outcome.exit_code == kDone && !options_.is_forced)
+        outcome = check_empty(
             "With --force, keys with the same names are overwritten, and all others are kept");
-      const std::pair<const char*, std::size_t> limits[] = {
-          {"limits.max_key_size_bytes", contents.longest_key_bytes},
-          {"limits.max_value_size_bytes", contents.longest_value_bytes},
+      const std::pair<const char*, std::size_t> required_limits[] = {
+          {"limits.max_key_size_bytes", record_stats.longest_key_bytes},
+          {"limits.max_value_size_bytes", record_stats.longest_value_bytes},
           {"limits.max_request_size_bytes",
-           std::max(contents.longest_library_bytes, contents.longest_stream_record_bytes)}};
-      for (const auto& [setting, needed_bytes] : limits) {
-        if (answer.exit_code == kDone) answer = check_size_limit_at_least(setting, needed_bytes);
+           std::max(record_stats.longest_library_bytes, record_stats.longest_stream_record_bytes)}};
+      for (const auto& [setting, needed_bytes] : required_limits) {
+        if (outcome.exit_code == kDone) outcome = check_size_limit_at_least(setting, needed_bytes);
       }
-      return answer;
+      return outcome;
     });
   }
 
@@ -229,14 +234,14 @@ class ClusterWriter final : public backup::RecordSink {
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
   [[nodiscard]] bool may_have_written_keys() const { return may_have_written_keys_; }
 
-  // Sends `count` pipelined requests to the leader, and returns the replies. A permanent error is
+  // Sends `request_count` pipelined requests to the leader, and returns the replies. A permanent error is
   // returned as a reply. After a temporary failure all requests are sent again, so they must be
   // idempotent.
   [[nodiscard]] Result<std::vector<resp::Value>> call_pipelined(const std::string& requests,
-                                                                std::size_t count) {
+                                                                std::size_t request_count) {
     Result<std::vector<resp::Value>> replies = Error{};
-    const Result<void> done = retry_at_leader([&] {
-      replies = client_->send_pipeline(requests, count,
+    const Result<void> send_result = retry_at_leader([&] {
+      replies = client_->send_pipeline(requests, request_count,
                                        detail::deadline_after_ms(options_.reply_timeout_ms));
       if (!replies) return connection_lost_error(replies.error());
       for (const resp::Value& reply : *replies) {
@@ -245,7 +250,7 @@ class ClusterWriter final : public backup::RecordSink {
       }
       return detail::CommandOutcome{kDone};
     });
-    return done ? replies : done.error();
+    return send_result ? replies : send_result.error();
   }
   // Sends one idempotent request to the leader, with retries. An error reply becomes an Error.
   [[nodiscard]] Result<resp::Value> call(const Words& words) {
@@ -271,23 +276,23 @@ class ClusterWriter final : public backup::RecordSink {
   [[nodiscard]] Result<void> retry_at_leader(
       const std::function<detail::CommandOutcome()>& attempt) {
     const detail::Deadline deadline = detail::deadline_after_ms(options_.retry_timeout_ms);
-    auto wait = detail::kMinRetryDelay;
+    auto retry_delay = detail::kMinRetryDelay;
     for (bool has_reported_retry = false;; has_reported_retry = true) {
-      detail::CommandOutcome answer =
+      detail::CommandOutcome outcome =
           client_ == nullptr ? connect_to_leader() : detail::CommandOutcome{kDone};
-      if (answer.exit_code == kDone) answer = attempt();
-      if (answer.exit_code == kDone) return {};
-      if (answer.exit_code == kRefused || answer.exit_code == kBadUsage)
-        return Error{answer.error_message};
+      if (outcome.exit_code == kDone) outcome = attempt();
+      if (outcome.exit_code == kDone) return {};
+      if (outcome.exit_code == kRefused || outcome.exit_code == kBadUsage)
+        return Error{outcome.error_message};
       if (detail::SteadyClock::now() > deadline) {
-        return Error{answer.error_message + "; gave up after " +
+        return Error{outcome.error_message + "; gave up after " +
                      std::to_string(options_.retry_timeout_ms / 1000) +
                      " s; wait longer with --timeout SECONDS"};
       }
-      if (!has_reported_retry) err_ << "seshat: " << answer.error_message << "; trying again\n";
+      if (!has_reported_retry) err_ << "seshat: " << outcome.error_message << "; trying again\n";
       client_.reset();
-      std::this_thread::sleep_for(wait);
-      wait = std::min(2 * wait, detail::kMaxRetryDelay);
+      std::this_thread::sleep_for(retry_delay);
+      retry_delay = std::min(2 * retry_delay, detail::kMaxRetryDelay);
     }
   }
 
@@ -298,28 +303,29 @@ class ClusterWriter final : public backup::RecordSink {
   // not lead.
   [[nodiscard]] detail::CommandOutcome connect_to_leader() {
     if (node_addresses_.empty()) node_addresses_ = {options_.address};
-    detail::CommandOutcome answer;
+    detail::CommandOutcome outcome;
     for (const HostPort& node : std::vector<HostPort>(node_addresses_)) {
-      answer = connect(node);
-      if (answer.exit_code != kDone) continue;
-      const detail::CommandOutcome slots = call_once({"CLUSTER", "SLOTS"});
-      if (slots.exit_code == kNotReachable) continue;
-      if (slots.error_message.ends_with("support disabled"))
+      outcome = connect(node);
+      if (outcome.exit_code != kDone) continue;
+      const detail::CommandOutcome slots_outcome = call_once({"CLUSTER", "SLOTS"});
+      if (slots_outcome.exit_code == kNotReachable) continue;
+      if (slots_outcome.error_message.ends_with("support disabled"))
         return {kRefused, "--into names a server that is not Seshat"};
-      if (slots.exit_code != kDone) {  // try the next node
-        answer = slots;
+      if (slots_outcome.exit_code != kDone) {  // try the next node
+        outcome = slots_outcome;
         continue;
       }
-      const std::vector<HostPort> members = detail::nodes_in_slots_reply(slots.reply);
+      const std::vector<HostPort> members = detail::nodes_in_slots_reply(slots_outcome.reply);
       if (members.empty()) continue;
       node_addresses_ = members;
-      answer = connect(members.front());
-      const bool has_many_shards = slots.reply.elements.size() > 1;
-      return answer.exit_code == kDone && has_many_shards ? call_once({"SESHAT.FORWARD"}) : answer;
+      outcome = connect(members.front());
+      const bool has_multiple_shards = slots_outcome.reply.elements.size() > 1;
+      return outcome.exit_code == kDone && has_multiple_shards ? call_once({"SESHAT.FORWARD"})
+                                                               : outcome;
     }
-    if (answer.exit_code == kDone) answer = {kInProgress, "the cluster has no leader"};
+    if (outcome.exit_code == kDone) outcome = {kInProgress, "the cluster has no leader"};
     client_.reset();
-    return answer;
+    return outcome;
   }
 
   [[nodiscard]] detail::CommandOutcome connect(const HostPort& address) {
@@ -335,50 +341,52 @@ class ClusterWriter final : public backup::RecordSink {
     if (reply->kind == resp::Kind::kError) return classify_error(*reply);
     return {kDone, {}, *std::move(reply)};
   }
-  [[nodiscard]] static detail::CommandOutcome connection_lost_error(const Error& why) {
-    return {kNotReachable, "the connection to the cluster was lost: " + why.text};
+  [[nodiscard]] static detail::CommandOutcome connection_lost_error(const Error& cause) {
+    return {kNotReachable, "the connection to the cluster was lost: " + cause.text};
   }
 
   // ---- Checks
 
   [[nodiscard]] detail::CommandOutcome check_empty(std::uint32_t database,
                                                    const std::string& advice) {
-    detail::CommandOutcome answer = check_database_exists(database);
-    if (answer.exit_code == kDone) answer = call_once({"SELECT", std::to_string(database)});
-    if (answer.exit_code == kDone) answer = call_once({"DBSIZE"});
-    if (answer.exit_code != kDone) return answer;
-    if (answer.reply.integer == 0) return call_once({"SELECT", "0"});
+    detail::CommandOutcome outcome = check_database_exists(database);
+    if (outcome.exit_code == kDone) outcome = call_once({"SELECT", std::to_string(database)});
+    if (outcome.exit_code == kDone) outcome = call_once({"DBSIZE"});
+    if (outcome.exit_code != kDone) return outcome;
+    if (outcome.reply.integer == 0) return call_once({"SELECT", "0"});
     return {kRefused, "database " + std::to_string(database) + " is not empty: it has " +
-                          std::to_string(answer.reply.integer) + " keys. " + advice};
+                          std::to_string(outcome.reply.integer) + " keys. " + advice};
   }
   [[nodiscard]] detail::CommandOutcome check_empty(const std::string& advice) {
     if (options_.target_database) return check_empty(*options_.target_database, advice);
-    detail::CommandOutcome dbsize = call_once({"DBSIZE"});
-    if (dbsize.exit_code != kDone) return dbsize;
-    detail::CommandOutcome keyspace = call_once({"INFO", "keyspace"});
-    if (keyspace.exit_code == kNotReachable) return keyspace;
-    auto key_count = static_cast<std::uint64_t>(dbsize.reply.integer);
-    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(keyspace.reply.text)) {
-      if (found.database != 0) key_count += found.key_count;
+    detail::CommandOutcome dbsize_outcome = call_once({"DBSIZE"});
+    if (dbsize_outcome.exit_code != kDone) return dbsize_outcome;
+    detail::CommandOutcome keyspace_outcome = call_once({"INFO", "keyspace"});
+    if (keyspace_outcome.exit_code == kNotReachable) return keyspace_outcome;
+    auto key_count = static_cast<std::uint64_t>(dbsize_outcome.reply.integer);
+    for (const detail::DatabaseSize& database_size :
+         detail::parse_keyspace_info(keyspace_outcome.reply.text)) {
+      if (database_size.database != 0) key_count += database_size.key_count;
     }
     if (key_count == 0) return {kDone};
     return {kRefused,
             "the cluster is not empty: it has " + std::to_string(key_count) + " keys. " + advice};
   }
 
-  // Checks that the database number `highest` exists in the cluster. Otherwise a SELECT would fail
+  // Checks that the database number `highest_database` exists in the cluster. Otherwise a SELECT would fail
   // inside a batch, and the following keys would be written to the wrong database.
-  [[nodiscard]] detail::CommandOutcome check_database_exists(std::uint32_t highest) {
-    if (highest == 0) return {kDone};
-    for (const std::uint32_t database : {highest, 0U}) {
-      detail::CommandOutcome selected = call_once({"SELECT", std::to_string(database)});
-      if (selected.exit_code == kDone) continue;
-      if (selected.exit_code != kRefused) return selected;
-      return {kRefused,
-              "the data has keys in database " + std::to_string(highest) +
-                  ", which the cluster does not have: set client.databases = " +
-                  std::to_string(highest + 1) + " or more on every node" +
-                  (highest < kStandardDatabaseCount ? "" : ", and use a cluster with many shards")};
+  [[nodiscard]] detail::CommandOutcome check_database_exists(std::uint32_t highest_database) {
+    if (highest_database == 0) return {kDone};
+    for (const std::uint32_t database : {highest_database, 0U}) {
+      detail::CommandOutcome select_outcome = call_once({"SELECT", std::to_string(database)});
+      if (select_outcome.exit_code == kDone) continue;
+      if (select_outcome.exit_code != kRefused) return select_outcome;
+      return {kRefused, "the data has keys in database " + std::to_string(highest_database) +
+                            ", which the cluster does not have: set client.databases = " +
+                            std::to_string(highest_database + 1) + " or more on every node" +
+                            (highest_database < kStandardDatabaseCount
+                                 ? ""
+                                 : ", and use a cluster with many shards")};
     }
     return {kDone};
   }
@@ -387,14 +395,14 @@ class ClusterWriter final : public backup::RecordSink {
   // does not report the setting, for example because the server is not Seshat.
   [[nodiscard]] detail::CommandOutcome check_size_limit_at_least(const char* setting,
                                                                  std::size_t needed_bytes) {
-    detail::CommandOutcome answer = call_once({"CONFIG", "GET", setting});
-    if (answer.exit_code == kNotReachable) return answer;
-    const std::string value = detail::field_as_text(answer.reply, setting);
-    const auto limit = resp::parse_integer(value);
+    detail::CommandOutcome outcome = call_once({"CONFIG", "GET", setting});
+    if (outcome.exit_code == kNotReachable) return outcome;
+    const std::string limit_text = detail::field_as_text(outcome.reply, setting);
+    const auto limit = resp::parse_integer(limit_text);
     if (!limit || static_cast<std::uint64_t>(*limit) >= needed_bytes) return {kDone};
     return {kRefused, "the data needs " + std::string(setting) + " = " +
-                          std::to_string(needed_bytes) + " or more, but the cluster has " + value +
-                          ": change it on every node"};
+                          std::to_string(needed_bytes) + " or more, but the cluster has " +
+                          limit_text + ": change it on every node"};
   }
 
   // ---- Writing
@@ -402,9 +410,9 @@ class ClusterWriter final : public backup::RecordSink {
   [[nodiscard]] Result<void> send_batch() {
     if (batch_.request_count() == 0) return {};
     batch_.finish();
-    Result<void> done = retry_at_leader([this] { return send_batch_once(); });
+    Result<void> send_result = retry_at_leader([this] { return send_batch_once(); });
     batch_.clear();
-    return done;
+    return send_result;
   }
 
   [[nodiscard]] detail::CommandOutcome send_batch_once() {

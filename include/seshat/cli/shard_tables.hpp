@@ -22,15 +22,15 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Formats the list of integers in the field `name` of `row`, as in "1,2,3". A list longer than
-// `max_numbers` is abbreviated, as in "1,13,25,...,1021".
-inline std::string format_integer_list(const resp::Value& row, std::string_view name,
-                                       std::size_t max_numbers) {
-  const resp::Value* list = find_field(row, name);
+// Formats the list of integers in the field `field_name` of `row`, as in "1,2,3". A list longer than
+// `max_shown_count` is abbreviated, as in "1,13,25,...,1021".
+inline std::string format_integer_list(const resp::Value& row, std::string_view field_name,
+                                       std::size_t max_shown_count) {
+  const resp::Value* list = find_field(row, field_name);
   std::string text;
   for (std::size_t i = 0; list != nullptr && i < list->elements.size(); ++i) {
-    if (i + 1 >= max_numbers && i + 1 < list->elements.size()) {
-      if (i + 1 == max_numbers) text += ",...";
+    if (i + 1 >= max_shown_count && i + 1 < list->elements.size()) {
+      if (i + 1 == max_shown_count) text += ",...";
     } else {
       text += (i == 0 ? "" : ",") + std::to_string(list->elements[i].integer);
     }
@@ -67,52 +67,52 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
                {"SIZE", Align::kRight},
                {"WRITES/S", Align::kRight}});
   for (const resp::Value& shard : shards.elements) {
-    const auto number = [&](const char* name) {
-      return detail::field_as_number(shard, name).value_or(0);
+    const auto number_field = [&](const char* field_name) {
+      return detail::field_as_number(shard, field_name).value_or(0);
     };
     std::string replicas = detail::format_integer_list(shard, "replicas", 9);
-    const std::string wanted = detail::format_integer_list(shard, "wanted-replicas", 9);
-    if (wanted != replicas) replicas += "->" + wanted;
+    const std::string wanted_replicas = detail::format_integer_list(shard, "wanted-replicas", 9);
+    if (wanted_replicas != replicas) replicas += "->" + wanted_replicas;
     const bool has_stats = detail::field_as_number(shard, "keys").has_value();
     table.add_row({field_as_text(shard, "shard"), detail::format_slot_ranges(shard),
                    detail::format_integer_list(shard, "databases", 4),
                    field_as_text(shard, "leader"), field_as_text(shard, "preferred-leader"),
-                   replicas, has_stats ? format_with_commas(number("keys")) : "-",
-                   has_stats ? format_byte_size(number("bytes")) : "-",
-                   has_stats ? format_with_commas(number("writes-per-sec")) : "-"});
+                   replicas, has_stats ? format_with_commas(number_field("keys")) : "-",
+                   has_stats ? format_byte_size(number_field("bytes")) : "-",
+                   has_stats ? format_with_commas(number_field("writes-per-sec")) : "-"});
   }
   return table.text();
 }
 
 // Returns whether a reply of SESHAT.STATUS comes from a cluster with many shards.
-[[nodiscard]] inline bool has_many_shards(const resp::Value& rows) {
-  return std::ranges::any_of(rows.elements, detail::is_shard_row);
+[[nodiscard]] inline bool has_multiple_shards(const resp::Value& status_reply) {
+  return std::ranges::any_of(status_reply.elements, detail::is_shard_row);
 }
 
 // Formats the reply of SESHAT.STATUS as a table with one line per node. Each line shows the totals
 // of that node's shards.
-[[nodiscard]] inline std::string format_nodes_table(const resp::Value& rows) {
+[[nodiscard]] inline std::string format_nodes_table(const resp::Value& status_reply) {
   struct NodeTotals {
     std::string address;
     std::string state;
     std::uint64_t shard_count = 0;
     std::uint64_t led_shard_count = 0;
-    std::uint64_t lag = 0;  // committed log entries that the node has not applied yet
+    std::uint64_t lag_entry_count = 0;  // committed log entries that the node has not applied yet
     std::uint64_t log_bytes = 0;
   };
-  std::map<std::uint64_t, NodeTotals> nodes;
+  std::map<std::uint64_t, NodeTotals> totals_by_node;
   std::map<std::uint64_t, bool> has_leader_by_shard;
-  for (const resp::Value& row : rows.elements) {
-    NodeTotals& node = nodes[detail::field_as_number(row, "node").value_or(0)];
-    node.address = detail::field_as_text(row, "address");
-    if (node.state != "restoring") node.state = detail::field_as_text(row, "state");
+  for (const resp::Value& row : status_reply.elements) {
+    NodeTotals& totals = totals_by_node[detail::field_as_number(row, "node").value_or(0)];
+    totals.address = detail::field_as_text(row, "address");
+    if (totals.state != "restoring") totals.state = detail::field_as_text(row, "state");
     if (!detail::is_shard_row(row)) continue;
-    ++node.shard_count;
+    ++totals.shard_count;
     const bool is_leader = detail::field_as_text(row, "role") == "leader";
-    node.led_shard_count += is_leader ? 1 : 0;
+    totals.led_shard_count += is_leader ? 1 : 0;
     has_leader_by_shard[*detail::field_as_number(row, "group")] |= is_leader;
-    node.lag += detail::field_as_number(row, "lag").value_or(0);
-    node.log_bytes += detail::field_as_number(row, "log-bytes").value_or(0);
+    totals.lag_entry_count += detail::field_as_number(row, "lag").value_or(0);
+    totals.log_bytes += detail::field_as_number(row, "log-bytes").value_or(0);
   }
   Table table({{"NODE", Align::kRight},
                {"ADDRESS"},
@@ -121,16 +121,17 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
                {"LAG", Align::kRight},
                {"LOG-SIZE", Align::kRight},
                {"STATE"}});
-  for (const auto& [id, node] : nodes) {
-    table.add_row({std::to_string(id), node.address, std::to_string(node.shard_count),
-                   std::to_string(node.led_shard_count), std::to_string(node.lag),
-                   format_byte_size(node.log_bytes), node.state});
+  for (const auto& [id, totals] : totals_by_node) {
+    table.add_row({std::to_string(id), totals.address, std::to_string(totals.shard_count),
+                   std::to_string(totals.led_shard_count), std::to_string(totals.lag_entry_count),
+                   format_byte_size(totals.log_bytes), totals.state});
   }
-  std::string leaderless;
+  std::string leaderless_shards;
   for (const auto& [shard, has_leader] : has_leader_by_shard) {
-    if (!has_leader) leaderless += " " + std::to_string(shard);
+    if (!has_leader) leaderless_shards += " " + std::to_string(shard);
   }
-  return table.text() + (leaderless.empty() ? "" : "Shards without a leader:" + leaderless + "\n");
+  return table.text() +
+         (leaderless_shards.empty() ? "" : "Shards without a leader:" + leaderless_shards + "\n");
 }
 
 }  // namespace seshat::cli

@@ -70,10 +70,11 @@ namespace seshat::cli {
        "extension NAME DATABASE [update|drop]", "log [COUNT]", "clone"});
   if (words[0] == "backup") return "`seshat backup FILE` copies the SQL database, too";
   for (const std::string_view usage : kActionUsages) {
-    const std::vector<std::string_view> parts = split(usage, " ");
-    if (parts[0] != words[0]) continue;
+    const std::vector<std::string_view> usage_words = split(usage, " ");
+    if (usage_words[0] != words[0]) continue;
     const bool has_right_word_count =
-        words.size() == parts.size() || (usage.ends_with(']') && words.size() + 1 == parts.size());
+        words.size() == usage_words.size() ||
+        (usage.ends_with(']') && words.size() + 1 == usage_words.size());
     return has_right_word_count ? "" : "say: seshat sql " + std::string(usage);
   }
   return "'" + words[0] + "' is not an action";
@@ -85,31 +86,33 @@ namespace seshat::cli {
 [[nodiscard]] inline int run_sql_subcommand(const Options& options, const Environment& environment,
                                             std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};
-  words.insert(words.end(), options.command.begin(), options.command.end());
+  words.insert(words.end(), options.command_words.begin(), options.command_words.end());
   std::string new_password;
-  if (options.force) words.emplace_back("FORCE");
+  if (options.is_forced) words.emplace_back("FORCE");
   if (options.positional_argument == "user" || options.positional_argument == "reader" ||
       options.positional_argument == "operator") {
-    const auto given = environment.find("PGPASSWORD");
-    if (given == environment.end() || given->second.empty()) new_password = random_hex(32);
-    words.push_back(new_password.empty() ? given->second : new_password);
-    if (new_password.empty() && !options.json)
-      err << "seshat: " << options.command[1] << " gets the password that is in PGPASSWORD\n";
+    const auto password_variable = environment.find("PGPASSWORD");
+    if (password_variable == environment.end() || password_variable->second.empty())
+      new_password = random_hex(32);
+    words.push_back(new_password.empty() ? password_variable->second : new_password);
+    if (new_password.empty() && !options.prints_json)
+      err << "seshat: " << options.command_words[1] << " gets the password that is in PGPASSWORD\n";
   }
   std::unique_ptr<Client> client;
-  const detail::CommandOutcome answer = detail::call_with_retries(options, words, client, err);
-  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
-  const std::string& text = answer.reply.text;
+  const detail::CommandOutcome outcome = detail::call_with_retries(options, words, client, err);
+  if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
+  const std::string& text = outcome.reply.text;
   if (options.positional_argument == "status") {
-    out << (options.json ? format_json_line({{"sql", &answer.reply}})
-                         : format_sql_status_table(answer.reply));
+    out << (options.prints_json ? format_json_line({{"sql", &outcome.reply}})
+                                : format_sql_status_table(outcome.reply));
   } else if (options.positional_argument == "users") {
-    out << (options.json ? format_json_line({{"users", &answer.reply}})
-                         : format_sql_users_table(answer.reply));
+    out << (options.prints_json ? format_json_line({{"users", &outcome.reply}})
+                                : format_sql_users_table(outcome.reply));
   } else if (new_password.empty()) {
-    out << (options.json ? format_json_line({{"ok", true}, {"message", text}}) : text + "\n");
+    out << (options.prints_json ? format_json_line({{"ok", true}, {"message", text}})
+                                : text + "\n");
   } else {
-    out << (options.json
+    out << (options.prints_json
                 ? format_json_line({{"ok", true}, {"message", text}, {"password", new_password}})
                 : text + "\npassword: " + new_password + "\n");
   }

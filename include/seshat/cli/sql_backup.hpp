@@ -37,21 +37,21 @@ class SqlBackup {
   // Copies PostgreSQL's base backup and the WAL so far. Then pauses the outbox, so that the caller
   // can begin a consistent backup of the keys.
   [[nodiscard]] Result<void> copy_database_then_pause_outbox(std::ostream& err) {
-    const detail::CommandOutcome begun =
+    const detail::CommandOutcome begin_outcome =
         detail::call_with_retries(options_, {"SESHAT.SQL", "BACKUP", "BEGIN"}, client_, err);
-    if (begun.exit_code != kDone)
-      return Error{"the SQL database can't be copied: " + begun.error_message +
+    if (begin_outcome.exit_code != kDone)
+      return Error{"the SQL database can't be copied: " + begin_outcome.error_message +
                    "; --without-sql leaves it out"};
-    backup_id_ = begun.reply.text;
-    if (Result<void> copied = copy_available_bytes(); !copied) return copied;
-    const Result<std::string> paused = send_backup_command("PAUSE");
-    return paused ? Result<void>() : paused.error();
+    backup_id_ = begin_outcome.reply.text;
+    if (Result<void> copy_result = copy_available_bytes(); !copy_result) return copy_result;
+    const Result<std::string> pause_reply = send_backup_command("PAUSE");
+    return pause_reply ? Result<void>() : pause_reply.error();
   }
   // Finishes the backup. Resumes the paused SQL outbox, and then copies the WAL that PostgreSQL
   // wrote before the pause.
   [[nodiscard]] Result<void> resume_outbox_and_finish() {
-    if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
-      return resumed.error();
+    if (const Result<std::string> resume_reply = send_backup_command("RESUME"); !resume_reply)
+      return resume_reply.error();
     return copy_available_bytes();
   }
 
@@ -74,7 +74,7 @@ class SqlBackup {
       if (!bytes) return bytes.error();
       if (bytes->empty()) return {};
       copied_bytes_ += bytes->size();
-      if (Result<void> written = writer_.add_sql(*bytes); !written) return written;
+      if (Result<void> write_result = writer_.add_sql(*bytes); !write_result) return write_result;
     }
   }
 

@@ -33,12 +33,13 @@ struct Subcommand {
   // The RESP command to send. It is empty for a subcommand that runs locally; such a subcommand
   // accepts the same flags as the server.
   std::string_view resp_command;
-  std::string_view argument = {};  // placeholder for the positional argument, such as "ID"
+  std::string_view argument_placeholder =
+      {};  // placeholder for the positional argument, such as "ID"
   bool takes_force_flag = false;
   bool takes_all_flag = false;
   bool takes_yes_flag = false;
   bool takes_shard_flag = false;
-  bool takes_until_flag = false;  // accepts --until, --archive and --without-sql
+  bool takes_sql_backup_flags = false;  // accepts --until, --archive and --without-sql
   bool is_backup = false;
   bool is_restore = false;
   // True if a Redis command follows, as in `seshat trace SET key value`.
@@ -63,7 +64,7 @@ struct Subcommand {
 struct SubcommandFlag {
   std::string_view name;
   // Placeholder for the value, such as "FILE"; empty if the flag takes no value.
-  std::string_view argument;
+  std::string_view value_placeholder;
   std::string_view help_text;
   // Selects the subcommands that accept this flag. For example, &Subcommand::is_move selects those
   // whose `is_move` is true. If null, every subcommand that sends a RESP command accepts the flag.
@@ -96,7 +97,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "the replica on the node that was asked, or else that of the leader."},
     {.name = "reshard",
      .resp_command = "SESHAT.RESHARD",
-     .argument = "NUMBER",
+     .argument_placeholder = "NUMBER",
      .takes_force_flag = true,
      .moves_keys = true,
      .is_reshard = true,
@@ -129,7 +130,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "keys a second. Press q to quit. If the output is not a terminal, it prints one page."},
     {.name = "join",
      .resp_command = "",
-     .argument = "HOST:PORT",
+     .argument_placeholder = "HOST:PORT",
      .summary = "start a node that joins the cluster of the given member",
      .details =
          "HOST:PORT is the member's address for other nodes (node.internal_addr). This is the\n"
@@ -145,7 +146,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "(cluster.auto_promote). When it is started again, it is already a member."},
     {.name = "leave",
      .resp_command = "SESHAT.LEAVE",
-     .argument = "ID",
+     .argument_placeholder = "ID",
      .takes_force_flag = true,
      .summary = "remove a member from the cluster",
      .details =
@@ -155,7 +156,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "node %s has left the cluster"},
     {.name = "promote",
      .resp_command = "SESHAT.PROMOTE",
-     .argument = "ID",
+     .argument_placeholder = "ID",
      .takes_force_flag = true,
      .summary = "make a learner a voter",
      .details =
@@ -164,7 +165,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "node %s is a voter"},
     {.name = "transfer-leader",
      .resp_command = "SESHAT.TRANSFER-LEADER",
-     .argument = "ID",
+     .argument_placeholder = "ID",
      .takes_shard_flag = true,
      .summary = "make another member the leader",
      .details =
@@ -212,8 +213,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "(also without --yes), and 2 for wrong usage."},
     {.name = "backup",
      .resp_command = "SESHAT.BACKUP",
-     .argument = "FILE",
-     .takes_until_flag = true,
+     .argument_placeholder = "FILE",
+     .takes_sql_backup_flags = true,
      .is_backup = true,
      .summary = "copy the keys, users and SQL database of a running cluster to a file",
      .details =
@@ -230,16 +231,16 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "and --archive, it deletes the WAL that is older than the oldest backup."},
     {.name = "archive",
      .resp_command = "",
-     .argument = "DIR",
+     .argument_placeholder = "DIR",
      .summary = "check the archive of WAL, and show which times it can restore",
      .details =
          "DIR is sql.archive_dir; --config FILE can name it, too. This reads every record in the\n"
          "folders of all nodes. The exit code is 1 if there is a gap or a damaged file."},
     {.name = "restore",
      .resp_command = "SET",
-     .argument = "FILE",
+     .argument_placeholder = "FILE",
      .takes_force_flag = true,
-     .takes_until_flag = true,
+     .takes_sql_backup_flags = true,
      .is_restore = true,
      .summary = "make a new cluster from a backup, or load it into a running one",
      .details =
@@ -254,7 +255,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "are also in the backup. Only --data-dir restores users and the SQL database."},
     {.name = "sql",
      .resp_command = "SESHAT.SQL",
-     .argument = "ACTION",
+     .argument_placeholder = "ACTION",
      .takes_force_flag = true,
      .is_sql = true,
      .summary = "show and administer the PostgreSQL servers of the cluster",
@@ -281,7 +282,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "one user has a password, all clients need one. `seshat backup` copies the SQL database."},
     {.name = "trace",
      .resp_command = "SESHAT.TRACE",
-     .argument = "COMMAND",
+     .argument_placeholder = "COMMAND",
      .takes_trailing_command = true,
      .summary = "run a command and show where its time went",
      .details =
@@ -303,7 +304,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "PROBLEM, else 0."},
     {.name = "import",
      .resp_command = "SET",
-     .argument = "URL",
+     .argument_placeholder = "URL",
      .takes_force_flag = true,
      .is_restore = true,
      .is_import = true,
@@ -366,7 +367,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
      &Subcommand::is_backup},
     {"--once", "", "with --every: make a backup if one is due, and end; for timers",
      &Subcommand::is_backup},
-    {"--without-sql", "", "leave out the SQL database", &Subcommand::takes_until_flag},
+    {"--without-sql", "", "leave out the SQL database", &Subcommand::takes_sql_backup_flags},
     {"--data-dir", "DIR", "the data directory of the new cluster's node; it must be empty",
      &Subcommand::is_restore},
     {"--id", "ID", "with --data-dir: the id of that node; default: as in --config, or 1",
@@ -376,9 +377,9 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--until", "TIME",
      "restore or verify SQL up to this time: latest, or for example\n"
      "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
-     &Subcommand::takes_until_flag},
+     &Subcommand::takes_sql_backup_flags},
     {"--archive", "DIR", "the archive of WAL; for --until, the default is that of --config",
-     &Subcommand::takes_until_flag},
+     &Subcommand::takes_sql_backup_flags},
     {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
     {"--skip-unsupported", "", "leave out keys of types that Seshat lacks, and list them",
      &Subcommand::is_restore},
@@ -456,9 +457,11 @@ inline void append_option_help(std::string& out, std::string_view option,
 [[nodiscard]] inline std::string format_subcommand_usage(const Subcommand& subcommand) {
   std::string usage = "seshat " + std::string(subcommand.name);
   if (subcommand.takes_trailing_command) {
-    return usage + " [--addr HOST:PORT] " + std::string(subcommand.argument) + " [ARGUMENT]...";
+    return usage + " [--addr HOST:PORT] " + std::string(subcommand.argument_placeholder) +
+           " [ARGUMENT]...";
   }
-  if (!subcommand.argument.empty()) usage += " " + std::string(subcommand.argument);
+  if (!subcommand.argument_placeholder.empty())
+    usage += " " + std::string(subcommand.argument_placeholder);
   if (subcommand.is_move) usage += " --slots FIRST-LAST | --database NUMBER --to SHARD";
   if (subcommand.takes_force_flag) usage += " [--force]";
   if (subcommand.takes_all_flag) usage += " [--all]";
@@ -471,7 +474,8 @@ inline void append_option_help(std::string& out, std::string_view option,
 [[nodiscard]] inline std::string format_subcommand_list() {
   std::string out = "\nSubcommands (for details: seshat SUBCOMMAND --help):\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    const std::string name = std::string(subcommand.name) + " " + std::string(subcommand.argument);
+    const std::string name =
+        std::string(subcommand.name) + " " + std::string(subcommand.argument_placeholder);
     detail::append_option_help(out, name, subcommand.summary);
   }
   return out;
@@ -489,13 +493,14 @@ inline void append_option_help(std::string& out, std::string_view option,
   for (const SubcommandFlag& flag : kSubcommandFlags) {
     if (!accepts_flag(subcommand, flag)) continue;
     std::string name(flag.name);
-    if (!flag.argument.empty()) name.append(" ").append(flag.argument);
+    if (!flag.value_placeholder.empty()) name.append(" ").append(flag.value_placeholder);
     append_option_help(out, name, flag.help_text);
   }
   if (subcommand.resp_command.empty()) return out;
   out += "\nExit codes:\n";
-  for (std::size_t code = 0; code < kExitCodeDescriptions.size(); ++code) {
-    out.append("  " + std::to_string(code) + "  ").append(kExitCodeDescriptions[code]) += '\n';
+  for (std::size_t exit_code = 0; exit_code < kExitCodeDescriptions.size(); ++exit_code) {
+    out.append("  " + std::to_string(exit_code) + "  ").append(kExitCodeDescriptions[exit_code]) +=
+        '\n';
   }
   return out;
 }

@@ -72,14 +72,14 @@ class Table {
       for (const auto& row : rows_) widths[i] = std::max(widths[i], row[i].size());
     }
     std::string out;
-    const auto append_row = [&](auto cell_of) {
+    const auto append_row = [&](auto cell_in_column) {
       std::string line;
       for (std::size_t i = 0; i < columns_.size(); ++i) {
-        const std::string_view cell = cell_of(i);
-        const std::string gap(widths[i] - cell.size(), ' ');
+        const std::string_view cell = cell_in_column(i);
+        const std::string padding(widths[i] - cell.size(), ' ');
         if (i != 0) line += "  ";
-        line +=
-            columns_[i].align == Align::kRight ? gap + std::string(cell) : std::string(cell) + gap;
+        line += columns_[i].align == Align::kRight ? padding + std::string(cell)
+                                                   : std::string(cell) + padding;
       }
       line.erase(line.find_last_not_of(' ') + 1);
       out += line + "\n";
@@ -100,13 +100,13 @@ class Table {
   constexpr std::array<std::string_view, 5> kUnits = {"kB", "MB", "GB", "TB", "PB"};
   if (size_bytes < 1000) return std::to_string(size_bytes) + "B";
   std::uint64_t tenths = size_bytes / 100;
-  std::size_t unit = 0;
-  while (tenths >= 10'000 && unit + 1 < kUnits.size()) {
+  std::size_t unit_index = 0;
+  while (tenths >= 10'000 && unit_index + 1 < kUnits.size()) {
     tenths /= 1000;
-    ++unit;
+    ++unit_index;
   }
   return std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) +
-         std::string(kUnits[unit]);
+         std::string(kUnits[unit_index]);
 }
 
 // Formats a time, for example "2026-11-21T23:53:01Z". Returns "" for 0.
@@ -117,21 +117,22 @@ class Table {
   const chrono::sys_seconds time{chrono::seconds(ms_since_1970 / 1000)};
   const chrono::sys_days day = chrono::floor<chrono::days>(time);
   const chrono::year_month_day date{day};
-  const chrono::hh_mm_ss<chrono::seconds> clock{time - day};
+  const chrono::hh_mm_ss<chrono::seconds> time_of_day{time - day};
   std::array<char, 64> text{};
   std::snprintf(text.data(), text.size(), "%04d-%02u-%02uT%02d:%02d:%02dZ",
                 static_cast<int>(date.year()), static_cast<unsigned>(date.month()),
-                static_cast<unsigned>(date.day()), static_cast<int>(clock.hours().count()),
-                static_cast<int>(clock.minutes().count()),
-                static_cast<int>(clock.seconds().count()));
+                static_cast<unsigned>(date.day()), static_cast<int>(time_of_day.hours().count()),
+                static_cast<int>(time_of_day.minutes().count()),
+                static_cast<int>(time_of_day.seconds().count()));
   return text.data();
 }
 
-// Formats the time since `then_ms`, for example "3 minutes ago". Returns "" if `then_ms` is 0.
-[[nodiscard]] inline std::string format_time_ago(std::uint64_t then_ms, std::uint64_t now_ms) {
-  if (then_ms == 0) return {};
-  if (then_ms > now_ms + 1000) return "in the future: check the clocks";
-  const std::uint64_t seconds = now_ms > then_ms ? (now_ms - then_ms) / 1000 : 0;
+// Formats the time since `event_time_ms`, for example "3 minutes ago". Returns "" if `event_time_ms` is 0.
+[[nodiscard]] inline std::string format_time_ago(std::uint64_t event_time_ms,
+                                                 std::uint64_t now_ms) {
+  if (event_time_ms == 0) return {};
+  if (event_time_ms > now_ms + 1000) return "in the future: check the clocks";
+  const std::uint64_t seconds = now_ms > event_time_ms ? (now_ms - event_time_ms) / 1000 : 0;
   const auto format_ago = [](std::uint64_t number, const char* unit) {
     return std::to_string(number) + " " + unit + (number == 1 ? "" : "s") + " ago";
   };
@@ -207,7 +208,7 @@ inline void append_json(std::string& out, const resp::Value& value) {
 // Formats a number with thousands separators, for example "12,345".
 [[nodiscard]] inline std::string format_with_commas(std::uint64_t count) {
   std::string text = std::to_string(count);
-  for (std::size_t at = text.size(); at > 3;) text.insert(at -= 3, ",");
+  for (std::size_t position = text.size(); position > 3;) text.insert(position -= 3, ",");
   return text;
 }
 
@@ -228,21 +229,23 @@ class ProgressLine {
     return is_terminal_ && Clock::now() - last_drawn_at_ >= kRedrawInterval;
   }
 
-  // Redraws the line, with `done` as a percentage of `total`. Pass 0 for `total` or `size_bytes` if
+  // Redraws the line, with `done_amount` as a percentage of `total_amount`. Pass 0 for `total_amount` or `size_bytes` if
   // the value is unknown.
-  void redraw(std::uint64_t done, std::uint64_t total, std::uint64_t keys,
+  void redraw(std::uint64_t done_amount, std::uint64_t total_amount, std::uint64_t key_count,
               std::uint64_t size_bytes) {
     last_drawn_at_ = Clock::now();
     is_shown_ = true;
     err_ << '\r';
-    if (total != 0) err_ << std::min<std::uint64_t>(done * 100 / total, 99) << "%  ";
-    err_ << format_with_commas(keys) << " keys";
+    if (total_amount != 0)
+      err_ << std::min<std::uint64_t>(done_amount * 100 / total_amount, 99) << "%  ";
+    err_ << format_with_commas(key_count) << " keys";
     if (size_bytes != 0) {
-      const auto took =
+      const auto elapsed =
           std::chrono::duration_cast<std::chrono::milliseconds>(last_drawn_at_ - started_at_);
-      const auto took_ms = std::max<std::uint64_t>(1, static_cast<std::uint64_t>(took.count()));
+      const auto elapsed_ms =
+          std::max<std::uint64_t>(1, static_cast<std::uint64_t>(elapsed.count()));
       err_ << "  " << format_byte_size(size_bytes) << "  "
-           << format_byte_size(size_bytes * 1000 / took_ms) << "/s";
+           << format_byte_size(size_bytes * 1000 / elapsed_ms) << "/s";
     }
     err_ << "\x1b[K" << std::flush;
   }

@@ -68,26 +68,28 @@ struct CallStats {
 
   void add(const CallStats& other) {
     count += other.count;
-    for (const auto& [limit_us, calls] : other.histogram_us) histogram_us[limit_us] += calls;
+    for (const auto& [limit_us, call_count] : other.histogram_us)
+      histogram_us[limit_us] += call_count;
   }
-  // Returns the calls made since the sample `before`. Returns all calls if the counters were reset
+  // Returns the calls made since the sample `earlier_stats`. Returns all calls if the counters were reset
   // in between, by CONFIG RESETSTAT or a restart.
-  [[nodiscard]] CallStats delta_since(CallStats before) const {
-    if (count < before.count) return *this;
-    CallStats added{count - before.count};
-    for (const auto& [limit_us, calls] : histogram_us) {
-      added.histogram_us[limit_us] = calls - std::min(calls, before.histogram_us[limit_us]);
+  [[nodiscard]] CallStats delta_since(CallStats earlier_stats) const {
+    if (count < earlier_stats.count) return *this;
+    CallStats delta{count - earlier_stats.count};
+    for (const auto& [limit_us, call_count] : histogram_us) {
+      delta.histogram_us[limit_us] =
+          call_count - std::min(call_count, earlier_stats.histogram_us[limit_us]);
     }
-    return added;
+    return delta;
   }
   // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
   [[nodiscard]] std::string format_latency_percentile(std::uint64_t percent) const {
-    std::uint64_t all = 0;
-    for (const auto& [limit_us, calls] : histogram_us) all += calls;
-    std::uint64_t seen = 0;
-    for (const auto& [limit_us, calls] : histogram_us) {
-      seen += calls;
-      if (seen == 0 || seen * 100 < all * percent) continue;
+    std::uint64_t total_count = 0;
+    for (const auto& [limit_us, call_count] : histogram_us) total_count += call_count;
+    std::uint64_t cumulative_count = 0;
+    for (const auto& [limit_us, call_count] : histogram_us) {
+      cumulative_count += call_count;
+      if (cumulative_count == 0 || cumulative_count * 100 < total_count * percent) continue;
       if (limit_us < 1000) return "<" + std::to_string(limit_us) + "us";
       const bool shows_seconds = limit_us >= 1'000'000;
       const std::uint64_t tenths = (limit_us - 1) / (shows_seconds ? 100'000 : 100) + 1;
@@ -101,27 +103,27 @@ using CallsByCommand = std::map<std::string, CallStats>;
 
 // Parses a reply of LATENCY HISTOGRAM. The bucket counts in the reply are cumulative.
 inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
-  CallsByCommand commands;
+  CallsByCommand calls_by_command;
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
-    CallStats& calls = commands[reply.elements[i].text];
-    calls.count = detail::field_as_number(reply.elements[i + 1], "calls").value_or(0);
+    CallStats& call_stats = calls_by_command[reply.elements[i].text];
+    call_stats.count = detail::field_as_number(reply.elements[i + 1], "calls").value_or(0);
     const resp::Value* buckets = detail::find_field(reply.elements[i + 1], "histogram_usec");
-    std::uint64_t previous_cumulative = 0;
+    std::uint64_t previous_cumulative_count = 0;
     for (std::size_t j = 0; buckets != nullptr && j + 1 < buckets->elements.size(); j += 2) {
-      const auto cumulative = static_cast<std::uint64_t>(buckets->elements[j + 1].integer);
-      calls.histogram_us[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
-          cumulative - previous_cumulative;
-      previous_cumulative = cumulative;
+      const auto cumulative_count = static_cast<std::uint64_t>(buckets->elements[j + 1].integer);
+      call_stats.histogram_us[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
+          cumulative_count - previous_cumulative_count;
+      previous_cumulative_count = cumulative_count;
     }
   }
-  return commands;
+  return calls_by_command;
 }
 
 // Returns the number after "name:" in a reply of INFO, or 0 if there is none.
 inline std::uint64_t parse_info_number(std::string_view info, const std::string& name) {
-  const std::size_t at = info.find("\n" + name + ":");
-  if (at == std::string_view::npos) return 0;
-  info.remove_prefix(at + name.size() + 2);
+  const std::size_t position = info.find("\n" + name + ":");
+  if (position == std::string_view::npos) return 0;
+  info.remove_prefix(position + name.size() + 2);
   return parse_number<std::uint64_t>(info.substr(0, info.find('\r'))).value_or(0);
 }
 
@@ -136,30 +138,32 @@ class NodePoller {
   }
 
   // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the result
-  // is empty and last_error() says why. `name` is the command's name in the node's statistics.
+  // is empty and last_error() says why. `stats_name` is the command's name in the node's statistics.
   [[nodiscard]] std::vector<resp::Value> send_pipeline(
-      const std::string& name, const std::vector<std::vector<std::string>>& requests) {
+      const std::string& stats_name, const std::vector<std::vector<std::string>>& requests) {
     if (client_ == nullptr) {
-      const detail::CommandOutcome connected = detail::connect(options_, client_);
-      if (connected.exit_code != kDone) return disconnect_with_error(connected.error_message);
+      const detail::CommandOutcome connect_outcome = detail::connect(options_, client_);
+      if (connect_outcome.exit_code != kDone)
+        return disconnect_with_error(connect_outcome.error_message);
     }
-    std::string bytes;
+    std::string encoded_requests;
     for (const std::vector<std::string>& words : requests) {
-      resp::append_command(bytes, std::vector<std::string_view>(words.begin(), words.end()));
+      resp::append_command(encoded_requests,
+                           std::vector<std::string_view>(words.begin(), words.end()));
     }
-    auto replies = client_->send_pipeline(std::move(bytes), requests.size(),
+    auto replies = client_->send_pipeline(std::move(encoded_requests), requests.size(),
                                           detail::deadline_after_ms(kReplyTimeoutMs));
     if (!replies) return disconnect_with_error(replies.error().text);
-    own_call_counts_[name] += requests.size();
+    own_call_counts_[stats_name] += requests.size();
     for (const resp::Value& reply : *replies) {
       if (reply.kind == resp::Kind::kError) last_error_ = reply.text;
     }
     return *std::move(replies);
   }
   // Sends one command and returns its reply. Returns nullopt for no reply or an error reply.
-  [[nodiscard]] std::optional<resp::Value> send_command(const std::string& name,
+  [[nodiscard]] std::optional<resp::Value> send_command(const std::string& stats_name,
                                                         const std::vector<std::string>& words) {
-    std::vector<resp::Value> replies = send_pipeline(name, {words});
+    std::vector<resp::Value> replies = send_pipeline(stats_name, {words});
     if (replies.empty() || replies.front().kind == resp::Kind::kError) return std::nullopt;
     return std::move(replies.front());
   }
@@ -227,18 +231,19 @@ class LargestKeyScanner {
   void scan_next_batch(NodePoller& leader, const std::vector<detail::DatabaseSize>& databases) {
     total_key_count_ = 0;
     last_error_.clear();
-    for (const detail::DatabaseSize& size : databases) total_key_count_ += size.key_count;
-    const std::uint64_t batch_end = scanned_key_count_ + kKeysPerBatch;
-    for (const detail::DatabaseSize& size : databases) {
-      if (size.database < current_database_) continue;
-      if (size.database > current_database_) cursor_ = "0";
-      current_database_ = size.database;
-      if (scanned_key_count_ >= batch_end) return;
+    for (const detail::DatabaseSize& database_size : databases)
+      total_key_count_ += database_size.key_count;
+    const std::uint64_t target_key_count = scanned_key_count_ + kKeysPerBatch;
+    for (const detail::DatabaseSize& database_size : databases) {
+      if (database_size.database < current_database_) continue;
+      if (database_size.database > current_database_) cursor_ = "0";
+      current_database_ = database_size.database;
+      if (scanned_key_count_ >= target_key_count) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
-      for (std::size_t pages = 0; pages < kMaxScanCallsPerBatch; ++pages) {
+      for (std::size_t page_count = 0; page_count < kMaxScanCallsPerBatch; ++page_count) {
         if (!scan_next_page(leader)) last_error_ = leader.last_error();
         if (!last_error_.empty() || cursor_ == "0" ||
-            scanned_key_count_ + kKeysPerBatch / 2 >= batch_end)
+            scanned_key_count_ + kKeysPerBatch / 2 >= target_key_count)
           break;
       }
       if (!last_error_.empty() || cursor_ != "0") return;
@@ -252,12 +257,12 @@ class LargestKeyScanner {
 
   // Formats the table of the largest keys, or a line that says why there is no table.
   [[nodiscard]] std::string format_table() const {
-    const std::vector<Key>& keys =
+    const std::vector<ScannedKey>& keys =
         largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
     if (!last_error_.empty()) return "The largest keys are unknown: " + last_error_ + "\n";
     if (total_key_count_ == 0) return "There are no keys.\n";
     Table table({{"LARGEST-KEY"}, {"DB", Align::kRight}, {"TYPE"}, {"SIZE", Align::kRight}});
-    for (const Key& key : keys) {
+    for (const ScannedKey& key : keys) {
       constexpr std::size_t kMaxKeyNameWidth = 48;
       table.add_row(
           {key.name.substr(0, kMaxKeyNameWidth) + (key.name.size() > kMaxKeyNameWidth ? "..." : ""),
@@ -271,7 +276,7 @@ class LargestKeyScanner {
 
  private:
   // A Redis key that the scan has found, with its size.
-  struct Key {
+  struct ScannedKey {
     std::string name;
     std::uint32_t database = 0;
     std::uint64_t size_bytes = 0;
@@ -291,38 +296,39 @@ class LargestKeyScanner {
     for (const resp::Value& key : page->elements[1].elements) {
       requests.push_back({"MEMORY", "USAGE", key.text});
     }
-    const std::vector<resp::Value> sizes = leader.send_pipeline("memory|usage", requests);
-    if (sizes.size() != requests.size()) return false;
-    for (std::size_t i = 0; i < sizes.size(); ++i) {
-      if (sizes[i].kind == resp::Kind::kError) return false;
-      if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted after SCAN
-      record_if_among_largest(
-          {requests[i].back(), current_database_, static_cast<std::uint64_t>(sizes[i].integer)});
+    const std::vector<resp::Value> size_replies = leader.send_pipeline("memory|usage", requests);
+    if (size_replies.size() != requests.size()) return false;
+    for (std::size_t i = 0; i < size_replies.size(); ++i) {
+      if (size_replies[i].kind == resp::Kind::kError) return false;
+      if (size_replies[i].kind != resp::Kind::kInteger) continue;  // the key was deleted after SCAN
+      record_if_among_largest({requests[i].back(), current_database_,
+                               static_cast<std::uint64_t>(size_replies[i].integer)});
     }
-    for (Key& key : largest_so_far_) {
+    for (ScannedKey& key : largest_so_far_) {
       if (!key.type.empty() || key.database != current_database_) continue;
       key.type = leader.send_command("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
     }
-    scanned_key_count_ += sizes.size();
+    scanned_key_count_ += size_replies.size();
     cursor_ = page->elements[0].text;
     return true;
   }
 
-  void record_if_among_largest(Key key) {
-    std::erase_if(largest_so_far_, [&](const Key& other) {
+  void record_if_among_largest(ScannedKey key) {
+    std::erase_if(largest_so_far_, [&](const ScannedKey& other) {
       return other.database == key.database && other.name == key.name;
     });
-    const auto smaller = std::ranges::find_if(
-        largest_so_far_, [&](const Key& other) { return other.size_bytes < key.size_bytes; });
-    largest_so_far_.insert(smaller, std::move(key));
+    const auto first_smaller_key = std::ranges::find_if(
+        largest_so_far_,
+        [&](const ScannedKey& other) { return other.size_bytes < key.size_bytes; });
+    largest_so_far_.insert(first_smaller_key, std::move(key));
     if (largest_so_far_.size() > kMaxTableRows) largest_so_far_.pop_back();
   }
 
   std::uint64_t total_key_count_ = 0;
-  std::string last_error_;                 // the error of the last batch; empty: none
-  std::vector<Key> largest_of_last_scan_;  // empty until a scan has completed
+  std::string last_error_;                        // the error of the last batch; empty: none
+  std::vector<ScannedKey> largest_of_last_scan_;  // empty until a scan has completed
   // State of the scan that is in progress
-  std::vector<Key> largest_so_far_;  // sorted by size, largest first
+  std::vector<ScannedKey> largest_so_far_;  // sorted by size, largest first
   std::uint32_t current_database_ = 0;
   std::string cursor_ = "0";
   std::uint64_t scanned_key_count_ = 0;
@@ -330,19 +336,21 @@ class LargestKeyScanner {
 
 // ---- The screen ---------------------------------------------------------------------------------
 
-inline std::string format_busiest_commands(const CallsByCommand& commands) {
-  if (commands.empty()) return "Clients have sent no commands in the last second.\n";
-  std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> busiest;
-  for (const auto& command : commands) busiest.emplace(command.second.count, &command);
-  while (busiest.size() > kMaxTableRows) busiest.erase(std::prev(busiest.end()));
+inline std::string format_busiest_commands(const CallsByCommand& calls_by_command) {
+  if (calls_by_command.empty()) return "Clients have sent no commands in the last second.\n";
+  std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> commands_by_rate;
+  for (const auto& command : calls_by_command)
+    commands_by_rate.emplace(command.second.count, &command);
+  while (commands_by_rate.size() > kMaxTableRows)
+    commands_by_rate.erase(std::prev(commands_by_rate.end()));
   Table table({{"BUSIEST-COMMAND"},
                {"OPS/S", Align::kRight},
                {"P50", Align::kRight},
                {"P99", Align::kRight}});
-  for (const auto& [count, command] : busiest) {
-    const auto& [name, calls] = *command;
-    table.add_row({name, format_with_commas(count), calls.format_latency_percentile(50),
-                   calls.format_latency_percentile(99)});
+  for (const auto& [count, command] : commands_by_rate) {
+    const auto& [name, call_stats] = *command;
+    table.add_row({name, format_with_commas(count), call_stats.format_latency_percentile(50),
+                   call_stats.format_latency_percentile(99)});
   }
   return table.text();
 }
@@ -360,10 +368,10 @@ class ScreenBuilder {
     const std::optional<resp::Value> status = fetch_status();
     if (!status)
       return "No node answers: " + get_or_create_poller(options_.address).last_error() + "\n";
-    const bool has_shards = has_many_shards(*status);
+    const bool is_sharded = has_multiple_shards(*status);
     Table table({{"NODE", Align::kRight},
                  {"ADDRESS"},
-                 {has_shards ? "LEADS" : "ROLE"},
+                 {is_sharded ? "LEADS" : "ROLE"},
                  {"OPS/S", Align::kRight},
                  {"P50", Align::kRight},
                  {"P99", Align::kRight},
@@ -375,24 +383,26 @@ class ScreenBuilder {
     leader_ = {};
     // Query the leader before the followers. Otherwise, writes committed between the queries would
     // make the followers appear to lag.
-    std::map<std::uint64_t, std::vector<std::string>> rows;
+    std::map<std::uint64_t, std::vector<std::string>> cells_by_node;
     for (const bool is_leader_pass : {true, false}) {
       for (const resp::Value& row : status->elements) {
         if (detail::field_as_number(row, "group") != kFirstDataGroup.value) continue;
         if ((detail::field_as_text(row, "role") == "leader") != is_leader_pass) continue;
         const std::uint64_t id = detail::field_as_number(row, "node").value_or(0);
-        std::vector<std::string>& cells = rows[id] = fetch_node_table_row(row);
-        if (has_shards && cells[2] != "down") cells[2] = format_led_shard_count(*status, id);
+        std::vector<std::string>& cells = cells_by_node[id] = fetch_node_table_row(row);
+        if (is_sharded && cells[2] != "down") cells[2] = format_led_shard_count(*status, id);
       }
     }
-    for (auto& [id, cells] : rows) table.add_row(std::move(cells));
-    std::string page = table.text() + error_lines_ + fetch_sql_status_table(*status);
+    for (auto& [id, cells] : cells_by_node) table.add_row(std::move(cells));
+    std::string screen_text = table.text() + error_lines_ + fetch_sql_status_table(*status);
     if (!calls_by_command_.empty() || error_lines_.empty())
-      page += "\n" + format_busiest_commands(calls_by_command_);
-    if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
-    if (has_shards) (void)leader_.node->send_command("seshat.forward", {"SESHAT.FORWARD"});
-    largest_key_scanner_.scan_next_batch(*leader_.node, detail::parse_keyspace_info(leader_.info));
-    return page + "\n" + largest_key_scanner_.format_table();
+      screen_text += "\n" + format_busiest_commands(calls_by_command_);
+    if (leader_.poller == nullptr)
+      return screen_text + "\nThe keys are unknown: no leader has answered.\n";
+    if (is_sharded) (void)leader_.poller->send_command("seshat.forward", {"SESHAT.FORWARD"});
+    largest_key_scanner_.scan_next_batch(*leader_.poller,
+                                         detail::parse_keyspace_info(leader_.info));
+    return screen_text + "\n" + largest_key_scanner_.format_table();
   }
 
  private:
@@ -413,13 +423,13 @@ class ScreenBuilder {
 
   // Returns a reply of SESHAT.STATUS. Tries the node that answered last, then all known nodes.
   [[nodiscard]] std::optional<resp::Value> fetch_status() {
-    std::vector<NodePoller*> nodes = {last_status_responder_};
-    for (auto& [address, node] : pollers_by_address_) nodes.push_back(&node);
-    for (NodePoller* node : nodes) {
-      auto status =
-          node != nullptr ? node->send_command("seshat.status", {"SESHAT.STATUS"}) : std::nullopt;
+    std::vector<NodePoller*> pollers = {last_status_responder_};
+    for (auto& [address, poller] : pollers_by_address_) pollers.push_back(&poller);
+    for (NodePoller* poller : pollers) {
+      auto status = poller != nullptr ? poller->send_command("seshat.status", {"SESHAT.STATUS"})
+                                      : std::nullopt;
       if (!status || status->elements.empty()) continue;
-      last_status_responder_ = node;
+      last_status_responder_ = poller;
       return status;
     }
     return std::nullopt;
@@ -431,10 +441,11 @@ class ScreenBuilder {
       return detail::field_as_text(row, "kind") == "sql";
     });
     if (!has_sql) return {};
-    const auto nodes = last_status_responder_->send_command("seshat.sql", {"SESHAT.SQL", "STATUS"});
-    if (!nodes)
+    const auto sql_status =
+        last_status_responder_->send_command("seshat.sql", {"SESHAT.SQL", "STATUS"});
+    if (!sql_status)
       return "\nThe state of SQL is unknown: " + last_status_responder_->last_error() + "\n";
-    return "\n" + format_sql_status_table(*nodes);
+    return "\n" + format_sql_status_table(*sql_status);
   }
 
   // Returns the client address of the node in a row of SESHAT.STATUS. With TLS, the port comes from
@@ -443,15 +454,17 @@ class ScreenBuilder {
     HostPort address =
         split_host_port(detail::field_as_text(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
-    const std::string lines =
+    const std::string cluster_nodes_text =
         last_status_responder_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
             .value_or(resp::Value{})
             .text;
-    const std::size_t end =
-        lines.find('@', lines.find(to_padded_hex(*detail::field_as_number(row, "node")) + " "));
-    if (end == std::string::npos) return address;
-    const std::size_t begin = lines.rfind(':', end) + 1;
-    address.port = parse_number<std::uint16_t>(lines.substr(begin, end - begin)).value_or(0);
+    const std::size_t port_end = cluster_nodes_text.find(
+        '@', cluster_nodes_text.find(to_padded_hex(*detail::field_as_number(row, "node")) + " "));
+    if (port_end == std::string::npos) return address;
+    const std::size_t port_begin = cluster_nodes_text.rfind(':', port_end) + 1;
+    address.port =
+        parse_number<std::uint16_t>(cluster_nodes_text.substr(port_begin, port_end - port_begin))
+            .value_or(0);
     return address;
   }
 
@@ -464,29 +477,30 @@ class ScreenBuilder {
     const std::string state = field_as_text(row, "state");
     if (state == "down") cells[2] = state;
     if (state == "down" || !detail::field_as_number(row, "node")) return cells;
-    NodePoller& node = get_or_create_poller(resolve_client_address(row));
-    const std::optional<NodePoller::Sample> sample = node.take_sample();
+    NodePoller& poller = get_or_create_poller(resolve_client_address(row));
+    const std::optional<NodePoller::Sample> sample = poller.take_sample();
     if (!sample) {
-      error_lines_ += "Node " + cells[0] + ": " + node.last_error() + "\n";
+      error_lines_ += "Node " + cells[0] + ": " + poller.last_error() + "\n";
       return cells;
     }
-    CallStats all;
+    CallStats node_total;
     for (const auto& [name, calls] : sample->calls) {
-      all.add(calls);
+      node_total.add(calls);
       calls_by_command_[name].add(calls);
     }
-    cells[3] = format_with_commas(all.count);
-    cells[4] = all.format_latency_percentile(50);
-    cells[5] = all.format_latency_percentile(99);
-    const std::uint64_t clients = parse_info_number(sample->info, "connected_clients");
+    cells[3] = format_with_commas(node_total.count);
+    cells[4] = node_total.format_latency_percentile(50);
+    cells[5] = node_total.format_latency_percentile(99);
+    const std::uint64_t client_count = parse_info_number(sample->info, "connected_clients");
     // Do not count the connection of `seshat top` itself.
-    cells[7] = format_with_commas(std::max<std::uint64_t>(clients, 1) - 1);
+    cells[7] = format_with_commas(std::max<std::uint64_t>(client_count, 1) - 1);
     cells[8] = format_byte_size(parse_info_number(sample->info, "used_memory"));
-    if (cells[2] == "leader") leader_ = {&node, sample->info};
-    const std::uint64_t applied = parse_info_number(sample->info, "raft_group_1_applied_index");
-    const std::uint64_t committed = parse_info_number(leader_.info, "raft_group_1_commit_index");
-    if (leader_.node != nullptr)
-      cells[6] = format_with_commas(committed - std::min(committed, applied));
+    if (cells[2] == "leader") leader_ = {&poller, sample->info};
+    const std::uint64_t applied_index =
+        parse_info_number(sample->info, "raft_group_1_applied_index");
+    const std::uint64_t commit_index = parse_info_number(leader_.info, "raft_group_1_commit_index");
+    if (leader_.poller != nullptr)
+      cells[6] = format_with_commas(commit_index - std::min(commit_index, applied_index));
     if (state != "active") cells[2] += "," + state;
     return cells;
   }
@@ -500,8 +514,8 @@ class ScreenBuilder {
   // One line of output for each node that has a problem.
   std::string error_lines_;
   struct LeaderSample {
-    NodePoller* node = nullptr;  // null: no leader has answered
-    std::string info;            // the leader's reply to INFO
+    NodePoller* poller = nullptr;  // null: no leader has answered
+    std::string info;              // the leader's reply to INFO
   } leader_;
 };
 
@@ -513,9 +527,9 @@ class ScreenBuilder {
 class RawTerminal {
  public:
   RawTerminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {
-    termios raw = saved_settings_;
-    raw.c_lflag &= ~static_cast<tcflag_t>(ICANON | ECHO | ISIG);
-    if (is_stdin_terminal_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
+    termios raw_settings = saved_settings_;
+    raw_settings.c_lflag &= ~static_cast<tcflag_t>(ICANON | ECHO | ISIG);
+    if (is_stdin_terminal_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw_settings);
     sigemptyset(&blocked_signals_);
     sigaddset(&blocked_signals_, SIGTERM);
     (void)::pthread_sigmask(SIG_BLOCK, &blocked_signals_, nullptr);
@@ -527,24 +541,26 @@ class RawTerminal {
   RawTerminal(const RawTerminal&) = delete;
   RawTerminal& operator=(const RawTerminal&) = delete;
 
-  // Draws `page` over the old screen contents. Clearing the screen first would cause flicker.
-  static void draw_screen(std::string_view page, std::ostream& out) {
+  // Draws `screen_text` over the old screen contents. Clearing the screen first would cause flicker.
+  static void draw_screen(std::string_view screen_text, std::ostream& out) {
     winsize size{};
     const bool is_size_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
-    const std::size_t columns = is_size_known ? size.ws_col : page.size();
+    const std::size_t column_count = is_size_known ? size.ws_col : screen_text.size();
     std::string text = "\x1b[H";
-    for (std::size_t row = 1; !page.empty() && (!is_size_known || row < size.ws_row); ++row) {
-      const std::size_t end = std::min(page.find('\n'), page.size() - 1);
-      text.append("\x1b[K").append(page.substr(0, std::min(end, columns))) += '\n';
-      page.remove_prefix(end + 1);
+    for (std::size_t row = 1; !screen_text.empty() && (!is_size_known || row < size.ws_row);
+         ++row) {
+      const std::size_t line_end = std::min(screen_text.find('\n'), screen_text.size() - 1);
+      text.append("\x1b[K").append(screen_text.substr(0, std::min(line_end, column_count))) += '\n';
+      screen_text.remove_prefix(line_end + 1);
     }
     out << text << "\x1b[J" << std::flush;
   }
 
   // Waits for one refresh interval or a key press. Returns false if the user wants to quit.
   [[nodiscard]] bool wait_for_refresh_or_quit() const {
-    sigset_t pending;
-    if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
+    sigset_t pending_signals;
+    if (::sigpending(&pending_signals) == 0 && sigismember(&pending_signals, SIGTERM) == 1)
+      return false;
     pollfd stdin_poll{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
     if (::poll(&stdin_poll, 1, static_cast<int>(kRefreshIntervalMs)) <= 0) return true;
     char key = 0;
@@ -562,9 +578,9 @@ class RawTerminal {
 
 inline int run_top_subcommand(const Options& options, std::ostream& out, std::ostream& err) {
   std::unique_ptr<Client> client;
-  const detail::CommandOutcome answer =
+  const detail::CommandOutcome outcome =
       detail::call_with_retries(options, {"SESHAT.STATUS"}, client, err);
-  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
+  if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
   client.reset();
   top_detail::ScreenBuilder screen_builder(options);
   if (::isatty(STDOUT_FILENO) != 1) {

@@ -40,20 +40,22 @@ struct TracedReply {
 [[nodiscard]] inline Result<TracedReply> run_command_with_trace(
     Client& client, const std::vector<std::string>& words, Client::Deadline deadline) {
   constexpr std::chrono::milliseconds kPollInterval{5};
-  const Result<resp::Value> id = client.call({"SESHAT.TRACE", "NEXT"}, deadline);
-  if (!id) return id.error();
-  if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // tracing was refused
+  const Result<resp::Value> trace_id_reply = client.call({"SESHAT.TRACE", "NEXT"}, deadline);
+  if (!trace_id_reply) return trace_id_reply.error();
+  if (trace_id_reply->kind != resp::Kind::kInteger)
+    return TracedReply{*trace_id_reply, {}};  // tracing was refused
   Result<resp::Value> reply = client.call(words, deadline);
   if (!reply) return reply.error();
-  const std::vector<std::string> get = {"SESHAT.TRACE", "GET", std::to_string(id->integer)};
-  const auto give_up_at =
+  const std::vector<std::string> get_trace_command = {"SESHAT.TRACE", "GET",
+                                                      std::to_string(trace_id_reply->integer)};
+  const auto poll_deadline =
       std::min(deadline, std::chrono::steady_clock::now() + std::chrono::seconds(3));
   while (true) {
-    Result<resp::Value> traces = client.call(get, deadline);
+    Result<resp::Value> traces = client.call(get_trace_command, deadline);
     if (!traces) return traces.error();
     if (!traces->elements.empty()) return TracedReply{*std::move(reply), traces->elements.front()};
     const bool should_give_up =
-        traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= give_up_at;
+        traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= poll_deadline;
     if (should_give_up) return TracedReply{*std::move(reply), {}};
     std::this_thread::sleep_for(kPollInterval);
   }
@@ -105,17 +107,18 @@ inline std::string format_us_as_ms(std::uint64_t us) {
 // least one character.
 inline std::string format_timeline_bar(const StepRow& row, std::uint64_t end_us) {
   constexpr std::uint64_t kTimelineWidth = 40;
-  const auto column = [&](std::uint64_t us) {
+  const auto column_at = [&](std::uint64_t us) {
     return us * kTimelineWidth / std::max<std::uint64_t>(end_us, 1);
   };
-  const std::uint64_t begin = std::min(column(row.begin_us), kTimelineWidth - 1);
-  const std::uint64_t end = std::max(column(row.begin_us + row.duration_us), begin + 1);
-  return std::string(begin, ' ') + std::string(end - begin, '#');
+  const std::uint64_t begin_column = std::min(column_at(row.begin_us), kTimelineWidth - 1);
+  const std::uint64_t end_column =
+      std::max(column_at(row.begin_us + row.duration_us), begin_column + 1);
+  return std::string(begin_column, ' ') + std::string(end_column - begin_column, '#');
 }
 
 inline std::string pad_to_width(const std::string& text, std::size_t width, Align align) {
-  const std::string gap(width - std::min(width, text.size()), ' ');
-  return align == Align::kRight ? gap + text : text + gap;
+  const std::string padding(width - std::min(width, text.size()), ' ');
+  return align == Align::kRight ? padding + text : text + padding;
 }
 
 }  // namespace trace_detail
@@ -125,19 +128,19 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
   using trace_detail::format_us_as_ms;
   using trace_detail::pad_to_width;
   const std::vector<trace_detail::StepRow> rows = trace_detail::parse_step_rows(trace);
-  std::size_t width = 4;
+  std::size_t name_width = 4;
   std::uint64_t end_us = 0;
   for (const trace_detail::StepRow& row : rows) {
-    width = std::max(width, 2 * row.depth + row.name.size());
+    name_width = std::max(name_width, 2 * row.depth + row.name.size());
     end_us = std::max(end_us, row.begin_us + row.duration_us);
   }
   const std::size_t time_width = std::max<std::size_t>(format_us_as_ms(end_us).size(), 8);
-  std::string out = pad_to_width("STEP", width, Align::kLeft) + "  NODE  " +
+  std::string out = pad_to_width("STEP", name_width, Align::kLeft) + "  NODE  " +
                     pad_to_width("START-MS", time_width, Align::kRight) + "  " +
                     pad_to_width("TOOK-MS", time_width, Align::kRight) + "\n";
   for (const trace_detail::StepRow& row : rows) {
-    out += pad_to_width(std::string(2 * row.depth, ' ') + row.name, width, Align::kLeft) + "  " +
-           pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
+    out += pad_to_width(std::string(2 * row.depth, ' ') + row.name, name_width, Align::kLeft) +
+           "  " + pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.begin_us), time_width, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.duration_us), time_width, Align::kRight) + "  " +
            trace_detail::format_timeline_bar(row, end_us) + "\n";

@@ -67,17 +67,17 @@ class FoundingDecider {
   void on_join_reply(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster_exists();
     if (!reply.founder) return;
-    const FounderReport& other = *reply.founder;
-    if (other.settings_hash != own_report_.settings_hash) {
-      node_with_different_settings_ = other.id;
+    const FounderReport& peer_report = *reply.founder;
+    if (peer_report.settings_hash != own_report_.settings_hash) {
+      node_with_different_settings_ = peer_report.id;
       return;
     }
-    if (other.is_undecided) nodes_without_cluster_[other.id] = other.incarnation;
-    const auto own_entry = other.incarnations.find(own_report_.id);
-    const bool is_listed =
-        own_entry != other.incarnations.end() && own_entry->second == own_report_.incarnation;
+    if (peer_report.is_undecided) nodes_without_cluster_[peer_report.id] = peer_report.incarnation;
+    const auto own_founder_entry = peer_report.incarnations.find(own_report_.id);
+    const bool is_listed = own_founder_entry != peer_report.incarnations.end() &&
+                           own_founder_entry->second == own_report_.incarnation;
     if (is_listed && own_report_.is_undecided && !has_reported_no_cluster_)
-      become_founder(other.incarnations);
+      become_founder(peer_report.incarnations);
   }
   // Ends a round in which each initial member was sent a join request. Returns a description of
   // what this node still waits for, or "" if a cluster already exists.
@@ -128,15 +128,15 @@ class FoundingDecider {
 inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   nodes_without_cluster_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
-  std::string missing;
+  std::string missing_founders_text;
   for (const auto& [id, addr] : settings_.initial_members) {
     if (nodes_without_cluster_.contains(id)) {
       founders[id] = nodes_without_cluster_[id];
     } else {
-      missing += "; node " + std::to_string(id.value) + " at " + addr +
-                 (id == node_with_different_settings_
-                      ? " has other cluster.initial_members or cluster.shards"
-                      : " is missing");
+      missing_founders_text += "; node " + std::to_string(id.value) + " at " + addr +
+                               (id == node_with_different_settings_
+                                    ? " has other cluster.initial_members or cluster.shards"
+                                    : " is missing");
     }
   }
   nodes_without_cluster_.clear();
@@ -144,10 +144,10 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   if (std::exchange(founder_candidates_, founders) != founders)
     candidates_unchanged_since_ms_ = now_ms;
   if (own_report_.knows_cluster) return {};
-  if (missing.empty() && own_report_.id == lowest_founder_id() &&
+  if (missing_founders_text.empty() && own_report_.id == lowest_founder_id() &&
       now_ms >= candidates_unchanged_since_ms_ + kFoundingDelayMs)
     become_founder(founders);
-  return "a cluster, or all founders" + missing;
+  return "a cluster, or all founders" + missing_founders_text;
 }
 
 // Checks whether a node without data may now replace the member `node`. Returns the reason for
@@ -156,8 +156,8 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
 [[nodiscard]] inline std::optional<std::string> why_cannot_replace_member(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string node_name = "node " + std::to_string(node.value);
-  const auto is_running = [&](NodeId each) {
-    return is_connected(each) || placement.can_any_node_reach(each);
+  const auto is_running = [&](NodeId member) {
+    return is_connected(member) || placement.can_any_node_reach(member);
   };
   if (is_running(node))
     return node_name +
@@ -165,13 +165,13 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   if (!placement.shard_map()) return "the cluster is still being founded";
   for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
-    const GroupInfo& plan = *placement.shard_map_entry(shard);
+    const GroupInfo& shard_info = *placement.shard_map_entry(shard);
     // Require both a leader and a running majority. Checking for a leader is not enough: after
     // losing its majority, a leader keeps its role for one more election timeout.
-    const bool has_majority =
-        leader != NodeId{} && leader != node &&
-        2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);
-    if (plan.owns_keys() && !has_majority)
+    const bool has_majority = leader != NodeId{} && leader != node &&
+                              2 * std::ranges::count_if(shard_info.replicas, is_running) >
+                                  std::ssize(shard_info.replicas);
+    if (shard_info.owns_keys() && !has_majority)
       return node_name + " has lost its disk, but shard " + std::to_string(shard.value) +
              " has no majority without it: start the other nodes, or see docs/recovery.md";
   }

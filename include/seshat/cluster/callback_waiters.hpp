@@ -23,11 +23,14 @@ class CallbackWaiters {
   // A single callback for success and failure. It receives null if the request was refused.
   using Callback = std::function<void(const Outcome*)>;
 
-  // Returns a new Waiter that calls `done` or `failed` and then deletes itself. On a follower, a
+  // Returns a new Waiter that calls `done_callback` or `failure_callback` and then deletes itself. On a follower, a
   // request with this Waiter is always forwarded to the leader.
-  [[nodiscard]] Waiter& create_waiter(DoneCallback&& done, FailureCallback&& failed) {
+  [[nodiscard]] Waiter& create_waiter(DoneCallback&& done_callback,
+                                      FailureCallback&& failure_callback) {
     const std::uint64_t id = next_id_++;
-    return waiters_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;
+    return waiters_
+        .try_emplace(id, *this, id, std::move(done_callback), std::move(failure_callback))
+        .first->second;
   }
   [[nodiscard]] Waiter& create_waiter(const Callback& callback) {
     return create_waiter([callback](const Outcome& outcome) { callback(&outcome); },
@@ -37,17 +40,20 @@ class CallbackWaiters {
  private:
   class CallbackWaiter final : public Waiter {
    public:
-    CallbackWaiter(CallbackWaiters& owner, std::uint64_t id, DoneCallback done,
-                   FailureCallback failed)
-        : owner_(owner), id_(id), on_done_(std::move(done)), on_failure_(std::move(failed)) {}
+    CallbackWaiter(CallbackWaiters& owner, std::uint64_t id, DoneCallback done_callback,
+                   FailureCallback failure_callback)
+        : owner_(owner),
+          id_(id),
+          on_done_(std::move(done_callback)),
+          on_failure_(std::move(failure_callback)) {}
 
     void on_done(const Outcome& outcome) override {
-      const auto self = owner_.waiters_.extract(id_);
+      const auto keep_alive = owner_.waiters_.extract(id_);
       on_done_(outcome);
     }
     void on_read_allowed() override { on_done({}); }
     void on_failed(Refusal refusal) override {
-      const auto self = owner_.waiters_.extract(id_);
+      const auto keep_alive = owner_.waiters_.extract(id_);
       on_failure_(refusal);
     }
     [[nodiscard]] bool must_be_forwarded() const override { return true; }

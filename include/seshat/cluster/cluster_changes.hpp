@@ -55,8 +55,9 @@ class ClusterChangeCoordinator {
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the last status that `node` reported, or nullopt if there is no recent one.
     [[nodiscard]] virtual std::optional<NodeStatus> recent_status_of(NodeId node) const = 0;
-    // Sends an RPC to `node`. `answer` gets the reply, or an error status if no reply arrives.
-    virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
+    // Sends an RPC to `node`. `on_reply` gets the reply, or an error status if no reply arrives.
+    virtual void call(NodeId node, CallRequest request,
+                      std::function<void(CallReply)> on_reply) = 0;
   };
   using ReplyCallback = std::function<void(CallReply)>;
 
@@ -64,7 +65,7 @@ class ClusterChangeCoordinator {
     bool auto_promote = true;
     // How long a request may wait for its reply. The timeout does not cancel a change that the
     // cluster has already recorded.
-    std::uint64_t answer_timeout_ms = 30'000;
+    std::uint64_t reply_timeout_ms = 30'000;
   };
 
   // Manages the members of `groups`. `placement` may be null if all groups are on all nodes.
@@ -89,10 +90,10 @@ class ClusterChangeCoordinator {
   // ---- requests
   // Handles an administrator's request to this node. Forwards the request to the leader if
   // necessary.
-  void route_admin_request(const AdminRequest& request, ReplyCallback answer);
+  void route_admin_request(const AdminRequest& request, ReplyCallback on_reply);
   // Handles a join or admin request from another node, without forwarding the request to the
   // leader.
-  void handle_peer_request(const CallRequest& request, ReplyCallback answer);
+  void handle_peer_request(const CallRequest& request, ReplyCallback on_reply);
 
   // ---- execution
   // Applies the membership record to the groups that this node leads. Also answers waiting
@@ -111,9 +112,9 @@ class ClusterChangeCoordinator {
   [[nodiscard]] Placement::OperatorOverrides placement_overrides() const {
     Placement::OperatorOverrides overrides;
     for (const auto& [shard, request] : requested_leaders_)
-      overrides.leaders[shard] = request.first;
-    for (const auto& [node, wanted] : requested_member_states_) {
-      if (wanted.state == MemberState::kLeaving) overrides.leaving.push_back(node);
+      overrides.requested_leaders[shard] = request.first;
+    for (const auto& [node, requested_change] : requested_member_states_) {
+      if (requested_change.state == MemberState::kLeaving) overrides.leaving.push_back(node);
     }
     overrides.key_move_request = pending_key_move_request_;
     return overrides;
@@ -150,7 +151,7 @@ class ClusterChangeCoordinator {
   // The state of a requested leadership transfer in one group.
   struct LeadershipTransfer {
     Term requested_in_term;
-    int attempts = 0;
+    int attempt_count = 0;
     bool target_has_led = false;  // the requested leader has led the group since the request
   };
 
@@ -173,11 +174,11 @@ class ClusterChangeCoordinator {
     return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
   // Queues a request about `target_node`. Every tick calls `poll_stage` to get the request's stage.
-  // `answer` is called when the request has succeeded, failed or timed out.
+  // `on_reply` is called when the request has succeeded, failed or timed out.
   void add_pending_request(NodeId target_node, std::function<RequestStage()> poll_stage,
-                           ReplyCallback answer) {
-    pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
-                                 std::move(poll_stage), std::move(answer)});
+                           ReplyCallback on_reply) {
+    pending_requests_.push_back({target_node, clock_.now_ms() + options_.reply_timeout_ms,
+                                 std::move(poll_stage), std::move(on_reply)});
   }
   // Drops the requested changes for `node` that are not recorded yet. Otherwise they could take
   // effect long after their request has timed out.
@@ -186,9 +187,9 @@ class ClusterChangeCoordinator {
     requested_member_states_.erase(node);
   }
 
-  void handle_join_request(const JoinRequest& request, ReplyCallback answer);
+  void handle_join_request(const JoinRequest& request, ReplyCallback on_reply);
   // Executes an admin request, or refuses it if this node does not lead the system group.
-  void handle_admin_request(const AdminRequest& request, ReplyCallback answer);
+  void handle_admin_request(const AdminRequest& request, ReplyCallback on_reply);
   [[nodiscard]] std::optional<std::string> why_cannot_leave(NodeId node, bool force) const {
     const std::string node_name = "node " + std::to_string(node.value);
     const auto state = membership_.member_state(node);
@@ -212,9 +213,9 @@ class ClusterChangeCoordinator {
   // voters would let the last two voters leave at the same time.
   [[nodiscard]] std::vector<NodeId> voters_after_pending_changes() const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
-    for (const auto& [node, wanted] : requested_member_states_) {
+    for (const auto& [node, requested_change] : requested_member_states_) {
       std::erase(voters, node);
-      if (wanted.state == MemberState::kActive) voters.push_back(node);
+      if (requested_change.state == MemberState::kActive) voters.push_back(node);
     }
     return voters;
   }
@@ -224,29 +225,29 @@ class ClusterChangeCoordinator {
     const auto reachable_count = std::count_if(voters.begin(), voters.end(), [&](NodeId voter) {
       return voter == membership_.self().node_id || other_nodes_.is_connected(voter);
     });
-    const std::size_t needed = raft::majority_of(voters.size());
-    if (static_cast<std::size_t>(reachable_count) >= needed) return std::nullopt;
+    const std::size_t majority_size = raft::majority_of(voters.size());
+    if (static_cast<std::size_t>(reachable_count) >= majority_size) return std::nullopt;
     return "of the " + std::to_string(voters.size()) + " voters after it only " +
            std::to_string(reachable_count) + " can be reached, too few for a majority (" +
-           std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
+           std::to_string(majority_size) + " are needed): start other nodes first, or use FORCE";
   }
-  void handle_key_move_request(const AdminRequest& request, ReplyCallback answer);
-  // Handles a request to record `at_ms` as the time of the cluster's last backup.
-  void record_backup_time(std::uint64_t at_ms, ReplyCallback answer);
-  void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback answer);
+  void handle_key_move_request(const AdminRequest& request, ReplyCallback on_reply);
+  // Handles a request to record `backup_time_ms` as the time of the cluster's last backup.
+  void record_backup_time(std::uint64_t backup_time_ms, ReplyCallback on_reply);
+  void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback on_reply);
   // Makes `request.node` the leader of the cluster-wide groups that this node leads. If
   // `includes_all_groups` is set, also asks the leaders of the other cluster-wide groups to transfer their
   // leadership.
   void transfer_leadership(const AdminRequest& request, bool includes_all_groups,
-                           ReplyCallback answer);
-  // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
+                           ReplyCallback on_reply);
+  // Advances the transfer of one group's leadership to node `target_node`. If another node leads the group,
   // that node is asked to transfer only if `includes_all_groups` is set.
-  [[nodiscard]] RequestStage advance_leadership_transfer(Replica& replica, NodeId to,
+  [[nodiscard]] RequestStage advance_leadership_transfer(Replica& replica, NodeId target_node,
                                                          bool includes_all_groups,
                                                          LeadershipTransfer& transfer);
-  // Asks `leader` to transfer leadership to `to`, and ignores the reply.
-  void ask_leader_to_transfer(NodeId leader, NodeId to) {
-    other_nodes_.call(leader, make_admin_rpc({AdminAction::kTransferLeader, to}),
+  // Asks `leader` to transfer leadership to `target_node`, and ignores the reply.
+  void ask_leader_to_transfer(NodeId leader, NodeId target_node) {
+    other_nodes_.call(leader, make_admin_rpc({AdminAction::kTransferLeader, target_node}),
                       [](const CallReply&) {});
   }
 
@@ -257,12 +258,13 @@ class ClusterChangeCoordinator {
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
-    SystemViewAtElection& at_election = system_views_at_election_[group];
-    if (at_election.term != raft.current_term()) {
-      at_election = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
+    SystemViewAtElection& view_at_election = system_views_at_election_[group];
+    if (view_at_election.term != raft.current_term()) {
+      view_at_election = {raft.current_term(), system_raft.current_term(),
+                          system_raft.round_received()};
     }
-    return system_raft.current_term() > at_election.system_term ||
-           system_raft.round_received() > at_election.system_round;
+    return system_raft.current_term() > view_at_election.system_term ||
+           system_raft.round_received() > view_at_election.system_round;
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_leadership_away(Replica& replica) {
@@ -270,8 +272,9 @@ class ClusterChangeCoordinator {
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
     const raft::PeerStatus* most_advanced = nullptr;
     for (const raft::PeerStatus& peer : peers) {
-      const bool stays = membership_.member_state(peer.id) == MemberState::kActive;
-      if (!stays || !peer.reachable || !replica.raft().configuration().is_voter(peer.id)) continue;
+      const bool is_active_member = membership_.member_state(peer.id) == MemberState::kActive;
+      if (!is_active_member || !peer.reachable || !replica.raft().configuration().is_voter(peer.id))
+        continue;
       if (most_advanced == nullptr || peer.match_index > most_advanced->match_index)
         most_advanced = &peer;
     }
@@ -302,9 +305,9 @@ class ClusterChangeCoordinator {
     return raft.configuration_index() <= raft.commit_index() &&
            raft.configuration() == membership_.desired_configuration();
   }
-  // Returns whether `node` has applied each group's log up to the index that `index_of` returns.
-  template <class IndexOf>
-  [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
+  // Returns whether `node` has applied each group's log up to the index that `required_index_of` returns.
+  template <class RequiredIndexOf>
+  [[nodiscard]] bool has_applied_up_to(NodeId node, RequiredIndexOf required_index_of) const;
   // Returns whether `node` is a member of every cluster-wide group and has applied their current
   // configurations. Until then, `node` must not become a voter. The reason is that node ids can be
   // reused: an old configuration in the log may list this id as the only voter. While replaying
@@ -321,10 +324,10 @@ class ClusterChangeCoordinator {
     return has_applied_latest_raft_configs(node) &&
            has_applied_up_to(
                node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
-                 const auto history = commit_index_samples_.find(group);
-                 if (history == commit_index_samples_.end() || history->second.empty())
+                 const auto samples = commit_index_samples_.find(group);
+                 if (samples == commit_index_samples_.end() || samples->second.empty())
                    return std::nullopt;
-                 return history->second.front().index;
+                 return samples->second.front().index;
                });
   }
   // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`. Returns false
@@ -342,7 +345,7 @@ class ClusterChangeCoordinator {
   // Returns whether every cluster-wide group would still have a voter without `node`. If not,
   // `node` must not begin to leave. As a group's only voter it is also the leader, and a leaving
   // leader makes no membership changes. So no other voter could ever be added.
-  [[nodiscard]] bool would_voter_remain_without(NodeId node) const {
+  [[nodiscard]] bool would_any_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
@@ -361,8 +364,8 @@ class ClusterChangeCoordinator {
                                  return group == kSystemGroup ? raft.commit_index() : Index{};
                                });
     };
-    const auto count = std::count_if(voters.begin(), voters.end(), may_vote);
-    return static_cast<std::size_t>(count) >= raft::majority_of(voters.size());
+    const auto able_voter_count = std::count_if(voters.begin(), voters.end(), may_vote);
+    return static_cast<std::size_t>(able_voter_count) >= raft::majority_of(voters.size());
   }
   // Returns whether each Raft group in `cluster_wide_replicas_` has committed a configuration
   // without `node`.
@@ -387,10 +390,10 @@ class ClusterChangeCoordinator {
   }
   [[nodiscard]] std::string describe_unfinished_change(NodeId node) const {
     if (!is_draining(node)) return "the change is still in progress";
-    std::string shards;
+    std::string shard_list;
     for (const GroupId id : placement_->shards_on_node(node))
-      shards += " " + std::to_string(id.value);
-    return "its replicas are being moved away, which waits for shards" + shards +
+      shard_list += " " + std::to_string(id.value);
+    return "its replicas are being moved away, which waits for shards" + shard_list +
            " (if most of their nodes are lost, see seshat recover --help)";
   }
   // Adds each group's commit index to `commit_index_samples_`, once per tick. Keeps the samples of
@@ -398,10 +401,10 @@ class ClusterChangeCoordinator {
   void sample_commit_indexes() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : cluster_wide_replicas_) {
-      std::deque<CommitIndexSample>& history = commit_index_samples_[id];
-      history.push_back({now_ms, replica->raft().commit_index()});
-      while (history.size() > 1 && history[1].at_ms + kMaxLearnerLagMs <= now_ms)
-        history.pop_front();
+      std::deque<CommitIndexSample>& samples = commit_index_samples_[id];
+      samples.push_back({now_ms, replica->raft().commit_index()});
+      while (samples.size() > 1 && samples[1].at_ms + kMaxLearnerLagMs <= now_ms)
+        samples.pop_front();
     }
   }
   // Replies to the pending requests that have completed, failed or timed out.
@@ -451,46 +454,46 @@ class ClusterChangeCoordinator {
 // ---- Requests -----------------------------------------------------------------------------------
 
 inline void ClusterChangeCoordinator::route_admin_request(const AdminRequest& request,
-                                                          ReplyCallback answer) {
+                                                          ReplyCallback on_reply) {
   if (request.action == AdminAction::kTransferLeader) {
-    return transfer_leadership(request, true, std::move(answer));
+    return transfer_leadership(request, true, std::move(on_reply));
   }
   const NodeId leader = system_replica().raft().leader();
   if (leads_system_group() || leader == NodeId{})
-    return handle_admin_request(request, std::move(answer));
-  other_nodes_.call(leader, make_admin_rpc(request), std::move(answer));
+    return handle_admin_request(request, std::move(on_reply));
+  other_nodes_.call(leader, make_admin_rpc(request), std::move(on_reply));
 }
 
 inline void ClusterChangeCoordinator::handle_peer_request(const CallRequest& request,
-                                                          ReplyCallback answer) {
-  if (request.join) return handle_join_request(*request.join, std::move(answer));
+                                                          ReplyCallback on_reply) {
+  if (request.join) return handle_join_request(*request.join, std::move(on_reply));
   const std::string& cluster_id = membership_.cluster_id();
   // A request without an action only asks whether both nodes belong to the same cluster (see
   // ClusterMember::check_join_addr()). Until this node has a cluster id, it can't tell, and so
   // reports no mismatch.
-  const bool knows_cluster = request.admin || !cluster_id.empty();
-  if (knows_cluster && request.cluster_id != cluster_id) {
-    return answer({CallStatus::kWrongCluster, "the request came from another cluster"});
+  const bool can_compare_cluster_ids = request.admin || !cluster_id.empty();
+  if (can_compare_cluster_ids && request.cluster_id != cluster_id) {
+    return on_reply({CallStatus::kWrongCluster, "the request came from another cluster"});
   }
-  if (!request.admin) return answer({CallStatus::kRefused, "the request contains no action"});
+  if (!request.admin) return on_reply({CallStatus::kRefused, "the request contains no action"});
   if (membership_.member_state(request.from).value_or(MemberState::kRemoved) ==
       MemberState::kRemoved) {
-    return answer({CallStatus::kRefused, "the request did not come from a member"});
+    return on_reply({CallStatus::kRefused, "the request did not come from a member"});
   }
   if (request.admin->action == AdminAction::kTransferLeader) {
-    return transfer_leadership(*request.admin, false, std::move(answer));
+    return transfer_leadership(*request.admin, false, std::move(on_reply));
   }
-  handle_admin_request(*request.admin, std::move(answer));
+  handle_admin_request(*request.admin, std::move(on_reply));
 }
 
 inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& request,
-                                                          ReplyCallback answer) {
-  if (!leads_system_group()) return answer(not_leader_reply());
+                                                          ReplyCallback on_reply) {
+  if (!leads_system_group()) return on_reply(not_leader_reply());
   const Hello& hello = request.hello;
   CallReply reply = membership_.make_join_reply(hello);
-  if (reply.status != CallStatus::kAccepted) return answer(std::move(reply));
+  if (reply.status != CallStatus::kAccepted) return on_reply(std::move(reply));
   const bool is_recorded = !membership_.record_with_new_member(hello, 0).has_value();
-  if (is_recorded) return answer(std::move(reply));
+  if (is_recorded) return on_reply(std::move(reply));
   pending_joins_[hello.node_id] = hello;
   add_pending_request(
       hello.node_id,
@@ -499,56 +502,58 @@ inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& req
                                                             : RequestStage::kDone;
       },
       // Check the join again before replying: another node with this id may have joined first.
-      [this, hello, answer = std::move(answer)](CallReply outcome) {
-        const bool is_recorded = outcome.status == CallStatus::kAccepted;
-        if (!is_recorded) outcome.status = CallStatus::kNotReady;  // makes the joining node retry
-        answer(is_recorded ? membership_.make_join_reply(hello) : std::move(outcome));
+      [this, hello, on_reply = std::move(on_reply)](CallReply final_reply) {
+        const bool is_recorded = final_reply.status == CallStatus::kAccepted;
+        if (!is_recorded)
+          final_reply.status = CallStatus::kNotReady;  // makes the joining node retry
+        on_reply(is_recorded ? membership_.make_join_reply(hello) : std::move(final_reply));
       });
 }
 
 inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& request,
-                                                           ReplyCallback answer) {
+                                                           ReplyCallback on_reply) {
   const NodeId node = request.node;
-  if (!leads_system_group()) return answer(not_leader_reply());
+  if (!leads_system_group()) return on_reply(not_leader_reply());
   if (request.action == AdminAction::kPreferLeader)
-    return handle_prefer_leader_request(request, std::move(answer));
+    return handle_prefer_leader_request(request, std::move(on_reply));
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
-    return handle_key_move_request(request, std::move(answer));
+    return handle_key_move_request(request, std::move(on_reply));
   if (request.action == AdminAction::kRecordBackup)
-    return record_backup_time(request.backup_ms, std::move(answer));
+    return record_backup_time(request.backup_ms, std::move(on_reply));
   const bool is_leave = request.action == AdminAction::kLeave;
   if (!is_leave && request.action != AdminAction::kPromote) {
-    return answer({CallStatus::kRefused, "this action can't be sent to another node"});
+    return on_reply({CallStatus::kRefused, "this action can't be sent to another node"});
   }
   if (!is_leave && is_draining(node)) {
-    return answer({CallStatus::kRefused, "it is leaving, and can join again when it has left"});
+    return on_reply({CallStatus::kRefused, "it is leaving, and can join again when it has left"});
   }
   if (has_taken_effect(request)) {
-    return answer(
+    return on_reply(
         {CallStatus::kAccepted, is_leave ? "it was already removed" : "it is already a voter"});
   }
-  const auto why =
+  const auto refusal_reason =
       is_leave ? why_cannot_leave(node, request.force) : why_cannot_promote(node, request.force);
-  if (why) return answer({CallStatus::kRefused, *why});
-  const MemberState wanted = is_leave ? MemberState::kLeaving : MemberState::kActive;
-  RequestedMemberState& pending =
-      requested_member_states_.try_emplace(node, RequestedMemberState{wanted}).first->second;
-  if (pending.state != wanted) {
-    return answer({CallStatus::kNotReady, std::string("it was asked to ") +
-                                              (is_leave ? "become a voter" : "leave") +
-                                              ", and that is not complete yet: try again"});
+  if (refusal_reason) return on_reply({CallStatus::kRefused, *refusal_reason});
+  const MemberState wanted_state = is_leave ? MemberState::kLeaving : MemberState::kActive;
+  RequestedMemberState& requested_change =
+      requested_member_states_.try_emplace(node, RequestedMemberState{wanted_state}).first->second;
+  if (requested_change.state != wanted_state) {
+    return on_reply({CallStatus::kNotReady, std::string("it was asked to ") +
+                                                (is_leave ? "become a voter" : "leave") +
+                                                ", and that is not complete yet: try again"});
   }
-  pending.force = pending.force || request.force;
-  const auto poll_stage = [this, node, wanted] {
+  requested_change.force = requested_change.force || request.force;
+  const auto poll_stage = [this, node, wanted_state] {
     const auto state = membership_.member_state(node);
-    const bool removed = was_self_removed_ && node == membership_.self().node_id;
-    if (removed || state == MemberState::kRemoved) return RequestStage::kDone;
-    if (wanted == MemberState::kLeaving && is_draining(node)) return RequestStage::kRecorded;
-    if (state != wanted) return RequestStage::kRequested;
-    return wanted == MemberState::kActive && is_cluster_wide_voter(node) ? RequestStage::kDone
-                                                                         : RequestStage::kRecorded;
+    const bool is_removed_self = was_self_removed_ && node == membership_.self().node_id;
+    if (is_removed_self || state == MemberState::kRemoved) return RequestStage::kDone;
+    if (wanted_state == MemberState::kLeaving && is_draining(node)) return RequestStage::kRecorded;
+    if (state != wanted_state) return RequestStage::kRequested;
+    return wanted_state == MemberState::kActive && is_cluster_wide_voter(node)
+               ? RequestStage::kDone
+               : RequestStage::kRecorded;
   };
-  add_pending_request(node, poll_stage, std::move(answer));
+  add_pending_request(node, poll_stage, std::move(on_reply));
 }
 
 inline std::optional<std::string> ClusterChangeCoordinator::why_cannot_promote(NodeId node,
@@ -568,78 +573,82 @@ inline std::optional<std::string> ClusterChangeCoordinator::why_cannot_promote(N
   return why_no_reachable_majority(voters);
 }
 
-inline void ClusterChangeCoordinator::record_backup_time(std::uint64_t at_ms,
-                                                         ReplyCallback answer) {
-  backup_time_to_record_ms_ = at_ms;
+inline void ClusterChangeCoordinator::record_backup_time(std::uint64_t backup_time_ms,
+                                                         ReplyCallback on_reply) {
+  backup_time_to_record_ms_ = backup_time_ms;
   add_pending_request(
       {},
       [this] {
         return backup_time_to_record_ms_ || !leads_system_group() ? RequestStage::kRequested
                                                                   : RequestStage::kDone;
       },
-      std::move(answer));
+      std::move(on_reply));
 }
 
 // Handles a request to reshard, move keys or cancel moves. Answers once the plan is recorded.
 inline void ClusterChangeCoordinator::handle_key_move_request(const AdminRequest& request,
-                                                              ReplyCallback answer) {
+                                                              ReplyCallback on_reply) {
   if (placement_ == nullptr || !placement_->shard_map() || !system_replica().raft().is_current() ||
       pending_key_move_request_) {
-    return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
+    return on_reply({CallStatus::kNotReady, "the leader is not ready for this request"});
   }
   pending_key_move_request_ = request;
-  const auto ready_reply = [this] {
+  const auto reply_if_ready = [this] {
     return move_plans::reply_for_move_request(*placement_->shard_map(), *pending_key_move_request_);
   };
   add_pending_request(
-      {}, [ready_reply] { return ready_reply() ? RequestStage::kDone : RequestStage::kRequested; },
-      [this, ready_reply, answer = std::move(answer)](const CallReply& fallback) {
-        const CallReply reply = ready_reply().value_or(fallback);
+      {},
+      [reply_if_ready] {
+        return reply_if_ready() ? RequestStage::kDone : RequestStage::kRequested;
+      },
+      [this, reply_if_ready, on_reply = std::move(on_reply)](const CallReply& fallback_reply) {
+        const CallReply reply = reply_if_ready().value_or(fallback_reply);
         pending_key_move_request_.reset();
-        answer(reply);
+        on_reply(reply);
       });
 }
 
 // Records a new preferred leader for a shard, and answers once that node leads. The current leader
 // transfers leadership when it sees the preference (cluster/preferred_leaders.hpp).
 inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRequest& request,
-                                                                   ReplyCallback answer) {
+                                                                   ReplyCallback on_reply) {
   const NodeId node = request.node;
   const GroupId shard = request.shard;
   if (shard == kFirstDataGroup && !shard_replicas_.empty())
-    return answer({CallStatus::kRefused, "shard 1 is on all nodes: leave out --shard"});
+    return on_reply({CallStatus::kRefused, "shard 1 is on all nodes: leave out --shard"});
   if (!shard_replicas_.contains(shard) ||
       (placement_->shard_map() && !key_owning_groups(*placement_->shard_map()).contains(shard))) {
-    return answer({CallStatus::kRefused, shard_replicas_.empty()
-                                             ? "this cluster has one shard, so do not name it"
+    return on_reply({CallStatus::kRefused,
+                     shard_replicas_.empty() ? "this cluster has one shard, so do not name it"
                                              : "there is no shard " + std::to_string(shard.value) +
                                                    "; seshat shards lists them"});
   }
   if (!placement_->shard_map()) {
-    return answer({CallStatus::kNotReady, "the cluster is still being founded"});
+    return on_reply({CallStatus::kNotReady, "the cluster is still being founded"});
   }
-  if (const auto why = why_cannot_lead(node)) return answer({CallStatus::kRefused, *why});
+  if (const auto refusal_reason = why_cannot_lead(node))
+    return on_reply({CallStatus::kRefused, *refusal_reason});
   if (std::ranges::count(placement_->shard_map_entry(shard)->replicas, node) == 0) {
-    return answer({CallStatus::kRefused, "node " + std::to_string(node.value) +
-                                             " has no replica of this shard; see seshat shards"});
+    return on_reply({CallStatus::kRefused, "node " + std::to_string(node.value) +
+                                               " has no replica of this shard; see seshat shards"});
   }
   if (placement_->leader(shard) == NodeId{}) {
-    return answer({CallStatus::kNotReady, "this shard has no leader now; see seshat shards"});
+    return on_reply({CallStatus::kNotReady, "this shard has no leader now; see seshat shards"});
   }
   if (!placement_->has_disk_space(node)) {
-    return answer(
+    return on_reply(
         {CallStatus::kRefused, "node " + std::to_string(node.value) +
                                    " has less than limits.min_free_disk_mb of disk space"});
   }
   if (placement_->choose_leader_by_priority(*shard_replicas_.at(shard), node) != node)
-    return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
+    return on_reply({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
   requested_leaders_[shard] = {node, placement_->shard_map()->epoch};
   const auto poll_stage = [this, node, shard] {
     if (placement_->shard_map_entry(shard)->preferred_leader != node)
       return RequestStage::kRequested;
     return placement_->leader(shard) == node ? RequestStage::kDone : RequestStage::kTransferring;
   };
-  add_pending_request(node, poll_stage, std::move(answer));
+  add_pending_request(node, poll_stage, std::move(on_reply));
 }
 
 // Transfers the leadership of the groups in `cluster_wide_replicas_` to `request.node`. Asks each
@@ -651,58 +660,62 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
 // requests with different targets would move the leadership back and forth.
 inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& request,
                                                           bool includes_all_groups,
-                                                          ReplyCallback answer) {
-  const NodeId to = request.node;
+                                                          ReplyCallback on_reply) {
+  const NodeId target_node = request.node;
   if (!membership_.record()) {
-    return answer({CallStatus::kNotReady, "the cluster is still being founded"});
+    return on_reply({CallStatus::kNotReady, "the cluster is still being founded"});
   }
-  if (const auto why = why_cannot_lead(to)) return answer({CallStatus::kRefused, *why});
-  if (includes_all_groups && sql_replica_ != nullptr && !sql_replica_->can_become_leader(to)) {
-    return answer({CallStatus::kNotReady,
-                   "node " + std::to_string(to.value) +
-                       " has no current copy of the SQL database; see seshat sql status"});
+  if (const auto refusal_reason = why_cannot_lead(target_node))
+    return on_reply({CallStatus::kRefused, *refusal_reason});
+  if (includes_all_groups && sql_replica_ != nullptr &&
+      !sql_replica_->can_become_leader(target_node)) {
+    return on_reply({CallStatus::kNotReady,
+                     "node " + std::to_string(target_node.value) +
+                         " has no current copy of the SQL database; see seshat sql status"});
   }
   const auto transfers = std::make_shared<std::map<GroupId, LeadershipTransfer>>();
-  const auto poll_stage = [this, to, includes_all_groups, transfers] {
+  const auto poll_stage = [this, target_node, includes_all_groups, transfers] {
     bool is_done = true;
     for (const auto& [id, replica] : cluster_wide_replicas_) {
       const RequestStage group_stage =
-          advance_leadership_transfer(*replica, to, includes_all_groups, (*transfers)[id]);
+          advance_leadership_transfer(*replica, target_node, includes_all_groups, (*transfers)[id]);
       if (group_stage == RequestStage::kGivenUp) return group_stage;
       is_done = is_done && group_stage == RequestStage::kDone;
     }
     return is_done ? RequestStage::kDone : RequestStage::kTransferring;
   };
   poll_stage();
-  add_pending_request(to, poll_stage, [this, answer = std::move(answer)](CallReply reply) {
-    if (reply.status == CallStatus::kAccepted && !shard_replicas_.empty() &&
-        !(placement_->shard_map() &&
-          key_owning_groups(*placement_->shard_map()).contains(kFirstDataGroup))) {
-      reply.reason =
-          "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
-    }
-    answer(std::move(reply));
-  });
+  add_pending_request(
+      target_node, poll_stage, [this, on_reply = std::move(on_reply)](CallReply reply) {
+        if (reply.status == CallStatus::kAccepted && !shard_replicas_.empty() &&
+            !(placement_->shard_map() &&
+              key_owning_groups(*placement_->shard_map()).contains(kFirstDataGroup))) {
+          reply.reason =
+              "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
+        }
+        on_reply(std::move(reply));
+      });
 }
 
 inline ClusterChangeCoordinator::RequestStage ClusterChangeCoordinator::advance_leadership_transfer(
-    Replica& replica, NodeId to, bool includes_all_groups, LeadershipTransfer& transfer) {
+    Replica& replica, NodeId target_node, bool includes_all_groups, LeadershipTransfer& transfer) {
   const raft::Raft& raft = replica.raft();
-  const bool leads = raft.is_leader();
-  transfer.target_has_led = transfer.target_has_led || raft.leader() == to;
-  if (transfer.target_has_led || (!leads && !includes_all_groups)) return RequestStage::kDone;
+  const bool is_local_leader = raft.is_leader();
+  transfer.target_has_led = transfer.target_has_led || raft.leader() == target_node;
+  if (transfer.target_has_led || (!is_local_leader && !includes_all_groups))
+    return RequestStage::kDone;
   if (raft.leader() == NodeId{} || replica.is_transferring_leadership())
     return RequestStage::kTransferring;
   if (transfer.requested_in_term == raft.current_term()) {
     // If this node still leads, the transfer has timed out.
-    return leads ? RequestStage::kGivenUp : RequestStage::kTransferring;
+    return is_local_leader ? RequestStage::kGivenUp : RequestStage::kTransferring;
   }
   transfer.requested_in_term = raft.current_term();
-  if (++transfer.attempts > kMaxLeaderTransferAttempts) return RequestStage::kGivenUp;
-  if (leads) {
-    replica.request_leadership_transfer(to);
+  if (++transfer.attempt_count > kMaxLeaderTransferAttempts) return RequestStage::kGivenUp;
+  if (is_local_leader) {
+    replica.request_leadership_transfer(target_node);
   } else {
-    ask_leader_to_transfer(raft.leader(), to);
+    ask_leader_to_transfer(raft.leader(), target_node);
   }
   return RequestStage::kTransferring;
 }
@@ -736,42 +749,45 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
   if (backup_time_to_record_ms_ == membership_.record()->last_backup_ms)
     backup_time_to_record_ms_.reset();
   if (backup_time_to_record_ms_) {
-    ClusterMembership next = *membership_.record();
-    next.last_backup_ms = *backup_time_to_record_ms_;
-    ++next.membership_version;
-    return next;
+    ClusterMembership next_record = *membership_.record();
+    next_record.last_backup_ms = *backup_time_to_record_ms_;
+    ++next_record.membership_version;
+    return next_record;
   }
   while (!pending_joins_.empty()) {
     const Hello hello = pending_joins_.begin()->second;
-    const bool still_accepted = membership_.make_join_reply(hello).status == CallStatus::kAccepted;
-    auto next = still_accepted ? membership_.record_with_new_member(hello, time_ms) : std::nullopt;
-    if (next) return next;
+    const bool is_still_accepted =
+        membership_.make_join_reply(hello).status == CallStatus::kAccepted;
+    auto next_record =
+        is_still_accepted ? membership_.record_with_new_member(hello, time_ms) : std::nullopt;
+    if (next_record) return next_record;
     pending_joins_.erase(pending_joins_.begin());
   }
   for (auto request = requested_member_states_.begin();
        request != requested_member_states_.end();) {
     const NodeId node = request->first;
-    const MemberState wanted = request->second.state;
+    const MemberState wanted_state = request->second.state;
     const auto current_state = membership_.member_state(node);
     // Entries from an earlier leader may have changed the membership, so check the request again.
     const bool is_last_voter =
         membership_.desired_configuration().voters == std::vector<NodeId>{node};
     const bool is_applicable = current_state && *current_state != MemberState::kRemoved &&
-                               *current_state != wanted &&
-                               !(wanted == MemberState::kLeaving && is_last_voter);
+                               *current_state != wanted_state &&
+                               !(wanted_state == MemberState::kLeaving && is_last_voter);
     // If the change can't be made yet, the next tick tries again. Even with FORCE, a node is
     // promoted only after it has applied the current Raft configurations.
-    const bool ready = is_applicable &&
-                       (wanted != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
-                       (wanted != MemberState::kLeaving ||
-                        (would_voter_remain_without(node) && is_drained(node) &&
-                         (request->second.force || can_elect_leader_without(node))));
-    if (ready) return membership_.record_with_member_state(node, wanted, time_ms);
+    const bool is_ready =
+        is_applicable &&
+        (wanted_state != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
+        (wanted_state != MemberState::kLeaving ||
+         (would_any_voter_remain_without(node) && is_drained(node) &&
+          (request->second.force || can_elect_leader_without(node))));
+    if (is_ready) return membership_.record_with_member_state(node, wanted_state, time_ms);
     request = is_applicable ? std::next(request) : requested_member_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
-    const bool promote = info.state == MemberState::kJoining && options_.auto_promote;
-    if (promote && has_caught_up(node)) {
+    const bool should_auto_promote = info.state == MemberState::kJoining && options_.auto_promote;
+    if (should_auto_promote && has_caught_up(node)) {
       return membership_.record_with_member_state(node, MemberState::kActive, time_ms);
     }
     if (info.state == MemberState::kLeaving && has_left_cluster_wide_groups(node)) {
@@ -799,31 +815,35 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
       membership_.member_state(membership_.self().node_id) == MemberState::kLeaving;
   if (is_leaving) return transfer_leadership_away(replica);
   const raft::Raft& system_raft = system_replica().raft();
-  const bool up_to_date =
+  const bool is_system_replica_current =
       system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
   if (!has_heard_from_system_leader(group, raft)) return;
-  if (up_to_date && replica.is_on_selected_nodes()) return placement_->reconcile_members(replica);
-  if (!up_to_date || (group != kSystemGroup && !is_system_group_config_current())) return;
-  raft::Configuration desired = membership_.desired_configuration();
-  if (desired.voters.empty()) return;
-  (void)replica.change_members(std::move(desired.voters), std::move(desired.learners));
+  if (is_system_replica_current && replica.is_on_selected_nodes())
+    return placement_->reconcile_members(replica);
+  if (!is_system_replica_current || (group != kSystemGroup && !is_system_group_config_current()))
+    return;
+  raft::Configuration desired_config = membership_.desired_configuration();
+  if (desired_config.voters.empty()) return;
+  (void)replica.change_members(std::move(desired_config.voters),
+                               std::move(desired_config.learners));
 }
 
 // Returns whether `node` has applied the log of each cluster-wide group up to the index that
-// `index_of` returns. The answer is based on the status that `node` reports once a second.
-template <class IndexOf>
-bool ClusterChangeCoordinator::has_applied_up_to(NodeId node, IndexOf index_of) const {
+// `required_index_of` returns. The answer is based on the status that `node` reports once a second.
+template <class RequiredIndexOf>
+bool ClusterChangeCoordinator::has_applied_up_to(NodeId node,
+                                                 RequiredIndexOf required_index_of) const {
   const auto status = other_nodes_.recent_status_of(node);
   if (!status) return false;
   return std::all_of(
       cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(), [&](const auto& entry) {
         const auto& [id, replica] = entry;
-        const std::optional<Index> index = index_of(id, replica->raft());
-        return index && std::any_of(status->groups.begin(), status->groups.end(),
-                                    [&, group_id = id](const GroupStatus& group) {
-                                      return group.group == group_id && !group.restoring &&
-                                             group.applied_index >= *index;
-                                    });
+        const std::optional<Index> required_index = required_index_of(id, replica->raft());
+        return required_index && std::any_of(status->groups.begin(), status->groups.end(),
+                                             [&, group_id = id](const GroupStatus& group) {
+                                               return group.group == group_id && !group.restoring &&
+                                                      group.applied_index >= *required_index;
+                                             });
       });
 }
 
@@ -835,45 +855,47 @@ inline void ClusterChangeCoordinator::answer_pending_requests() {
     requested_leaders_.clear();
     backup_time_to_record_ms_.reset();
   }
-  std::erase_if(requested_leaders_, [this](const auto& wanted) {
-    const GroupInfo& shard = *placement_->shard_map_entry(wanted.first);
-    const auto [node, epoch] = wanted.second;
+  std::erase_if(requested_leaders_, [this](const auto& leader_request) {
+    const GroupInfo& shard = *placement_->shard_map_entry(leader_request.first);
+    const auto [node, epoch] = leader_request.second;
     return (shard.preferred_leader == node && shard.preferred_in > epoch) ||
            std::ranges::count(shard.replicas, node) == 0;
   });
-  std::deque<PendingRequest> still_waiting;
-  for (PendingRequest& waiting : std::exchange(pending_requests_, {})) {
-    RequestStage stage = waiting.poll_stage();
-    const bool timed_out = now_ms >= waiting.deadline_ms;
-    if (stage == RequestStage::kTransferring && timed_out) stage = RequestStage::kGivenUp;
+  std::deque<PendingRequest> unanswered_requests;
+  for (PendingRequest& pending_request : std::exchange(pending_requests_, {})) {
+    RequestStage stage = pending_request.poll_stage();
+    const bool has_timed_out = now_ms >= pending_request.deadline_ms;
+    if (stage == RequestStage::kTransferring && has_timed_out) stage = RequestStage::kGivenUp;
     if (stage == RequestStage::kDone) {
-      waiting.reply_callback({CallStatus::kAccepted});
+      pending_request.reply_callback({CallStatus::kAccepted});
     } else if (stage == RequestStage::kGivenUp) {
-      waiting.reply_callback(
+      pending_request.reply_callback(
           {CallStatus::kInProgress,
            std::string(
                "it did not become leader in time: check that it is running and has caught up (") +
                (sql_replica_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
     } else if (stage == RequestStage::kRequested && !leads_system_group()) {
-      waiting.reply_callback({CallStatus::kInProgress, "the leader has changed: try again"});
-    } else if (timed_out && stage == RequestStage::kRequested) {
-      drop_requested_changes_for(waiting.target_node);
-      waiting.reply_callback(
+      pending_request.reply_callback(
+          {CallStatus::kInProgress, "the leader has changed: try again"});
+    } else if (has_timed_out && stage == RequestStage::kRequested) {
+      drop_requested_changes_for(pending_request.target_node);
+      pending_request.reply_callback(
           {CallStatus::kInProgress, "no majority has accepted the change yet: try again"});
     } else if (was_self_removed_) {
-      waiting.reply_callback(
+      pending_request.reply_callback(
           {CallStatus::kInProgress, "the change continues, but this node has left the cluster"});
-    } else if (timed_out) {
-      waiting.reply_callback(
-          {CallStatus::kInProgress, describe_unfinished_change(waiting.target_node)});
+    } else if (has_timed_out) {
+      pending_request.reply_callback(
+          {CallStatus::kInProgress, describe_unfinished_change(pending_request.target_node)});
     } else {
-      still_waiting.push_back(std::move(waiting));
+      unanswered_requests.push_back(std::move(pending_request));
     }
   }
   // The reply callbacks above may have added new requests to `pending_requests_`.
-  for (PendingRequest& waiting : pending_requests_) still_waiting.push_back(std::move(waiting));
-  pending_requests_ = std::move(still_waiting);
+  for (PendingRequest& pending_request : pending_requests_)
+    unanswered_requests.push_back(std::move(pending_request));
+  pending_requests_ = std::move(unanswered_requests);
 }
 
 }  // namespace seshat

@@ -141,7 +141,7 @@ class EventLine {
     return *this;
   }
   // Adds a field with a time, converted to milliseconds.
-  EventLine& add_time(std::string_view name, std::uint64_t time_us) {
+  EventLine& add_time_as_ms(std::string_view name, std::uint64_t time_us) {
     append_field_name(name);
     append_us_as_ms(time_us);
     return *this;

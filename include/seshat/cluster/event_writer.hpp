@@ -62,10 +62,10 @@ namespace seshat {
   }
   if (raft.has_forgotten()) return "it has forgotten entries, and has not caught up yet";
   if (!raft.may_vote()) return "it may not vote until a leader has admitted it";
-  const NodeId vote = message.term == term ? raft.voted_for() : NodeId{};
-  if (!request.pre_vote && vote != NodeId{} && vote != message.from) {
-    if (vote == raft.id()) return "it has already voted for itself in this term";
-    return "it has already voted for node " + std::to_string(vote.value) + " in this term";
+  const NodeId voted_for_id = message.term == term ? raft.voted_for() : NodeId{};
+  if (!request.pre_vote && voted_for_id != NodeId{} && voted_for_id != message.from) {
+    if (voted_for_id == raft.id()) return "it has already voted for itself in this term";
+    return "it has already voted for node " + std::to_string(voted_for_id.value) + " in this term";
   }
   // The candidate's log must be at least as up to date as the voter's (§5.4.1).
   const raft::Log& log = raft.log();
@@ -94,7 +94,7 @@ class EventWriter final : public RaftListener {
   // One moment, as read from two clocks.
   struct ClockReadings {
     std::uint64_t event_time_us = 0;  // the timestamp for events
-    std::uint64_t raft_ms = 0;        // the time on the Raft core's clock
+    std::uint64_t raft_time_ms = 0;   // the time on the Raft core's clock
   };
   using Clock = std::function<ClockReadings()>;
 
@@ -132,7 +132,7 @@ class EventWriter final : public RaftListener {
   static constexpr std::uint64_t kMinTimerEventIntervalUs = 50'000;
 
   struct TermRun {  // consecutive log entries of one term
-    Index first;
+    Index first_index;
     Term term;
     friend bool operator==(const TermRun&, const TermRun&) = default;
   };
@@ -146,8 +146,9 @@ class EventWriter final : public RaftListener {
   // This node's answer to a RequestVote.
   struct VoteDecision {
     NodeId candidate;
-    bool pre_vote = false;
-    std::optional<std::string> refusal;  // why the vote is refused; nullopt if the vote is granted
+    bool is_pre_vote = false;
+    std::optional<std::string>
+        refusal_reason;  // why the vote is refused; nullopt if the vote is granted
   };
   // The state of a group as it was last reported in events.
   struct ReportedGroupState {
@@ -163,7 +164,7 @@ class EventWriter final : public RaftListener {
     Index applied_index;
     Index first_index_on_disk;
     Index configuration_index;
-    raft::Configuration members;
+    raft::Configuration configuration;
     std::vector<PeerProgress> reported_peer_progress;
     // When the lease ends, by the Raft core's clock.
     std::uint64_t lease_until_ms = 0;
@@ -218,11 +219,11 @@ class EventWriter final : public RaftListener {
   void report_vote(ReportedGroupState& reported) {
     if (!reported.vote) return;
     const VoteDecision vote = *std::exchange(reported.vote, std::nullopt);
-    const EventKind kind = vote.refusal ? EventKind::kVoteRefused : EventKind::kVoteGiven;
+    const EventKind kind = vote.refusal_reason ? EventKind::kVoteRefused : EventKind::kVoteGiven;
     EventLine line = this->begin_line(kind, reported);
-    line.add("to", vote.candidate).add("pre", vote.pre_vote);
-    if (vote.refusal) line.add("why", *vote.refusal);
-    write_line(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
+    line.add("to", vote.candidate).add("pre", vote.is_pre_vote);
+    if (vote.refusal_reason) line.add("why", *vote.refusal_reason);
+    write_line(kind, line, vote.is_pre_vote ? "thesis 9.6" : "5.2");
   }
   // Writes events for the changes to the Raft log since the last report.
   void report_log_changes(ReportedGroupState& reported, const raft::Raft& raft);
@@ -230,7 +231,8 @@ class EventWriter final : public RaftListener {
   void report_truncation(ReportedGroupState& reported, Index last_index) {
     reported.last_index = last_index;
     reported.durable_index = std::min(reported.durable_index, last_index);
-    while (!reported.log_term_runs.empty() && reported.log_term_runs.back().first > last_index)
+    while (!reported.log_term_runs.empty() &&
+           reported.log_term_runs.back().first_index > last_index)
       reported.log_term_runs.pop_back();
     EventLine line = this->begin_line(EventKind::kTruncated, reported);
     write_line(EventKind::kTruncated, line.add("from", last_index + 1), "5.3");
@@ -252,10 +254,10 @@ class EventWriter final : public RaftListener {
   // Writes an event if a snapshot transfer to a follower has begun or failed. `peer` is the
   // follower's new state, and `reported` holds the previous state.
   void report_snapshot_transfer(const ReportedGroupState& reported, const PeerProgress& peer) {
-    const auto before =
+    const auto previous_progress =
         std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
-    const bool needed_snapshot =
-        before != reported.latest_peer_progress.end() && before->needs_snapshot;
+    const bool needed_snapshot = previous_progress != reported.latest_peer_progress.end() &&
+                                 previous_progress->needs_snapshot;
     if (needed_snapshot == peer.needs_snapshot) return;
     // Tell a failed transfer from a successful one by next_index. A failure resets next_index to
     // match_index + 1, but a success moves it past the snapshot.
@@ -268,21 +270,22 @@ class EventWriter final : public RaftListener {
   }
   // Writes an event if the end time of the leader's lease has changed.
   void report_lease_change(ReportedGroupState& reported, const raft::Raft& raft) {
-    const std::uint64_t until_ms = raft.has_lease(now_.raft_ms) ? raft.lease_until_ms() : 0;
-    const bool has_ended = until_ms <= now_.raft_ms;
-    const bool had_ended = reported.lease_until_ms <= now_.raft_ms;
+    const std::uint64_t until_ms = raft.has_lease(now_.raft_time_ms) ? raft.lease_until_ms() : 0;
+    const bool has_ended = until_ms <= now_.raft_time_ms;
+    const bool had_ended = reported.lease_until_ms <= now_.raft_time_ms;
     if (until_ms == reported.lease_until_ms || (has_ended && had_ended)) return;
     if (!sink_.wants_event(EventKind::kLease)) return;
     reported.lease_until_ms = until_ms;
     EventLine line = this->begin_line(EventKind::kLease, reported);
-    line.add_time("until", has_ended ? 0 : now_.event_time_us + (until_ms - now_.raft_ms) * 1000);
+    line.add_time_as_ms("until",
+                        has_ended ? 0 : now_.event_time_us + (until_ms - now_.raft_time_ms) * 1000);
     write_line(EventKind::kLease, line, "thesis 6.4");
   }
   // Writes an event if the election timer has restarted. While the timeout is unchanged, writes at
   // most one event per kMinTimerEventIntervalUs.
   void report_election_timer(ReportedGroupState& reported, const raft::Raft& raft) {
     const std::uint64_t election_timeout_ms = raft.election_timeout_ms();
-    const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
+    const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_time_ms);
     const bool has_timeout_changed = election_timeout_ms != reported.election_timeout_ms;
     if (has_timeout_changed || election_elapsed_ms < reported.election_elapsed_ms)
       reported.has_unreported_timer_restart = true;
@@ -382,8 +385,8 @@ inline std::string message_id(GroupId group, const raft::Message& message) {
   std::visit(event_detail::MessageFieldWriter{line}, message.body);
   constexpr std::string_view kBase32Digits = "0123456789abcdefghijklmnopqrstuv";
   std::string id;
-  for (std::uint64_t rest = fnv1a(line.finish()); id.size() < 8; rest >>= 5)
-    id += kBase32Digits[rest % 32];
+  for (std::uint64_t remaining_bits = fnv1a(line.finish()); id.size() < 8; remaining_bits >>= 5)
+    id += kBase32Digits[remaining_bits % 32];
   return id;
 }
 
@@ -397,7 +400,7 @@ inline void EventWriter::on_message_received(GroupId group, const raft::Message&
   const auto* request = std::get_if<raft::RequestVote>(&message.body);
   if (request == nullptr) return;
   reported.vote = {message.from, request->pre_vote,
-                   why_vote_is_refused(*reported.raft, now_.raft_ms, message, *request)};
+                   why_vote_is_refused(*reported.raft, now_.raft_time_ms, message, *request)};
 }
 
 inline void EventWriter::report_message(EventKind kind, GroupId group,
@@ -416,16 +419,16 @@ inline void EventWriter::report_message(EventKind kind, GroupId group,
 // binary search finds the end of each run.
 inline std::vector<EventWriter::TermRun> EventWriter::term_runs_of(const raft::Log& log) {
   std::vector<TermRun> runs;
-  for (Index first = std::max(log.base_index(), Index{1}); first <= log.last_index();) {
-    const Term term = log.term_at(first);
-    runs.push_back({first, term});
-    Index low = first;
+  for (Index first_index = std::max(log.base_index(), Index{1}); first_index <= log.last_index();) {
+    const Term term = log.term_at(first_index);
+    runs.push_back({first_index, term});
+    Index low = first_index;
     Index high = log.last_index() + 1;  // the end of the run is in [low, high)
     while (high - low > 1) {
       const Index middle = low + (high - low) / 2;
       (log.term_at(middle) == term ? low : high) = middle;
     }
-    first = high;
+    first_index = high;
   }
   return runs;
 }
@@ -435,35 +438,36 @@ namespace event_detail {
 inline constexpr const char* kLostConnectionReason = "the connection to the leader broke";
 
 inline std::string node_ids_json(const std::vector<NodeId>& nodes) {
-  std::string list = "[";
+  std::string json = "[";
   for (const NodeId node : nodes) {
-    if (list.size() > 1) list += ',';
-    list += std::to_string(node.value);
+    if (json.size() > 1) json += ',';
+    json += std::to_string(node.value);
   }
-  return list + "]";
+  return json + "]";
 }
 
-inline std::string members_json(Index index, const raft::Configuration& members) {
+inline std::string members_json(Index index, const raft::Configuration& configuration) {
   return R"({"index":)" + std::to_string(index.value) + R"(,"voters":)" +
-         node_ids_json(members.voters) + R"(,"outgoing":)" + node_ids_json(members.outgoing) +
-         R"(,"learners":)" + node_ids_json(members.learners) + "}";
+         node_ids_json(configuration.voters) + R"(,"outgoing":)" +
+         node_ids_json(configuration.outgoing) + R"(,"learners":)" +
+         node_ids_json(configuration.learners) + "}";
 }
 
 // Formats `list` as JSON such as [[1,2],[3,4]]. `numbers_of` returns the row for each element.
 template <class List, class NumbersOf>
 std::string number_rows_json(const List& list, NumbersOf numbers_of) {
-  std::string table = "[";
+  std::string json = "[";
   for (const auto& element : list) {
-    if (table.size() > 1) table += ',';
+    if (json.size() > 1) json += ',';
     char separator = '[';
     for (const std::uint64_t number : numbers_of(element)) {
-      table += separator;
-      table += std::to_string(number);
+      json += separator;
+      json += std::to_string(number);
       separator = ',';
     }
-    table += ']';
+    json += ']';
   }
-  return table + "]";
+  return json + "]";
 }
 
 // Formats each peer's id, next index and match index as JSON.
@@ -505,14 +509,14 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& re
   line.add("vote", raft.voted_for());
   line.add_json("log",
                 event_detail::number_rows_json(reported.log_term_runs, [](const TermRun& run) {
-                  return std::array{run.first.value, run.term.value};
+                  return std::array{run.first_index.value, run.term.value};
                 }));
   line.add("last", reported.last_index)
       .add("durable", reported.durable_index)
       .add("committed", reported.commit_index);
   line.add("applied", reported.applied_index).add("first", reported.first_index_on_disk);
   line.add_json("members",
-                event_detail::members_json(reported.configuration_index, reported.members));
+                event_detail::members_json(reported.configuration_index, reported.configuration));
   line.add_json("progress", event_detail::peer_progress_json(reported.reported_peer_progress));
   write_line(kind, line);
   report_lease_change(reported, raft);
@@ -535,7 +539,7 @@ inline void EventWriter::copy_raft_state(ReportedGroupState& reported, const raf
   reported.applied_index = raft.last_applied();
   reported.first_index_on_disk = raft.first_index();
   reported.configuration_index = raft.configuration_index();
-  reported.members = raft.configuration();
+  reported.configuration = raft.configuration();
   reported.reported_peer_progress = peer_progress_of(raft);
   reported.is_installing_snapshot = raft.is_installing();
 }
@@ -589,8 +593,9 @@ inline void EventWriter::report_role_change(ReportedGroupState& reported, const 
 
 inline EventWriter::RoleChangeReason EventWriter::why_role_changed(
     const ReportedGroupState& reported, const raft::Raft& raft) const {
-  const raft::Configuration& members = raft.configuration();
-  const bool is_only_voter = !members.is_joint() && members.voters == std::vector{raft.id()};
+  const raft::Configuration& configuration = raft.configuration();
+  const bool is_only_voter =
+      !configuration.is_joint() && configuration.voters == std::vector{raft.id()};
   const bool got_timeout_now = reported.message != nullptr &&
                                std::holds_alternative<raft::TimeoutNow>(reported.message->body);
   switch (raft.role()) {
@@ -624,11 +629,11 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
     return {"its disk does not answer", ""};
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
-  if (reported.vote && !reported.vote->refusal) return {"it votes for another node", "5.2"};
+  if (reported.vote && !reported.vote->refusal_reason) return {"it votes for another node", "5.2"};
   // Distinguish an election timeout from a broken connection: only a timeout restarts the timer.
   const bool has_timer_expired =
       raft.election_timeout_ms() != reported.election_timeout_ms ||
-      raft.election_elapsed_ms(now_.raft_ms) < reported.election_elapsed_ms;
+      raft.election_elapsed_ms(now_.raft_time_ms) < reported.election_elapsed_ms;
   if (!has_timer_expired) return {event_detail::kLostConnectionReason, ""};
   return {"its election timer has ended, but it may not stand for election now", "5.2"};
 }
@@ -643,7 +648,7 @@ inline void EventWriter::report_log_changes(ReportedGroupState& reported, const 
   if (raft.first_index() > reported.first_index_on_disk) {
     reported.first_index_on_disk = raft.first_index();
     while (reported.log_term_runs.size() > 1 &&
-           reported.log_term_runs[1].first <= reported.first_index_on_disk) {
+           reported.log_term_runs[1].first_index <= reported.first_index_on_disk) {
       reported.log_term_runs.erase(reported.log_term_runs.begin());
     }
     EventLine line = this->begin_line(EventKind::kCompacted, reported);
@@ -652,18 +657,18 @@ inline void EventWriter::report_log_changes(ReportedGroupState& reported, const 
   // If unreported entries are no longer in memory, report the full state instead.
   if (reported.last_index < log.base_index())
     return write_full_state(EventKind::kState, reported, raft);
-  Index last_matching = std::min(reported.last_index, log.last_index());
+  Index last_matching_index = std::min(reported.last_index, log.last_index());
   for (auto run = reported.log_term_runs.rbegin();
-       run != reported.log_term_runs.rend() && last_matching > log.base_index();) {
-    if (run->first > last_matching) {
+       run != reported.log_term_runs.rend() && last_matching_index > log.base_index();) {
+    if (run->first_index > last_matching_index) {
       ++run;
-    } else if (run->term != log.term_at(last_matching)) {
-      last_matching = last_matching - 1;
+    } else if (run->term != log.term_at(last_matching_index)) {
+      last_matching_index = last_matching_index - 1;
     } else {
       break;
     }
   }
-  if (last_matching < reported.last_index) report_truncation(reported, last_matching);
+  if (last_matching_index < reported.last_index) report_truncation(reported, last_matching_index);
   if (reported.last_index < log.last_index() && sink_.wants_event(EventKind::kAppended)) {
     report_appended_entries(reported, log);
   }
@@ -673,19 +678,21 @@ inline void EventWriter::report_log_changes(ReportedGroupState& reported, const 
 inline void EventWriter::report_appended_entries(ReportedGroupState& reported,
                                                  const raft::Log& log) {
   while (reported.last_index < log.last_index()) {
-    const raft::Entry& first = log.at(reported.last_index + 1);
-    Index last_index = first.index;
-    while (last_index < log.last_index() && log.at(last_index + 1).term == first.term &&
-           log.at(last_index + 1).type == first.type) {
+    const raft::Entry& first_entry = log.at(reported.last_index + 1);
+    Index last_index = first_entry.index;
+    while (last_index < log.last_index() && log.at(last_index + 1).term == first_entry.term &&
+           log.at(last_index + 1).type == first_entry.type) {
       ++last_index;
     }
-    if (reported.log_term_runs.empty() || reported.log_term_runs.back().term != first.term) {
-      reported.log_term_runs.push_back({first.index, first.term});
+    if (reported.log_term_runs.empty() || reported.log_term_runs.back().term != first_entry.term) {
+      reported.log_term_runs.push_back({first_entry.index, first_entry.term});
     }
     reported.last_index = last_index;
     EventLine line = this->begin_line(EventKind::kAppended, reported);
-    line.add("first", first.index).add("last", last_index).add("entry_term", first.term);
-    line.add("type", event_detail::entry_type_name(first.type));
+    line.add("first", first_entry.index)
+        .add("last", last_index)
+        .add("entry_term", first_entry.term);
+    line.add("type", event_detail::entry_type_name(first_entry.type));
     if (client_request_number_ != 0) line.add("client", client_request_number_);
     write_line(EventKind::kAppended, line, "5.3");
   }
@@ -694,14 +701,14 @@ inline void EventWriter::report_appended_entries(ReportedGroupState& reported,
 inline void EventWriter::report_membership_change(ReportedGroupState& reported,
                                                   const raft::Raft& raft) {
   if (raft.configuration_index() == reported.configuration_index &&
-      raft.configuration() == reported.members) {
+      raft.configuration() == reported.configuration) {
     return;
   }
   reported.configuration_index = raft.configuration_index();
-  reported.members = raft.configuration();
+  reported.configuration = raft.configuration();
   EventLine line = this->begin_line(EventKind::kMembers, reported);
   line.add_json("members",
-                event_detail::members_json(reported.configuration_index, reported.members));
+                event_detail::members_json(reported.configuration_index, reported.configuration));
   write_line(EventKind::kMembers, line, "6");
 }
 

@@ -102,15 +102,15 @@ class RequestForwarder {
     ~Host() = default;
   };
 
-  // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply. `first_id`
+  // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply. `initial_request_id`
   // should be random, so that request ids are not reused after a restart. `listener` may be null.
   RequestForwarder(std::map<GroupId, Replica*> replicas, const Clock& clock,
-                   std::uint64_t timeout_ms, std::uint64_t first_id, Host& host,
+                   std::uint64_t timeout_ms, std::uint64_t initial_request_id, Host& host,
                    RaftListener* listener = nullptr)
       : replicas_(std::move(replicas)),
         clock_(clock),
         reply_timeout_ms_(timeout_ms),
-        last_request_id_(first_id),
+        last_request_id_(initial_request_id),
         host_(host),
         raft_listener_(listener) {}
   RequestForwarder(const RequestForwarder&) = delete;
@@ -125,28 +125,28 @@ class RequestForwarder {
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
                               OperationType type = OperationType::kCommand);
   // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable
-  // read. If the read must see an earlier write, pass the result of forward_write() as `after_id`.
+  // read. If the read must see an earlier write, pass the result of forward_write() as `after_write_id`.
   // Otherwise pass 0.
-  void request_read_index(GroupId group, std::uint64_t after_id, Waiter& waiter) {
-    const bool follows_write = has_write_in_flight(after_id);
+  void request_read_index(GroupId group, std::uint64_t after_write_id, Waiter& waiter) {
+    const bool follows_write = has_write_in_flight(after_write_id);
     ReadBatch& batch = unsent_read_batches_[{group, follows_write}];
-    if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
+    if (follows_write) batch.after_write_id = std::max(batch.after_write_id, after_write_id);
     batch.readers.push_back(&waiter);
   }
-  // Sends a read to the leader for execution. If the write `after_id` is still unanswered, holds
+  // Sends a read to the leader for execution. If the write `after_write_id` is still unanswered, holds
   // the read back until the answer arrives. Otherwise the read could overtake the write, because
   // reads and writes use separate send queues.
-  void forward_read_to_leader(GroupId group, std::uint64_t after_id, std::string body,
+  void forward_read_to_leader(GroupId group, std::uint64_t after_write_id, std::string body,
                               Waiter& waiter) {
-    if (in_flight_write_ids_.contains(after_id)) {
-      sent_requests_.at(after_id).dependent_reads.emplace_back(std::move(body), &waiter);
+    if (in_flight_write_ids_.contains(after_write_id)) {
+      sent_requests_.at(after_write_id).dependent_reads.emplace_back(std::move(body), &waiter);
       return;
     }
-    const Leadership to = leadership_of(group);
-    if (to.leader == NodeId{}) return waiter.on_failed(refusal_for_unknown_leader(group));
-    start_rpc(to.leader, EncodedMessageKind::kRemoteRead,
-              {0, group, body, after_id, to.term, waiter.connection_id()}, reply_timeout_ms_,
-              waiter);
+    const Leadership leadership = leadership_of(group);
+    if (leadership.leader == NodeId{}) return waiter.on_failed(refusal_for_unknown_leader(group));
+    start_rpc(leadership.leader, EncodedMessageKind::kRemoteRead,
+              {0, group, body, after_write_id, leadership.term, waiter.connection_id()},
+              reply_timeout_ms_, waiter);
   }
   // Sets how long a forwarded request normally waits for the leader's reply.
   void set_reply_timeout_ms(std::uint64_t timeout_ms) { reply_timeout_ms_ = timeout_ms; }
@@ -171,8 +171,8 @@ class RequestForwarder {
   // Returns the highest log index among the forwarded writes that the leader has answered. Once
   // this node has applied that index, its state includes all answered writes.
   [[nodiscard]] Index last_answered_write_index(GroupId group) const {
-    const auto answered = last_answered_write_index_.find(group);
-    return answered == last_answered_write_index_.end() ? Index{} : answered->second;
+    const auto found = last_answered_write_index_.find(group);
+    return found == last_answered_write_index_.end() ? Index{} : found->second;
   }
   // Returns whether further writes should wait because too many requests are in flight. The count
   // limit is far below kMaxPendingRequests on purpose. If the leader is lost, all requests in
@@ -239,8 +239,8 @@ class RequestForwarder {
     Term term;
     std::uint64_t deadline_ms = 0;
     std::size_t size_bytes = 0;
-    bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
-    bool is_rpc = false;          // the request is a remote read or a backup request
+    bool is_leader_replaced = false;  // there is a new leader, so the deadline is shorter
+    bool is_rpc = false;              // the request is a remote read or a backup request
     OperationType type = OperationType::kCommand;  // set only for a write
     Waiter* waiter = nullptr;                      // the waiter of a write or an RPC
     std::vector<Waiter*> readers{};                // the waiters of a batch of reads
@@ -251,7 +251,7 @@ class RequestForwarder {
   // Reads of one group that are sent to the leader as one request. Reads that follow an unanswered
   // write get a separate batch, because the leader must wait for that write first.
   struct ReadBatch {
-    std::uint64_t after_id = 0;  // the id of the last forwarded write that the reads must see
+    std::uint64_t after_write_id = 0;  // the id of the last forwarded write that the reads must see
     std::vector<Waiter*> readers;
   };
   // A request that another node has forwarded to this node. It is deleted once it is answered.
@@ -288,13 +288,13 @@ class RequestForwarder {
   // The queued and running reads that one other node has forwarded for one group.
   struct RemoteReadQueue {
     std::deque<IncomingRequest*> queue;
-    std::vector<const IncomingRequest*> running;
+    std::vector<const IncomingRequest*> running_reads;
 
     // Returns whether `read` has to wait for a running read of the same connection.
-    [[nodiscard]] bool must_wait(const IncomingRequest& read) const {
+    [[nodiscard]] bool must_wait_for_running_read(const IncomingRequest& read) const {
       return read.client_connection_id != 0 &&
-             std::ranges::any_of(running, [&](const IncomingRequest* other) {
-               return other->client_connection_id == read.client_connection_id;
+             std::ranges::any_of(running_reads, [&](const IncomingRequest* running_read) {
+               return running_read->client_connection_id == read.client_connection_id;
              });
     }
   };
@@ -319,13 +319,13 @@ class RequestForwarder {
     return replicas_.at(group)->raft();
   }
   [[nodiscard]] Leadership leadership_of(GroupId group) const {
-    const auto remote = host_.leader_if_no_local_replica(group);
-    return remote ? *remote : replicas_.at(group)->leadership();
+    const auto remote_leadership = host_.leader_if_no_local_replica(group);
+    return remote_leadership ? *remote_leadership : replicas_.at(group)->leadership();
   }
   // Returns whether an overdue request should keep waiting, because its leader is slow but alive.
   [[nodiscard]] bool should_wait_for_slow_leader(const SentRequest& request,
                                                  std::uint64_t now_ms) const {
-    if (request.leader_is_gone || !replicas_.contains(request.group) ||
+    if (request.is_leader_replaced || !replicas_.contains(request.group) ||
         now_ms + reply_timeout_ms_ >= request.deadline_ms + slow_leader_timeout_ms_)
       return false;
     return host_.leader_if_no_local_replica(request.group) ||
@@ -401,20 +401,20 @@ class RequestForwarder {
   }
   template <class Predicate>
   void fail_requests_if(Predicate matches, Refusal write_refusal);
-  [[nodiscard]] SentRequestMap::node_type take_sent_request(SentRequestMap::iterator at) {
-    InFlightTotals& in_flight = in_flight_totals_[at->second.group];
-    in_flight = {in_flight.count - 1, in_flight.size_bytes - at->second.size_bytes};
-    in_flight_write_ids_.erase(at->first);
-    return sent_requests_.extract(at);
+  [[nodiscard]] SentRequestMap::node_type take_sent_request(SentRequestMap::iterator position) {
+    InFlightTotals& in_flight = in_flight_totals_[position->second.group];
+    in_flight = {in_flight.count - 1, in_flight.size_bytes - position->second.size_bytes};
+    in_flight_write_ids_.erase(position->first);
+    return sent_requests_.extract(position);
   }
 
-  // Returns the log index of the last unanswered write that node `up_to.from` has forwarded for
-  // `up_to.group`. Ignores writes with ids above `up_to.id`. Returns 0 if there is no such write.
-  [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& up_to) const {
-    for (auto position = incoming_writes_.upper_bound(up_to);
+  // Returns the log index of the last unanswered write that node `upper_id.from` has forwarded for
+  // `upper_id.group`. Ignores writes with ids above `upper_id.id`. Returns 0 if there is no such write.
+  [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& upper_id) const {
+    for (auto position = incoming_writes_.upper_bound(upper_id);
          position != incoming_writes_.begin();) {
       const auto& [key, incoming] = *--position;
-      if (key.from != up_to.from || key.group != up_to.group) break;
+      if (key.from != upper_id.from || key.group != upper_id.group) break;
       // Skip writes that wait for key locks: they have no log index yet.
       if (incoming->index != Index{}) return incoming->index;
     }
@@ -466,7 +466,7 @@ class RequestForwarder {
           raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
     const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
     if (incoming.is_running)
-      std::erase(remote_read_queues_[{key.from, key.group}].running, &incoming);
+      std::erase(remote_read_queues_[{key.from, key.group}].running_reads, &incoming);
     (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
     --incoming_request_counts_[{key.from, key.group}];
     reply.id = key.id;
@@ -511,20 +511,20 @@ class RequestForwarder {
 
 inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string operation,
                                                      Waiter& waiter, OperationType type) {
-  const auto [to, term, lacks_quorum] = leadership_of(group);
+  const auto [leader, term, lacks_quorum] = leadership_of(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
     waiter.on_failed(refusal);
     return std::uint64_t{0};
   };
-  if (to == NodeId{}) return refuse(refusal_for_unknown_leader(group));
+  if (leader == NodeId{}) return refuse(refusal_for_unknown_leader(group));
   const InFlightTotals& in_flight = in_flight_totals_[group];
   if (in_flight.count >= kMaxPendingRequests || in_flight.size_bytes >= kMaxPendingSizeBytes)
     return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
   if (has_active_listener()) request.steps_from_us = lowest_trace_threshold_us({&waiter});
-  switch (host_.send_forwarding_message(to, std::move(request))) {
+  switch (host_.send_forwarding_message(leader, std::move(request))) {
     case SendResult::kNotSent:
       return refuse(Refusal::kNotLeader);
     case SendResult::kTooLarge:
@@ -534,9 +534,9 @@ inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string 
   }
   if (has_active_listener()) report_request_event(RequestEvent::Kind::kForward, group, waiter);
   in_flight_write_ids_.insert(id);
-  SentRequest& sent = track_sent_request(id, group, to, term, size_bytes);
-  sent.waiter = &waiter;
-  sent.type = type;
+  SentRequest& sent_request = track_sent_request(id, group, leader, term, size_bytes);
+  sent_request.waiter = &waiter;
+  sent_request.type = type;
   return id;
 }
 
@@ -550,13 +550,13 @@ inline void RequestForwarder::send_read_batch(GroupId group, ReadBatch batch) {
   }
   // This node's replica may have moved away after the reads were queued.
   if (host_.leader_if_no_local_replica(group)) return refuse(Refusal::kNotLeader);
-  const NodeId to = raft_of(group).leader();
-  if (to == NodeId{}) return refuse(refusal_for_unknown_leader(group));
+  const NodeId leader = raft_of(group).leader();
+  if (leader == NodeId{}) return refuse(refusal_for_unknown_leader(group));
   if (in_flight_totals_[group].count >= kMaxPendingRequests) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
-  ForwardedRequest request{id, group, {}, batch.after_id, raft_of(group).current_term()};
+  ForwardedRequest request{id, group, {}, batch.after_write_id, raft_of(group).current_term()};
   if (has_active_listener()) request.steps_from_us = lowest_trace_threshold_us(batch.readers);
-  if (host_.send_forwarding_message(to, std::move(request)) != SendResult::kQueued) {
+  if (host_.send_forwarding_message(leader, std::move(request)) != SendResult::kQueued) {
     return refuse(Refusal::kNotLeader);
   }
   if (has_active_listener()) {
@@ -564,7 +564,7 @@ inline void RequestForwarder::send_read_batch(GroupId group, ReadBatch batch) {
       report_request_event(RequestEvent::Kind::kRequestReadIndex, group, *reader);
     }
   }
-  track_sent_request(id, group, to, raft_of(group).current_term()).readers =
+  track_sent_request(id, group, leader, raft_of(group).current_term()).readers =
       std::move(batch.readers);
 }
 
@@ -577,10 +577,10 @@ inline void RequestForwarder::start_rpc(NodeId to, EncodedMessageKind kind, RpcR
       host_.send_rpc(to, {kind, protobuf::encode<proto::RpcRequest>(request)});
   if (result == SendResult::kTooLarge) return waiter.on_failed(Refusal::kRequestTooLarge);
   if (result == SendResult::kNotSent) return waiter.on_failed(Refusal::kNotLeader);
-  SentRequest& sent = track_sent_request(request.id, request.group, to, request.term);
-  sent.deadline_ms = clock_.now_ms() + timeout_ms;
-  sent.is_rpc = true;
-  sent.waiter = &waiter;
+  SentRequest& sent_request = track_sent_request(request.id, request.group, to, request.term);
+  sent_request.deadline_ms = clock_.now_ms() + timeout_ms;
+  sent_request.is_rpc = true;
+  sent_request.waiter = &waiter;
 }
 
 inline void RequestForwarder::receive(NodeId from, const EncodedMessage& message) {
@@ -603,9 +603,9 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
   if (has_active_listener()) trace_leader_reply(request, reply);
   if (reply.refusal != 0) {
     // A newer node may send a refusal code that this version does not know.
-    const bool is_known = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
+    const bool is_known_refusal = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
     const Refusal refusal =
-        is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kOutcomeUnknown;
+        is_known_refusal ? static_cast<Refusal>(reply.refusal) : Refusal::kOutcomeUnknown;
     return fail_waiters(request, refusal, refusal_for_unknown_leader(request.group));
   }
   if (request.waiter != nullptr) {
@@ -635,19 +635,19 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
 template <class Predicate>
 void RequestForwarder::fail_requests_if(Predicate matches, Refusal write_refusal) {
   const std::uint64_t last_existing_id = last_request_id_;
-  for (auto at = sent_requests_.begin();
-       at != sent_requests_.end() && at->first <= last_existing_id;) {
-    const std::uint64_t id = at->first;
-    if (matches(at->second)) {
-      auto request = take_sent_request(at);
-      const bool too_late = write_refusal == Refusal::kTimeout;
+  for (auto position = sent_requests_.begin();
+       position != sent_requests_.end() && position->first <= last_existing_id;) {
+    const std::uint64_t id = position->first;
+    if (matches(position->second)) {
+      auto request = take_sent_request(position);
+      const bool is_timeout = write_refusal == Refusal::kTimeout;
       fail_waiters(
           request.mapped(), write_refusal,
-          too_late ? Refusal::kTimeout : refusal_for_unknown_leader(request.mapped().group));
+          is_timeout ? Refusal::kTimeout : refusal_for_unknown_leader(request.mapped().group));
       for (const auto& read : request.mapped().dependent_reads)
         read.second->on_failed(Refusal::kNotLeader);
     }
-    at = sent_requests_.upper_bound(id);
+    position = sent_requests_.upper_bound(id);
   }
 }
 
@@ -661,22 +661,22 @@ inline void RequestForwarder::on_leadership_changed(GroupId group) {
   const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderReplyTimeoutMs;
   for (auto& [id, request] : sent_requests_) {
     const bool is_to_current_leader = request.to == leader && request.term == term;
-    if (request.group != group || is_to_current_leader || request.leader_is_gone) continue;
-    request.leader_is_gone = true;
+    if (request.group != group || is_to_current_leader || request.is_leader_replaced) continue;
+    request.is_leader_replaced = true;
     request.deadline_ms = std::min(request.deadline_ms, deadline_ms);
   }
 }
 
 inline void RequestForwarder::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  const auto is_overdue = [&](bool leader_is_gone) {
-    return [this, now_ms, leader_is_gone](const SentRequest& request) {
-      return request.leader_is_gone == leader_is_gone && request.deadline_ms <= now_ms &&
+  const auto make_overdue_predicate = [&](bool is_leader_replaced) {
+    return [this, now_ms, is_leader_replaced](const SentRequest& request) {
+      return request.is_leader_replaced == is_leader_replaced && request.deadline_ms <= now_ms &&
              !should_wait_for_slow_leader(request, now_ms);
     };
   };
-  fail_requests_if(is_overdue(true), Refusal::kOutcomeUnknown);
-  fail_requests_if(is_overdue(false), Refusal::kTimeout);
+  fail_requests_if(make_overdue_predicate(true), Refusal::kOutcomeUnknown);
+  fail_requests_if(make_overdue_predicate(false), Refusal::kTimeout);
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
@@ -685,8 +685,9 @@ inline void RequestForwarder::tick() {
 // write uses the same queue, so that the read can't overtake the write.
 inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& request) {
   const bool must_keep_order = !request.operation.empty() || request.after_id != 0;
-  const bool is_full = replicas_.contains(request.group) && raft_of(request.group).log_is_full();
-  if (!must_keep_order || (!is_full && !delayed_requests_.contains(request.group)))
+  const bool is_log_full =
+      replicas_.contains(request.group) && raft_of(request.group).log_is_full();
+  if (!must_keep_order || (!is_log_full && !delayed_requests_.contains(request.group)))
     return serve_incoming_request(from, request, std::nullopt);
   std::deque<DelayedRequest>& queue = delayed_requests_[request.group];
   queue.push_back({from, request, clock_.now_ms() + reply_timeout_ms_ / 2});
@@ -696,16 +697,16 @@ inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& reque
 inline void RequestForwarder::serve_delayed_requests() {
   for (auto& [group, queue] : delayed_requests_) {
     for (; !queue.empty(); queue.pop_front()) {
-      const DelayedRequest& next = queue.front();
-      const bool may_wait = clock_.now_ms() < next.deadline_ms &&
+      const DelayedRequest& oldest_request = queue.front();
+      const bool may_wait = clock_.now_ms() < oldest_request.deadline_ms &&
                             delayed_request_bytes_ <= kMaxDelayedRequestBytes &&
                             host_.accepts_forwarded_requests();
       if (may_wait && raft_of(group).log_is_full()) break;
-      delayed_request_bytes_ -= next.size_bytes();
-      serve_incoming_request(next.from, next.request, std::nullopt);
+      delayed_request_bytes_ -= oldest_request.size_bytes();
+      serve_incoming_request(oldest_request.from, oldest_request.request, std::nullopt);
     }
   }
-  std::erase_if(delayed_requests_, [](const auto& each) { return each.second.empty(); });
+  std::erase_if(delayed_requests_, [](const auto& entry) { return entry.second.empty(); });
 }
 
 inline void RequestForwarder::serve_incoming_request(NodeId from, const ForwardedRequest& request,
@@ -715,14 +716,15 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   const bool is_read = request.operation.empty() || rpc_kind;
   const bool is_backup_request = rpc_kind == EncodedMessageKind::kBackupRequest;
   IncomingRequestMap& incoming_requests = is_read ? incoming_reads_ : incoming_writes_;
-  const bool is_in_term =
+  const bool is_in_current_term =
       replicas_.contains(request.group) && request.term == raft_of(request.group).current_term();
-  const bool can_serve = (is_in_term || is_backup_request) && host_.accepts_forwarded_requests() &&
-                         !incoming_requests.contains(key);
+  const bool can_serve = (is_in_current_term || is_backup_request) &&
+                         host_.accepts_forwarded_requests() && !incoming_requests.contains(key);
   if (!can_serve) return send_refusal(from, rpc_kind, request.id, Refusal::kNotLeader);
-  std::size_t& count = incoming_request_counts_[{from, request.group}];
-  if (count >= kMaxPendingRequests) return send_refusal(from, rpc_kind, request.id, Refusal::kBusy);
-  ++count;
+  std::size_t& request_count = incoming_request_counts_[{from, request.group}];
+  if (request_count >= kMaxPendingRequests)
+    return send_refusal(from, rpc_kind, request.id, Refusal::kBusy);
+  ++request_count;
   IncomingRequest& incoming = *(incoming_requests[key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
   if (request.steps_from_us != 0 && raft_listener_ != nullptr) {
@@ -730,8 +732,8 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   }
   if (!is_read) {
     const Index index = host_.propose_forwarded_write(request.group, request.operation, incoming);
-    const auto pending = incoming_writes_.find(key);  // not found if the write was already answered
-    if (pending != incoming_writes_.end()) pending->second->index = index;
+    const auto found = incoming_writes_.find(key);  // not found if the write was already answered
+    if (found != incoming_writes_.end()) found->second->index = index;
     return;
   }
   incoming.rpc_kind = rpc_kind;
@@ -741,11 +743,11 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   incoming.client_connection_id = connection_id;
   incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
-  const Index after = request.after_id == 0
-                          ? Index{}
-                          : last_incoming_write_index({from, request.group, request.after_id});
-  if (replica.can_read_now(after)) return incoming.on_read_allowed();
-  replica.start_linearizable_read(after, incoming);
+  const Index after_index =
+      request.after_id == 0 ? Index{}
+                            : last_incoming_write_index({from, request.group, request.after_id});
+  if (replica.can_read_now(after_index)) return incoming.on_read_allowed();
+  replica.start_linearizable_read(after_index, incoming);
 }
 
 // Executes queued remote reads, a few at a time. Pauses while the send queue to the requesting node
@@ -753,25 +755,27 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
 // as its request.
 inline void RequestForwarder::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
-  for (auto& [key, reads] : remote_read_queues_) {
-    for (std::size_t next = 0; next < reads.queue.size();) {
-      IncomingRequest& incoming = *reads.queue[next];
-      if (reads.must_wait(incoming)) {
-        ++next;
+  for (auto& [key, read_queue] : remote_read_queues_) {
+    for (std::size_t queue_index = 0; queue_index < read_queue.queue.size();) {
+      IncomingRequest& incoming = *read_queue.queue[queue_index];
+      if (read_queue.must_wait_for_running_read(incoming)) {
+        ++queue_index;
         continue;
       }
-      if (reads.running.size() == kMaxRunningReads || !host_.has_room_for_reply(key.first)) break;
-      reads.queue.erase(reads.queue.begin() + static_cast<std::ptrdiff_t>(next));
+      if (read_queue.running_reads.size() == kMaxRunningReads ||
+          !host_.has_room_for_reply(key.first))
+        break;
+      read_queue.queue.erase(read_queue.queue.begin() + static_cast<std::ptrdiff_t>(queue_index));
       incoming.is_running = true;
-      reads.running.push_back(&incoming);
+      read_queue.running_reads.push_back(&incoming);
       clock_.now_ms() > incoming.deadline_ms
           ? incoming.on_failed(Refusal::kTimeout)
           : host_.serve_rpc(EncodedMessageKind::kRemoteRead, incoming.group,
                             std::exchange(incoming.body, {}), incoming);
     }
   }
-  std::erase_if(remote_read_queues_, [](const auto& each) {
-    return each.second.queue.empty() && each.second.running.empty();
+  std::erase_if(remote_read_queues_, [](const auto& entry) {
+    return entry.second.queue.empty() && entry.second.running_reads.empty();
   });
 }
 

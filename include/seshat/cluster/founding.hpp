@@ -75,14 +75,14 @@ struct ReconciledOrigin {
 };
 
 // Returns a hash of the founding settings. Until their cluster has an id, founders recognize each
-// other by this hash. The hash is FNV-1a over "id=addr," for each founder, then over `shards` if
+// other by this hash. The hash is FNV-1a over "id=addr," for each founder, then over `shard_count` if
 // that exceeds 1.
 [[nodiscard]] inline std::uint64_t hash_founding_settings(
-    const std::map<NodeId, std::string>& founders, std::uint32_t shards) {
+    const std::map<NodeId, std::string>& founders, std::uint32_t shard_count) {
   std::uint64_t hash = kFnv1aOffsetBasis;
   for (const auto& [id, addr] : founders)
     hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", hash);
-  return shards <= 1 ? hash : fnv1a("shards=" + std::to_string(shards), hash);
+  return shard_count <= 1 ? hash : fnv1a("shards=" + std::to_string(shard_count), hash);
 }
 
 // Returns the NodeOrigin for a new data directory: whether the node founds a cluster or joins one.
@@ -132,21 +132,22 @@ inline bool settings_contradict_first_start(const NodeOrigin& origin,
 // Returns the error for cluster settings that contradict how this node was first started.
 inline Error conflicting_settings_error(const StoredFoundingState& stored,
                                         const FoundingSettings& settings) {
-  const std::string key =
+  const std::string setting_name =
       settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr";
   const std::string configured_value =
       settings.join_addr.empty() ? to_text(settings.initial_members) : settings.join_addr;
-  std::string what =
-      key + " = " + configured_value +
+  std::string message =
+      setting_name + " = " + configured_value +
       " contradicts how this node was first started: " + to_text(stored.origin) +
-      ", and that cluster may already exist. Start it with the old settings, or without " + key +
-      ". ";
-  what += stored.is_empty || stored.origin.has_join_address()
-              ? "If the first start was a mistake, delete the data directory (node.data_dir) and "
-                "start it again"
-              : "If the first start was a mistake, stop all nodes in that list, delete their data "
-                "directories (node.data_dir) and start them again";
-  return Error{std::move(what)};
+      ", and that cluster may already exist. Start it with the old settings, or without " +
+      setting_name + ". ";
+  message +=
+      stored.is_empty || stored.origin.has_join_address()
+          ? "If the first start was a mistake, delete the data directory (node.data_dir) and "
+            "start it again"
+          : "If the first start was a mistake, stop all nodes in that list, delete their data "
+            "directories (node.data_dir) and start them again";
+  return Error{std::move(message)};
 }
 
 inline std::string ignored_setting_warning(const NodeOrigin& origin,
@@ -174,11 +175,11 @@ inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
 inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredFoundingState& stored,
                                                                const FoundingSettings& settings) {
   if (!stored.origin.has_founded_or_joined()) return Error{std::string(kDataTooOldError)};
-  ReconciledOrigin resolved{stored.origin, {}};
+  ReconciledOrigin reconciled{stored.origin, {}};
   if (settings.shards != 1 && stored.shards != 0 && settings.shards != stored.shards) {
     const std::string problem = founding_detail::shard_count_mismatch_text(stored, settings);
     if (!stored.belongs_to_cluster()) return Error{problem};
-    resolved.warning = problem;
+    reconciled.warning = problem;
   }
   if (settings.auto_join && stored.origin.founders.size() == 1 &&
       !settings.initial_members.contains(settings.id)) {
@@ -194,15 +195,15 @@ inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredFound
       founding_detail::settings_contradict_first_start(stored.origin, settings)) {
     if (!stored.belongs_to_cluster())
       return founding_detail::conflicting_settings_error(stored, settings);
-    resolved.warning = founding_detail::ignored_setting_warning(stored.origin, settings);
-    return resolved;
+    reconciled.warning = founding_detail::ignored_setting_warning(stored.origin, settings);
+    return reconciled;
   }
-  NodeOrigin& origin = resolved.origin;
+  NodeOrigin& origin = reconciled.origin;
   // Use the new join address, because the node at the old one may no longer exist.
   if (origin.has_join_address() && !settings.join_addr.empty())
     origin.join_addr = settings.join_addr;
   if (origin.founders.size() == 1) origin.founders = {{settings.id, settings.addr}};
-  return resolved;
+  return reconciled;
 }
 
 }  // namespace seshat

@@ -30,9 +30,9 @@ namespace seshat {
 // Sends a new node's join requests to an existing cluster, follows redirects, and retries.
 class ClusterJoiner {
  public:
-  // Sends the request to the node at `addr`. `answer` is called once, on the event loop.
+  // Sends the request to the node at `addr`. `on_result` is called once, on the event loop.
   using SendRpc = std::function<void(const std::string& addr, CallRequest request,
-                                     std::function<void(Result<CallReply>)> answer)>;
+                                     std::function<void(Result<CallReply>)> on_result)>;
 
   ClusterJoiner(std::string addr, SendRpc send_rpc)
       : member_addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
@@ -90,45 +90,45 @@ class ClusterJoiner {
                own_hello_.cluster_id,
                JoinRequest{own_hello_, founding_decider_.has_value()},
                {}},
-              [this, addr](const Result<CallReply>& answer) {
+              [this, addr](const Result<CallReply>& reply) {
                 is_request_in_flight_ = false;
-                on_reply(addr, answer);
+                on_reply(addr, reply);
               });
   }
-  void on_reply(const std::string& addr, const Result<CallReply>& answer) {
-    if (!answer) {
+  void on_reply(const std::string& addr, const Result<CallReply>& reply) {
+    if (!reply) {
       if (!founding_decider_ || last_failure_reason_.empty())
-        last_failure_reason_ = answer.error().text;
+        last_failure_reason_ = reply.error().text;
       return try_next_address();
     }
-    if (founding_decider_) founding_decider_->on_join_reply(*answer);
+    if (founding_decider_) founding_decider_->on_join_reply(*reply);
     if (founding_decider_ && founding_decider_->node_origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
-    if (answer->founder && answer->founder->is_undecided) return try_next_address();
-    switch (answer->status) {
+    if (reply->founder && reply->founder->is_undecided) return try_next_address();
+    switch (reply->status) {
       case CallStatus::kAccepted:
-        if (answer->membership) membership_ = *answer->membership;
-        shard_map_ = answer->map.value_or(initial_shard_map(1));
+        if (reply->membership) membership_ = *reply->membership;
+        shard_map_ = reply->map.value_or(initial_shard_map(1));
         if (!membership_)
           fatal_error_ = addr + " accepted this node, but did not send the list of members";
         return;
       case CallStatus::kNotLeader:
-        last_failure_reason_ = addr + " replied: " + answer->reason;
-        if (founding_decider_ && answer->leader_addr.empty())
+        last_failure_reason_ = addr + " replied: " + reply->reason;
+        if (founding_decider_ && reply->leader_addr.empty())
           last_failure_reason_ += " (if it has lost its majority for good, see docs/recovery.md)";
-        add_member_address(answer->leader_addr);
+        add_member_address(reply->leader_addr);
         // Follow only a few redirects, because two nodes may each report the other as the leader.
-        if (!answer->leader_addr.empty() && ++redirect_count_ <= 3)
-          return send_join_request(answer->leader_addr);
+        if (!reply->leader_addr.empty() && ++redirect_count_ <= 3)
+          return send_join_request(reply->leader_addr);
         return try_next_address();
       case CallStatus::kNotReady:
       case CallStatus::kInProgress:
-        last_failure_reason_ = addr + " replied: " + answer->reason;
+        last_failure_reason_ = addr + " replied: " + reply->reason;
         return try_next_address();
       case CallStatus::kDuplicateId:
       case CallStatus::kWrongCluster:
       case CallStatus::kRefused:
-        fatal_error_ = "the cluster refused this node: " + answer->reason;
+        fatal_error_ = "the cluster refused this node: " + reply->reason;
         return;
     }
   }

@@ -66,12 +66,12 @@ class Membership {
   // short form ("a"), which peers may be unable to resolve. Call this function if the current
   // address was guessed from the host name.
   void keep_own_fully_qualified_addr() {
-    const std::string recorded = peer_addr(self_.node_id);
-    const std::optional<HostPort> recorded_addr = split_host_port(recorded);
+    const std::string recorded_addr_text = peer_addr(self_.node_id);
+    const std::optional<HostPort> recorded_addr = split_host_port(recorded_addr_text);
     const std::optional<HostPort> current_addr = split_host_port(self_.addr);
     if (recorded_addr && current_addr && recorded_addr->port == current_addr->port &&
         recorded_addr->host.starts_with(current_addr->host + "."))
-      self_.addr = recorded;
+      self_.addr = recorded_addr_text;
   }
 
   // ---- handshakes
@@ -105,7 +105,7 @@ class Membership {
   }
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
   // join at the same time refuse each other until they have received the newer record.
-  [[nodiscard]] bool peer_predates_our_join(const Hello& peer) const {
+  [[nodiscard]] bool peer_record_predates_our_join(const Hello& peer) const {
     return is_from_this_cluster(peer) && peer.membership_version < membership_version_at_join_;
   }
   // Records that this node has accepted the peer that sent `hello`.
@@ -260,8 +260,8 @@ class Membership {
   }
   // Returns one attribute of node `id`, from its last handshake or else from the membership record.
   template <class Value>
-  [[nodiscard]] Value node_attribute(NodeId id, Value Hello::* reported,
-                                     Value NodeInfo::* recorded) const;
+  [[nodiscard]] Value node_attribute(NodeId id, Value Hello::* hello_field,
+                                     Value NodeInfo::* record_field) const;
   [[nodiscard]] static bool is_active_or_joining(const NodeInfo& info) {
     return info.state == MemberState::kActive || info.state == MemberState::kJoining;
   }
@@ -441,18 +441,18 @@ inline void Membership::forget_silent_peers(const std::function<bool(NodeId)>& i
 
 inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     const std::string& fresh_cluster_id, std::uint64_t time_ms) const {
-  ClusterMembership next = record_.value_or(ClusterMembership{});
-  if (next.cluster_id.empty()) next.cluster_id = fresh_cluster_id;
+  ClusterMembership next_record = record_.value_or(ClusterMembership{});
+  if (next_record.cluster_id.empty()) next_record.cluster_id = fresh_cluster_id;
   if (!record_) {
     for (const auto& [id, addr] : initial_members_) {
-      NodeInfo& info = next.members[id];
+      NodeInfo& info = next_record.members[id];
       info.id = id;
       info.addr = addr;
       if (founder_incarnations_.contains(id)) info.incarnation = founder_incarnations_.at(id);
       info.joined_at_ms = time_ms;
     }
   }
-  for (auto& [id, info] : next.members) {
+  for (auto& [id, info] : next_record.members) {
     const auto peer = peer_hellos_.find(id);
     const bool is_self = id == self_.node_id;
     if ((!is_self && peer == peer_hellos_.end()) || info.state == MemberState::kRemoved) continue;
@@ -460,44 +460,45 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     if (info.incarnation != 0 && info.incarnation != hello.incarnation) continue;
     copy_from_hello(hello, info);
   }
-  if (record_ && next == *record_) return std::nullopt;
-  ++next.membership_version;
-  return next;
+  if (record_ && next_record == *record_) return std::nullopt;
+  ++next_record.membership_version;
+  return next_record;
 }
 
 inline std::optional<ClusterMembership> Membership::record_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
-  ClusterVersion version = self_.max_cluster_version();
-  if (!record_ || version <= cluster_version() || self_.blocks_version_upgrade) return std::nullopt;
+  ClusterVersion common_version = self_.max_cluster_version();
+  if (!record_ || common_version <= cluster_version() || self_.blocks_version_upgrade)
+    return std::nullopt;
   for (const auto& [id, info] : record_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
     const auto peer = peer_hellos_.find(id);
     if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.blocks_version_upgrade)
       return std::nullopt;
-    version = std::min(version, peer->second.max_cluster_version());
+    common_version = std::min(common_version, peer->second.max_cluster_version());
   }
-  if (version <= cluster_version()) return std::nullopt;
-  ClusterMembership next = *record_;
-  next.version = record_format_version(version);
-  ++next.membership_version;
-  return next;
+  if (common_version <= cluster_version()) return std::nullopt;
+  ClusterMembership next_record = *record_;
+  next_record.version = record_format_version(common_version);
+  ++next_record.membership_version;
+  return next_record;
 }
 
 // ---- Members ------------------------------------------------------------------------------------
 
 inline std::map<NodeId, std::string> Membership::member_addrs() const {
-  std::map<NodeId, std::string> members;
+  std::map<NodeId, std::string> addrs_by_node;
   if (!record_) {
-    members = initial_members_;
+    addrs_by_node = initial_members_;
   } else {
     for (const auto& [id, info] : record_->members) {
-      if (info.state != MemberState::kRemoved) members[id] = info.addr;
+      if (info.state != MemberState::kRemoved) addrs_by_node[id] = info.addr;
     }
   }
   for (const auto& [id, hello] : peer_hellos_) {
-    if (peer_has_newer_record(hello) && !hello.addr.empty()) members[id] = hello.addr;
+    if (peer_has_newer_record(hello) && !hello.addr.empty()) addrs_by_node[id] = hello.addr;
   }
-  return members;
+  return addrs_by_node;
 }
 
 inline raft::Configuration Membership::desired_configuration() const {
@@ -515,13 +516,13 @@ inline std::optional<CallReply> Membership::refusal_if_address_taken(const Hello
   for (const auto& [id, info] : record_->members) {
     const bool is_same_addr = id != hello.node_id && info.addr == hello.addr;
     if (!is_same_addr || info.state == MemberState::kRemoved) continue;
-    const std::string other = std::to_string(id.value);
-    std::string problem = hello.addr + " is the address of node " + other;
+    const std::string other_id_text = std::to_string(id.value);
+    std::string problem = hello.addr + " is the address of node " + other_id_text;
     if (info.state == MemberState::kLeaving) {
       return CallReply{CallStatus::kNotReady, problem + ", which is still leaving: try again"};
     }
     problem.append(": if that node no longer exists, remove it first (seshat leave ")
-        .append(other)
+        .append(other_id_text)
         .append("); otherwise give node ")
         .append(std::to_string(hello.node_id.value))
         .append(" its own node.advertise_addr");
@@ -586,27 +587,27 @@ inline std::optional<ClusterMembership> Membership::record_with_new_member(
   if (member != record_->members.end() && member->second.state != MemberState::kRemoved) {
     return std::nullopt;
   }
-  ClusterMembership next = *record_;
-  NodeInfo& info = next.members[hello.node_id];
+  ClusterMembership next_record = *record_;
+  NodeInfo& info = next_record.members[hello.node_id];
   info.id = hello.node_id;
   copy_from_hello(hello, info);
   info.state = MemberState::kJoining;
   info.joined_at_ms = time_ms;
   info.promoted_at_ms = 0;
-  ++next.membership_version;
-  return next;
+  ++next_record.membership_version;
+  return next_record;
 }
 
 inline ClusterMembership Membership::record_with_member_state(NodeId id, MemberState state,
                                                               std::uint64_t time_ms) const {
-  ClusterMembership next = *record_;
-  NodeInfo& info = next.members.at(id);
+  ClusterMembership next_record = *record_;
+  NodeInfo& info = next_record.members.at(id);
   const bool is_or_becomes_voter =
       info.state == MemberState::kActive || state == MemberState::kActive;
   if (is_or_becomes_voter && info.promoted_at_ms == 0) info.promoted_at_ms = time_ms;
   info.state = state;
-  ++next.membership_version;
-  return next;
+  ++next_record.membership_version;
+  return next_record;
 }
 
 inline void Membership::on_join_accepted(const ClusterMembership& membership) {
@@ -641,8 +642,8 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
     const auto member = record_->members.find(self_.node_id);
     if (member == record_->members.end()) return false;
     const NodeInfo& info = member->second;
-    const bool promoted = info.state == MemberState::kActive || info.promoted_at_ms != 0;
-    return info.incarnation == self_.incarnation && (group == kSystemGroup || promoted);
+    const bool was_promoted = info.state == MemberState::kActive || info.promoted_at_ms != 0;
+    return info.incarnation == self_.incarnation && (group == kSystemGroup || was_promoted);
   }
   if (joins_existing_cluster_) return false;
   if (!self_.started_empty || has_voted || !founder_incarnations_.empty()) return true;
@@ -657,13 +658,13 @@ inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
   // node may then vote safely, even if it has lost an earlier vote. Without the exception, a
   // founder's stored vote would count as data, and would keep the founders that start later from
   // voting.
-  const bool had_no_leader =
+  const bool never_had_leader =
       std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
         const auto peer = peer_hellos_.find(founder.first);
         return founder.first == self_.node_id ||
                (peer != peer_hellos_.end() && peer->second.log_is_empty);
       });
-  if (had_no_leader) return std::nullopt;
+  if (never_had_leader) return std::nullopt;
   for (const auto& [id, hello] : peer_hellos_) {
     if (!hello.empty) return id;
   }
@@ -672,14 +673,14 @@ inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
 
 // Returns one attribute of node `id`, from its last handshake or else from the membership record.
 template <class Value>
-Value Membership::node_attribute(NodeId id, Value Hello::* reported,
-                                 Value NodeInfo::* recorded) const {
-  if (id == self_.node_id) return self_.*reported;
+Value Membership::node_attribute(NodeId id, Value Hello::* hello_field,
+                                 Value NodeInfo::* record_field) const {
+  if (id == self_.node_id) return self_.*hello_field;
   const auto peer = peer_hellos_.find(id);
-  if (peer != peer_hellos_.end()) return peer->second.*reported;
+  if (peer != peer_hellos_.end()) return peer->second.*hello_field;
   if (!record_) return {};
   const auto member = record_->members.find(id);
-  return member == record_->members.end() ? Value{} : member->second.*recorded;
+  return member == record_->members.end() ? Value{} : member->second.*record_field;
 }
 
 }  // namespace seshat

@@ -121,21 +121,21 @@ class MessageReorderBuffer {
   }
   // Dequeues and delivers the first waiting message of `source`.
   void deliver_queue_head(NodeId node, SourceQueue& source) {
-    const WaitingMessage first = std::move(source.queue.front());
+    const WaitingMessage message = std::move(source.queue.front());
     source.queue.pop_front();
-    queued_bytes_ -= first.size_bytes();
-    mark_handled({node, first.number});
-    deliver_(first.is_sharded, first.channel, first.text);
+    queued_bytes_ -= message.size_bytes();
+    mark_handled({node, message.number});
+    deliver_(message.is_sharded, message.channel, message.text);
   }
   // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
   bool deliver_unblocked_messages() {
-    const std::size_t before_bytes = queued_bytes_;
+    const std::size_t queued_bytes_before = queued_bytes_;
     for (auto& [node, source] : source_queues_) {
       while (!source.queue.empty() && is_handled_or_lost(source.queue.front().predecessor)) {
         deliver_queue_head(node, source);
       }
     }
-    return queued_bytes_ != before_bytes;
+    return queued_bytes_ != queued_bytes_before;
   }
   // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxQueuedBytes.
   // Returns whether a message was unblocked.
@@ -143,8 +143,8 @@ class MessageReorderBuffer {
     const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : source_queues_) {
       if (source.queue.empty()) continue;
-      const WaitingMessage& first = source.queue.front();
-      if (oldest == nullptr || first.deadline_ms < oldest->deadline_ms) oldest = &first;
+      const WaitingMessage& queue_head = source.queue.front();
+      if (oldest == nullptr || queue_head.deadline_ms < oldest->deadline_ms) oldest = &queue_head;
     }
     if (oldest == nullptr) return false;
     if (clock_.now_ms() < oldest->deadline_ms && queued_bytes_ <= kMaxQueuedBytes) return false;

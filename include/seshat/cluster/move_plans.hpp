@@ -71,31 +71,31 @@ namespace detail {
   return unused_group_id(map, used_ids);
 }
 
-// Divides `count` key units (slots or databases), starting at `first`, evenly among `shards`. Each
+// Divides `unit_count` key units (slots or databases), starting at `first_unit`, evenly among `shards`. Each
 // shard keeps as many of its current units as possible. Units that change their shard are added to
 // `incoming_keys`, under the new shard's id.
-inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, KeyUnit count,
-                                 const std::set<GroupId>& shards,
+inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit,
+                                 KeyUnit unit_count, const std::set<GroupId>& shards,
                                  std::map<GroupId, KeySet>& incoming_keys) {
   // How many more slots or databases each shard may own.
   std::map<GroupId, std::size_t> quotas;
   const auto first_unit_of = [&](std::size_t i) {
-    return (i * count + shards.size() - 1) / shards.size();
+    return (i * unit_count + shards.size() - 1) / shards.size();
   };
   for (std::size_t i = 0; const GroupId id : shards) {
-    quotas[id] = count < shards.size() ? 1 : first_unit_of(i + 1) - first_unit_of(i);
+    quotas[id] = unit_count < shards.size() ? 1 : first_unit_of(i + 1) - first_unit_of(i);
     ++i;
   }
-  std::vector<KeyUnit> surplus;
-  for (KeyUnit unit = first; unit < first + count; ++unit) {
+  std::vector<KeyUnit> surplus_units;
+  for (KeyUnit unit = first_unit; unit < first_unit + unit_count; ++unit) {
     std::size_t& quota = quotas[routing.shard_of(unit)];
-    quota == 0 ? surplus.push_back(unit) : void(--quota);
+    quota == 0 ? surplus_units.push_back(unit) : void(--quota);
   }
-  auto next = quotas.begin();
-  for (const KeyUnit unit : surplus) {
-    while (next->second == 0) ++next;
-    --next->second;
-    incoming_keys[next->first].append(unit);
+  auto next_quota = quotas.begin();
+  for (const KeyUnit unit : surplus_units) {
+    while (next_quota->second == 0) ++next_quota;
+    --next_quota->second;
+    incoming_keys[next_quota->first].append(unit);
   }
 }
 
@@ -121,9 +121,10 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
                        database_0_shards.empty() ? shards : database_0_shards, incoming_keys);
   if (request.keeps_database_0 && shards.size() > 1) shards.erase(*database_0_shards.begin());
   const auto units_per_round = static_cast<KeyUnit>(shards.size());
-  for (KeyUnit first = key_unit_of(1, 0); first < kKeyUnitCount; first += units_per_round)
-    distribute_key_units(routing, first, std::min(units_per_round, kKeyUnitCount - first), shards,
-                         incoming_keys);
+  for (KeyUnit first_unit = key_unit_of(1, 0); first_unit < kKeyUnitCount;
+       first_unit += units_per_round)
+    distribute_key_units(routing, first_unit, std::min(units_per_round, kKeyUnitCount - first_unit),
+                         shards, incoming_keys);
   return incoming_keys;
 }
 
@@ -131,9 +132,10 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
 [[nodiscard]] inline Result<std::map<GroupId, KeySet>> incoming_keys_by_shard(
     const ShardMap& map, const AdminRequest& request) {
   using IncomingKeys = std::map<GroupId, KeySet>;
-  const Error too_many{"a cluster can have 1 to " + std::to_string(kMaxShards) + " shards"};
+  const Error shard_count_error{"a cluster can have 1 to " + std::to_string(kMaxShards) +
+                                " shards"};
   if (request.action == AdminAction::kReshard) {
-    if (request.shards == 0 || request.shards > kMaxShards) return too_many;
+    if (request.shards == 0 || request.shards > kMaxShards) return shard_count_error;
     return incoming_keys_for_reshard(map, request);
   }
   const KeySet& keys = *request.keys;
@@ -141,14 +143,14 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
     if (std::ranges::any_of(map.shards,
                             [&](const auto& shard) { return shard.owned_keys() == keys; }))
       return IncomingKeys{};
-    if (key_owning_groups(map).size() >= kMaxShards) return too_many;
+    if (key_owning_groups(map).size() >= kMaxShards) return shard_count_error;
     return IncomingKeys{{pick_empty_or_new_shard(map, {}), keys}};
   }
   if (!key_owning_groups(map).contains(request.shard))
     return Error{"there is no shard " + std::to_string(request.shard.value) +
                  "; seshat shards lists them, and --to new adds one"};
-  const KeySet missing = keys - keys_owned_by_shard(map, request.shard);
-  return missing.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing}};
+  const KeySet missing_keys = keys - keys_owned_by_shard(map, request.shard);
+  return missing_keys.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing_keys}};
 }
 
 // Describes a reshard or move request in words, such as "reshard to 4 shards".
@@ -171,8 +173,8 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   const auto incoming_keys = incoming_keys_by_shard(map, request);
   if (!incoming_keys) return incoming_keys.error();
   map.plan = {.goal = describe_move_request(request)};
-  for (const auto& [to, keys] : *incoming_keys) {
-    map.plan->targets.push_back({to, keys});
+  for (const auto& [target_shard, keys] : *incoming_keys) {
+    map.plan->targets.push_back({target_shard, keys});
     map.plan->total_units += static_cast<std::uint32_t>(keys.to_bitset().count());
   }
   if (!is_valid(map))
@@ -242,12 +244,13 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   if (is_cancel && map.plan && map.plan->is_cancelled)
     return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
   if (is_cancel) return CallReply{CallStatus::kAccepted, "nothing is moving"};
-  const Result<ShardMap> next = detail::map_with_move_plan(map, request);
-  if (!next) return CallReply{CallStatus::kRefused, next.error().text};
-  if (!has_pending_key_moves(*next))
+  const Result<ShardMap> planned_map = detail::map_with_move_plan(map, request);
+  if (!planned_map) return CallReply{CallStatus::kRefused, planned_map.error().text};
+  if (!has_pending_key_moves(*planned_map))
     return CallReply{CallStatus::kAccepted, std::string(kNothingToMoveMessage)};
-  if (request.force || script_key_scope_of(*next) <= script_key_scope_of(map)) return std::nullopt;
-  const std::string error_prefix(script_key_scope_of(*next) == KeyScope::Kind::kSlot
+  if (request.force || script_key_scope_of(*planned_map) <= script_key_scope_of(map))
+    return std::nullopt;
+  const std::string error_prefix(script_key_scope_of(*planned_map) == KeyScope::Kind::kSlot
                                      ? kSplitsDatabase0ErrorPrefix
                                      : kSeparatesDatabasesErrorPrefix);
   return CallReply{
@@ -258,21 +261,21 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
 // Returns the next key move of `map.plan`. Leaves the move's `number` and `sender` unset. The plan
 // must have keys left to move.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
-  const auto& [to, wanted] = map.plan->targets.front();
+  const auto& [to, wanted_keys] = map.plan->targets.front();
   const KeyUnitBitset candidate_units =
-      (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).to_bitset();
+      (wanted_keys.slots.empty() ? wanted_keys : KeySet{wanted_keys.slots}).to_bitset();
   for (const GroupInfo& shard : map.shards) {
     const KeyUnitBitset units = candidate_units & shard.owned_keys().to_bitset();
     if (units.none()) continue;
     const bool is_divisible =
-        wanted.slots.empty() || script_key_scope_of(map) == KeyScope::Kind::kSlot;
-    std::size_t units_left =
+        wanted_keys.slots.empty() || script_key_scope_of(map) == KeyScope::Kind::kSlot;
+    std::size_t remaining_unit_count =
         std::max<std::size_t>(units.count() >> (is_divisible ? map.plan->failures : 0), 1);
     Move move{.from = shard.id, .to = to};
-    for (KeyUnit unit = 0; units_left != 0; ++unit) {
+    for (KeyUnit unit = 0; remaining_unit_count != 0; ++unit) {
       if (!units[unit]) continue;
       move.keys.append(unit);
-      --units_left;
+      --remaining_unit_count;
     }
     return move;
   }
@@ -297,10 +300,10 @@ struct PlannerInputs {
 inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
   if (!inputs.request && !has_pending_key_moves(map)) return;
   const KeyScope::Kind old_key_scope = script_key_scope_of(map);
-  const bool is_requested = inputs.request && !reply_for_move_request(map, *inputs.request);
-  if (is_requested && inputs.request->action == AdminAction::kCancelMoves) {
+  const bool has_new_request = inputs.request && !reply_for_move_request(map, *inputs.request);
+  if (has_new_request && inputs.request->action == AdminAction::kCancelMoves) {
     detail::cancel_plan(*map.plan);
-  } else if (is_requested) {
+  } else if (has_new_request) {
     map = *detail::map_with_move_plan(map, *inputs.request);
     map.plan->number = inputs.epoch;
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
@@ -308,14 +311,15 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
     const Move& move = *map.move;
     const bool is_reported = inputs.report.move == move.number;
     const State state = is_reported ? inputs.report.state : State::kCopying;
-    const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
+    const bool is_move_wanted =
+        !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
     // Check that the node that sends the keys is still working on this move. The sender must be
     // reachable. It must also have reported on the move, or still lead the source shard, because a
     // reachable node with a stalled disk may never learn of the move.
-    const bool has_sender = inputs.can_reach(move.sender) &&
-                            (is_reported || inputs.leader_of(move.from) == move.sender);
-    if (state != State::kCopying || !is_wanted || !has_sender)
-      detail::commit_or_cancel_move(map, state == State::kComplete && is_wanted, inputs.epoch);
+    const bool is_sender_active = inputs.can_reach(move.sender) &&
+                                  (is_reported || inputs.leader_of(move.from) == move.sender);
+    if (state != State::kCopying || !is_move_wanted || !is_sender_active)
+      detail::commit_or_cancel_move(map, state == State::kComplete && is_move_wanted, inputs.epoch);
   } else if (map.move) {
     if (inputs.finished_move_number == map.move->number) map.move.reset();
   } else if (has_pending_key_moves(map) &&

@@ -25,9 +25,9 @@ namespace seshat {
 struct ClientActivity {
   // The number of local reads plus applied log entries. The entries include the writes of other
   // nodes' clients.
-  std::uint64_t requests = 0;
-  std::uint64_t replies = 0;     // replies sent to this node's clients
-  std::uint64_t latency_us = 0;  // the total latency of `replies`
+  std::uint64_t request_count = 0;
+  std::uint64_t reply_count = 0;       // replies sent to this node's clients
+  std::uint64_t total_latency_us = 0;  // the total latency of `reply_count`
 };
 
 // Throttles a key migration between shards, by client latency or to a fixed rate.
@@ -41,12 +41,13 @@ class MoveThrottle {
 
   // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
   // rate limit, or 0 to adapt to client load. activity() must return the current ClientActivity.
-  template <class Activity>
-  [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
+  template <class GetActivity>
+  [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec,
+                                GetActivity get_activity) {
     if (mb_per_sec != 0) return must_pause_for_rate_limit(now_ms * 1000, mb_per_sec);
     bytes_since_rate_check_ = 0;
     if (now_ms >= period_ends_at_ms_)
-      begin_measurement_period(now_ms, end_measurement_period(now_ms, activity()));
+      begin_measurement_period(now_ms, end_measurement_period(now_ms, get_activity()));
     return now_ms < pause_ends_at_ms_;
   }
 
@@ -63,40 +64,43 @@ class MoveThrottle {
   // The client traffic in one period, or a decaying sum over several periods.
   struct PeriodTraffic {
     double duration_ms = 0;
-    double requests = 0;
-    double replies = 0;
-    double latency_us = 0;
+    double request_count = 0;
+    double reply_count = 0;
+    double total_latency_us = 0;
 
-    // Adds the period `next`, after halving the weight of the earlier periods.
-    void add(const PeriodTraffic& next) {
-      *this = {duration_ms / 2 + next.duration_ms, requests / 2 + next.requests,
-               replies / 2 + next.replies, latency_us / 2 + next.latency_us};
+    // Adds the period `next_period`, after halving the weight of the earlier periods.
+    void add(const PeriodTraffic& next_period) {
+      *this = {duration_ms / 2 + next_period.duration_ms,
+               request_count / 2 + next_period.request_count,
+               reply_count / 2 + next_period.reply_count,
+               total_latency_us / 2 + next_period.total_latency_us};
     }
     [[nodiscard]] double requests_per_second() const {
-      return 1000 * requests / std::max(duration_ms, 1.0);
+      return 1000 * request_count / std::max(duration_ms, 1.0);
     }
     [[nodiscard]] bool has_clients() const { return requests_per_second() >= 10; }
     // Returns the mean latency, plus 1 ms as an estimate for the network and the client itself.
     [[nodiscard]] double round_trip_us() const {
-      return 1000 + latency_us / std::max(replies, 1.0);
+      return 1000 + total_latency_us / std::max(reply_count, 1.0);
     }
   };
 
   // Ends the current measurement period, and returns the client traffic during that period.
   [[nodiscard]] PeriodTraffic end_measurement_period(std::uint64_t now_ms,
-                                                     const ClientActivity& at_end) {
+                                                     const ClientActivity& activity_at_end) {
     // The difference is clamped at 0, because CONFIG RESETSTAT resets the counters.
-    const auto increase = [](std::uint64_t from, std::uint64_t to) {
+    const auto counter_delta = [](std::uint64_t from, std::uint64_t to) {
       return static_cast<double>(to - std::min(from, to));
     };
-    const ClientActivity at_start =
-        std::exchange(activity_at_period_begin_, at_end).value_or(at_end);
-    const std::uint64_t began_ms = std::exchange(period_began_at_ms_, now_ms).value_or(now_ms);
-    return {
-        increase(began_ms, now_ms),
-        increase(at_start.requests + std::exchange(migration_log_entry_count_, 0), at_end.requests),
-        increase(at_start.replies, at_end.replies),
-        increase(at_start.latency_us, at_end.latency_us)};
+    const ClientActivity activity_at_start =
+        std::exchange(activity_at_period_begin_, activity_at_end).value_or(activity_at_end);
+    const std::uint64_t began_at_ms = std::exchange(period_began_at_ms_, now_ms).value_or(now_ms);
+    return {counter_delta(began_at_ms, now_ms),
+            counter_delta(
+                activity_at_start.request_count + std::exchange(migration_log_entry_count_, 0),
+                activity_at_end.request_count),
+            counter_delta(activity_at_start.reply_count, activity_at_end.reply_count),
+            counter_delta(activity_at_start.total_latency_us, activity_at_end.total_latency_us)};
   }
 
   // Begins the next measurement period. A normal period is a pause followed by copying. A baseline
@@ -133,9 +137,10 @@ class MoveThrottle {
   // The delay is then 15% of the total.
   [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& last_period,
                                                      std::uint64_t worked_ms) const {
-    const double lost_ms = last_period.duration_ms * (1 - relative_client_speed(last_period));
+    const double client_delay_ms =
+        last_period.duration_ms * (1 - relative_client_speed(last_period));
     const double pause_ms =
-        lost_ms / (1 - kTargetClientSpeedRatio) - static_cast<double>(worked_ms);
+        client_delay_ms / (1 - kTargetClientSpeedRatio) - static_cast<double>(worked_ms);
     return static_cast<std::uint64_t>(std::clamp<double>(pause_ms, 0, kBaselinePauseMs));
   }
 
@@ -149,9 +154,9 @@ class MoveThrottle {
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
     if (now_us < resume_at_us_) return true;
-    const std::uint64_t bytes = std::exchange(bytes_since_rate_check_, 0);
+    const std::uint64_t sent_bytes = std::exchange(bytes_since_rate_check_, 0);
     if (std::exchange(is_paused_by_rate_limit_, false)) return false;
-    resume_at_us_ += std::min(bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
+    resume_at_us_ += std::min(sent_bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
     if (resume_at_us_ + kMaxCatchUpUs < now_us) resume_at_us_ = now_us - kMaxCatchUpUs;
     is_paused_by_rate_limit_ = now_us < resume_at_us_;
     return is_paused_by_rate_limit_;

@@ -71,8 +71,8 @@ class Placement {
   };
   // Changes to the shard map that operators have requested.
   struct OperatorOverrides {
-    std::map<GroupId, NodeId> leaders = {};  // the requested leader of each shard
-    std::vector<NodeId> leaving = {};        // nodes that were asked to leave the cluster
+    std::map<GroupId, NodeId> requested_leaders = {};  // the requested leader of each shard
+    std::vector<NodeId> leaving = {};                  // nodes that were asked to leave the cluster
     bool wants_sql = false;
     // A request to reshard, to move keys, or to cancel the moves.
     std::optional<AdminRequest> key_move_request = {};
@@ -107,15 +107,15 @@ class Placement {
   // Returns the shards that still have `node` as a member, or whose leader may still add `node`.
   // Call this function on the leader of the system group.
   [[nodiscard]] std::vector<GroupId> shards_on_node(NodeId node) const {
-    std::vector<GroupId> found;
+    std::vector<GroupId> shard_ids;
     for (const ShardState& shard : shard_states_) {
       if (shard_map_ && shard_map_entry(shard.id())->is_abandoned) continue;
-      const bool is_gone = shard_map_ && is_member_report_current(shard) &&
-                           !shard.members.has(node) &&
-                           !contains_node(shard_map_entry(shard.id())->replicas, node);
-      if (!is_gone) found.push_back(shard.id());
+      const bool has_node_left = shard_map_ && is_member_report_current(shard) &&
+                                 !shard.members.has(node) &&
+                                 !contains_node(shard_map_entry(shard.id())->replicas, node);
+      if (!has_node_left) shard_ids.push_back(shard.id());
     }
-    return found;
+    return shard_ids;
   }
 
   // ---- on the leader of a shard, every tick
@@ -132,18 +132,19 @@ class Placement {
         is_on_selected_nodes(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
     // Ignore a preferred leader that is not among the shard's planned replicas. That can happen for
     // a shard without keys, whose preferred leader is not kept up to date.
-    NodeId preferred = info != nullptr && contains_node(info->replicas, info->preferred_leader)
-                           ? info->preferred_leader
-                           : self_id();
+    NodeId preferred_node = info != nullptr && contains_node(info->replicas, info->preferred_leader)
+                                ? info->preferred_leader
+                                : self_id();
     if (leader_priorities_.has_unequal_priorities() && replica.raft().is_leader() &&
         !is_self_partially_partitioned()) {
-      preferred = choose_leader_by_priority(replica, preferred);
-      preferred_leader_enforcer_.delay_transfer_to_new_target(replica.group(), preferred,
+      preferred_node = choose_leader_by_priority(replica, preferred_node);
+      preferred_leader_enforcer_.delay_transfer_to_new_target(replica.group(), preferred_node,
                                                               dependencies_.clock.now_ms());
     }
     const bool must_transfer = is_self_partially_partitioned() && replica.raft().is_leader();
-    if (must_transfer) preferred = pick_fully_connected_voter(replica);
-    preferred_leader_enforcer_.tick(replica, preferred, has_no_writes, dependencies_.clock.now_ms(),
+    if (must_transfer) preferred_node = pick_fully_connected_voter(replica);
+    preferred_leader_enforcer_.tick(replica, preferred_node, has_no_writes,
+                                    dependencies_.clock.now_ms(),
                                     info != nullptr ? info->preferred_in : 0, must_transfer);
   }
 
@@ -153,12 +154,13 @@ class Placement {
         !replica.is_transferring_leadership())
       transfer_to_preferred_leader(replica, false);
   }
-  // Returns the node that should lead the group. That is `preferred`, unless an eligible node has a
+  // Returns the node that should lead the group. That is `preferred_node`, unless an eligible node has a
   // higher node.leader_priority.
-  [[nodiscard]] NodeId choose_leader_by_priority(const Replica& replica, NodeId preferred) const;
+  [[nodiscard]] NodeId choose_leader_by_priority(const Replica& replica,
+                                                 NodeId preferred_node) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
   // true on success. Call this function every tick while the shard has no leader.
-  [[nodiscard]] bool try_recover_as_sole_voter(GroupId id);
+  [[nodiscard]] bool try_recover_as_sole_voter(GroupId shard_id);
 
   // ---- moves of keys (node/moves.hpp)
   void on_move_report(const MoveReport& report) {
@@ -167,7 +169,7 @@ class Placement {
     if (report.state != MoveReport::State::kCopying) last_ended_move_report_ = report;
   }
   // Records that both the source and the target shard have finished the key move with this id.
-  void on_move_finished(std::uint64_t move) { last_finished_move_number_ = move; }
+  void on_move_finished(std::uint64_t move_number) { last_finished_move_number_ = move_number; }
 
   // ---- reports
   // Adds the reachable voters and the state of the shards to `own_status`, this node's status report.
@@ -198,8 +200,8 @@ class Placement {
   }
   // Returns whether this node or one of its peers reaches `node`.
   [[nodiscard]] bool can_any_node_reach(NodeId node) const {
-    return std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
-      return dependencies_.can_reach(other.first) && contains_node(other.second, node);
+    return std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& peer_report) {
+      return dependencies_.can_reach(peer_report.first) && contains_node(peer_report.second, node);
     });
   }
   // Returns whether `node` has enough disk space. Returns true unless `node` has reported
@@ -264,7 +266,7 @@ class Placement {
     raft::Position members_position;  // the term and commit index reported with `members`
     // The system group's applied index on the node that leads this shard. The index shows which
     // shard map that leader knows. It is 0 while the shard changes its members.
-    Index leader_system_index;
+    Index leader_system_applied_index;
     ShardUsage usage;
     // Has an entry for each node that reports a replica.
     std::map<NodeId, ReplicaReport> replica_reports;
@@ -279,8 +281,8 @@ class Placement {
     // leader, so that a cluster-wide outage does not cause the shard to be abandoned.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
-    std::uint64_t next_check_at_ms = 0;
-    Index commit_index_at_last_check;
+    std::uint64_t next_reconcile_at_ms = 0;
+    Index commit_index_at_last_reconcile;
   };
 
   [[nodiscard]] static bool contains_node(const std::vector<NodeId>& nodes, NodeId node) {
@@ -305,8 +307,8 @@ class Placement {
   }
   // Returns whether `shard.members` was reported by a leader that knew the current shard map.
   [[nodiscard]] bool is_member_report_current(const ShardState& shard) const {
-    return shard.leader_system_index != Index{} &&
-           shard.leader_system_index >= system_group_applied_index();
+    return shard.leader_system_applied_index != Index{} &&
+           shard.leader_system_applied_index >= system_group_applied_index();
   }
   // Returns whether the shard's Raft members are exactly the replicas in the shard map. Returns
   // false if the last report of the members is outdated.
@@ -336,7 +338,7 @@ class Placement {
   [[nodiscard]] MoveStatus key_move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
-  [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId id,
+  [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId shard_id,
                                                           Index required_index) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   // Returns the shard's leader, term and quorum state according to other nodes' status reports.
@@ -413,13 +415,13 @@ inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
 }
 
 inline std::set<GroupId> Placement::unusable_empty_shards() const {
-  std::set<GroupId> found;
+  std::set<GroupId> unusable_shards;
   for (const ShardState& shard : shard_states_) {
     if (shard_map_entry(shard.id())->is_abandoned ||
         (is_empty_and_leaderless(shard) && reported_leadership(shard).lacks_quorum))
-      found.insert(shard.id());
+      unusable_shards.insert(shard.id());
   }
-  return found;
+  return unusable_shards;
 }
 
 inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& overrides) const {
@@ -435,10 +437,11 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
   }
   place_replicas(map, without_dead_hosts(hosts, map.replication_factor));
   for (GroupInfo& shard : map.shards) {
-    const auto chosen = overrides.leaders.find(shard.id);
-    if (chosen == overrides.leaders.end() || !contains_node(shard.replicas, chosen->second))
+    const auto requested_leader = overrides.requested_leaders.find(shard.id);
+    if (requested_leader == overrides.requested_leaders.end() ||
+        !contains_node(shard.replicas, requested_leader->second))
       continue;
-    shard.preferred_leader = chosen->second;
+    shard.preferred_leader = requested_leader->second;
     shard.preferred_in = next_shard_map_epoch();
   }
   choose_recovery_nodes(map, hosts);
@@ -447,38 +450,40 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
 // Chooses the replicas and the preferred leader of each placed shard. Replicas are rebalanced one
 // at a time, and only while the cluster is stable. Empty shards are not rebalanced.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
-  const std::set<GroupId> owners = key_owning_groups(map);
-  ShardMap with_keys{{}, map.replication_factor};
-  ShardMap without_keys = with_keys;
+  const std::set<GroupId> shards_with_keys = key_owning_groups(map);
+  ShardMap map_with_keys{{}, map.replication_factor};
+  ShardMap map_without_keys = map_with_keys;
   for (const GroupInfo& shard : map.shards) {
     if (shard.is_placed)
-      (owners.contains(shard.id) ? with_keys : without_keys).shards.push_back(shard);
+      (shards_with_keys.contains(shard.id) ? map_with_keys : map_without_keys)
+          .shards.push_back(shard);
   }
-  const auto copy_back = [&](const ShardMap& from) {
-    for (const GroupInfo& shard : from.shards)
+  const auto copy_shards_into_map = [&](const ShardMap& partial_map) {
+    for (const GroupInfo& shard : partial_map.shards)
       *std::ranges::find(map.shards, shard.id, &GroupInfo::id) = shard;
   };
-  for (ShardMap* part : {&with_keys, &without_keys}) {
-    restore_replication_factor(*part, hosts);
-    copy_back(*part);
+  for (ShardMap* partial_map : {&map_with_keys, &map_without_keys}) {
+    restore_replication_factor(*partial_map, hosts);
+    copy_shards_into_map(*partial_map);
   }
   const bool is_stable =
       map == shard_map_ && !has_pending_key_moves(map) &&
       std::ranges::all_of(shard_states_,
-                          [&](auto& each) {
-                            return members_match_shard_map(each) || is_empty_and_leaderless(each);
+                          [&](auto& shard) {
+                            return members_match_shard_map(shard) || is_empty_and_leaderless(shard);
                           }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  const bool has_changed = is_stable ? rebalance_one_replica(with_keys, hosts)
-                                     : !shard_map_ || map.shards != shard_map_->shards ||
-                                           owners != key_owning_groups(*shard_map_);
-  if (has_changed) balance_preferred_leaders(with_keys.shards);
-  for (GroupInfo& shard : with_keys.shards) {
+  const bool has_placement_changed = is_stable
+                                         ? rebalance_one_replica(map_with_keys, hosts)
+                                         : !shard_map_ || map.shards != shard_map_->shards ||
+                                               shards_with_keys != key_owning_groups(*shard_map_);
+  if (has_placement_changed) balance_preferred_leaders(map_with_keys.shards);
+  for (GroupInfo& shard : map_with_keys.shards) {
     if (is_on_selected_nodes(shard.id)) continue;  // set `founders` only for new shards
     for (const NodeId node : shard.replicas)
       shard.founders[node] = dependencies_.membership.record()->members.at(node).incarnation;
   }
-  copy_back(with_keys);
+  copy_shards_into_map(map_with_keys);
 }
 
 // Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`. Those nodes
@@ -486,19 +491,20 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 // keys has no leader, or if fewer than `min_host_count` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t min_host_count) const {
-  const auto is_led_or_empty = [this](const ShardState& shard) {
+  const auto has_leader_or_is_empty = [this](const ShardState& shard) {
     return leader(shard.id()) != NodeId{} || is_empty_and_leaderless(shard);
   };
-  const auto can_replace = [](const auto& host) {
+  const auto can_take_replica = [](const auto& host) {
     return host.second.is_reachable && host.second.has_disk_space;
   };
-  if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shard_states_, is_led_or_empty) ||
-      static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < min_host_count)
+  if (last_reachable_at_ms_.empty() ||
+      !std::ranges::all_of(shard_states_, has_leader_or_is_empty) ||
+      static_cast<std::size_t>(std::ranges::count_if(hosts, can_take_replica)) < min_host_count)
     return hosts;
   ReplicaHosts live_hosts = hosts;
-  for (const auto& [node, at_ms] : last_reachable_at_ms_) {
+  for (const auto& [node, reachable_at_ms] : last_reachable_at_ms_) {
     if (!dependencies_.can_reach(node) &&
-        dependencies_.clock.now_ms() - at_ms >= dependencies_.replace_after_ms)
+        dependencies_.clock.now_ms() - reachable_at_ms >= dependencies_.replace_after_ms)
       live_hosts.erase(node);
   }
   return live_hosts;
@@ -517,26 +523,27 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
                     {}};
   if (!status.is_active) return status;
   const Move move = map.move ? *map.move : move_plans::next_move(map);
-  const auto name = [](GroupId id) { return "shard " + std::to_string(id.value); };
-  status.step =
+  const auto shard_name = [](GroupId id) { return "shard " + std::to_string(id.value); };
+  status.current_step =
       move.decision == Move::Decision::kNone
-          ? "copying " + move.keys.to_string() + " from " + name(move.from) + " to " + name(move.to)
+          ? "copying " + move.keys.to_string() + " from " + shard_name(move.from) + " to " +
+                shard_name(move.to)
           : "deleting the copy of " + move.keys.to_string() + " in " +
-                name(move.decision == Move::Decision::kMoved ? move.from : move.to);
+                shard_name(move.decision == Move::Decision::kMoved ? move.from : move.to);
   if (latest_move_report_.move == move.number) {
     status.sent_bytes = latest_move_report_.sent_bytes;
     status.problem = latest_move_report_.problem;
-    const std::size_t units =
+    const std::size_t moving_unit_count =
         move.decision == Move::Decision::kNone ? move.keys.to_bitset().count() : 0;
-    status.percent +=
-        static_cast<std::uint32_t>(units * latest_move_report_.percent / plan.total_units);
+    status.percent_done += static_cast<std::uint32_t>(
+        moving_unit_count * latest_move_report_.percent / plan.total_units);
   }
   if (status.problem.empty() && last_ended_move_report_.move > plan.number)
     status.problem = last_ended_move_report_.problem;
-  status.percent = std::min(status.percent, 99U);
+  status.percent_done = std::min(status.percent_done, 99U);
   for (const GroupId id : {move.to, move.from, kSystemGroup}) {
     if (replicas_.contains(id) && leader(id) == NodeId{})
-      status.problem = (id == kSystemGroup ? "the cluster" : name(id)) + " has no leader";
+      status.problem = (id == kSystemGroup ? "the cluster" : shard_name(id)) + " has no leader";
   }
   return status;
 }
@@ -552,16 +559,16 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
     const ShardState& shard = shard_state(info.id);
     if (!hosts.contains(info.survivor) || members_match_shard_map(shard)) info.survivor = {};
     if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
-    std::tuple<Index, bool, NodeId> newest;
+    std::tuple<Index, bool, NodeId> newest_replica;
     for (const auto& [node, host] : hosts) {
       if (node != self_id() && !dependencies_.status_of(node)) return;
       const auto replica_report = shard.replica_reports.find(node);
       if (replica_report == shard.replica_reports.end()) continue;
-      newest = std::max(newest, {replica_report->second.commit_index,
-                                 replica_report->second.wants_recovery, node});
+      newest_replica = std::max(newest_replica, {replica_report->second.commit_index,
+                                                 replica_report->second.wants_recovery, node});
     }
-    if (!std::get<bool>(newest)) continue;
-    if (info.survivor == NodeId{}) info.survivor = std::get<NodeId>(newest);
+    if (!std::get<bool>(newest_replica)) continue;
+    if (info.survivor == NodeId{}) info.survivor = std::get<NodeId>(newest_replica);
     for (const NodeId node : map.leaving) {
       const std::uint64_t incarnation =
           dependencies_.membership.record()->members.at(node).incarnation;
@@ -574,8 +581,8 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
 // Makes this node the shard's only voter after the shard has lost its majority. The shard map must
 // first name this node as the survivor and fence the lost nodes. Ignores members that have left the
 // cluster or report no replica, because the local Raft configuration may be stale.
-inline bool Placement::try_recover_as_sole_voter(GroupId id) {
-  ShardState& shard = *shard_states_by_id_.at(id.value);
+inline bool Placement::try_recover_as_sole_voter(GroupId shard_id) {
+  ShardState& shard = *shard_states_by_id_.at(shard_id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
   const Membership& membership = dependencies_.membership;
   shard.wants_recovery = false;
@@ -588,7 +595,7 @@ inline bool Placement::try_recover_as_sole_voter(GroupId id) {
     if (!is_node_leaving(node) || dependencies_.can_reach(node)) return false;
     are_others_fenced = are_others_fenced && membership.is_incarnation_fenced(info.incarnation);
   }
-  shard.wants_recovery = !are_others_fenced || shard_map_entry(id)->survivor != self_id();
+  shard.wants_recovery = !are_others_fenced || shard_map_entry(shard_id)->survivor != self_id();
   if (!shard.wants_recovery) shard.replica->recover_as_sole_voter();
   return !shard.wants_recovery;
 }
@@ -601,49 +608,57 @@ inline void Placement::reconcile_members(Replica& replica) {
   ShardState& shard = *shard_states_by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
-  if (!shard_map_ || !is_leader_with_committed_config(raft) || now_ms < shard.next_check_at_ms)
+  if (!shard_map_ || !is_leader_with_committed_config(raft) || now_ms < shard.next_reconcile_at_ms)
     return;
-  shard.next_check_at_ms = now_ms + kReconcileIntervalMs;
-  const Index required_index = std::exchange(shard.commit_index_at_last_check, raft.commit_index());
-  const std::vector<NodeId>& wanted = shard_map_entry(shard.id())->replicas;
+  shard.next_reconcile_at_ms = now_ms + kReconcileIntervalMs;
+  const Index required_index =
+      std::exchange(shard.commit_index_at_last_reconcile, raft.commit_index());
+  const std::vector<NodeId>& wanted_replicas = shard_map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
-  std::vector<NodeId> added;
-  std::ranges::set_difference(wanted, voters, std::back_inserter(added));
-  if (raft.configuration().learners != added) return (void)replica.change_members(voters, added);
-  if (voters == wanted) return;
-  std::vector<NodeId> ready = members_ready_to_vote(raft, shard.id(), required_index);
-  std::erase_if(ready, [&](NodeId node) { return !contains_node(wanted, node); });
-  if (!std::ranges::includes(ready, added) || ready.size() < raft::majority_of(wanted.size()))
+  std::vector<NodeId> joining_nodes;
+  std::ranges::set_difference(wanted_replicas, voters, std::back_inserter(joining_nodes));
+  if (raft.configuration().learners != joining_nodes)
+    return (void)replica.change_members(voters, joining_nodes);
+  if (voters == wanted_replicas) return;
+  std::vector<NodeId> ready_members = members_ready_to_vote(raft, shard.id(), required_index);
+  std::erase_if(ready_members, [&](NodeId node) { return !contains_node(wanted_replicas, node); });
+  if (!std::ranges::includes(ready_members, joining_nodes) ||
+      ready_members.size() < raft::majority_of(wanted_replicas.size()))
     return;
-  if (contains_node(wanted, self_id())) return (void)replica.change_members(wanted, {});
-  const auto successor = std::ranges::find_first_of(ready, voters);
-  if (successor != ready.end()) {
+  if (contains_node(wanted_replicas, self_id()))
+    return (void)replica.change_members(wanted_replicas, {});
+  const auto successor = std::ranges::find_first_of(ready_members, voters);
+  if (successor != ready_members.end()) {
     replica.request_leadership_transfer(*successor);
-    shard.next_check_at_ms = now_ms + kLeaderTransferRetryIntervalMs;
+    shard.next_reconcile_at_ms = now_ms + kLeaderTransferRetryIntervalMs;
     return;
   }
-  voters.insert(voters.end(), added.begin(), added.end());
+  voters.insert(voters.end(), joining_nodes.begin(), joining_nodes.end());
   (void)replica.change_members(voters, {});
 }
 
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
 // shards are distributed among them. For a Raft group that runs on every node, the first of the
 // tied nodes is chosen.
-inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeId preferred) const {
-  std::vector<NodeId> nodes = replica.is_on_selected_nodes()
-                                  ? shard_map_entry(replica.group())->replicas
-                                  : cluster_voters();
-  std::erase_if(nodes, [&](NodeId node) {
+inline NodeId Placement::choose_leader_by_priority(const Replica& replica,
+                                                   NodeId preferred_node) const {
+  std::vector<NodeId> candidates = replica.is_on_selected_nodes()
+                                       ? shard_map_entry(replica.group())->replicas
+                                       : cluster_voters();
+  std::erase_if(candidates, [&](NodeId node) {
     return node != self_id() &&
            (!dependencies_.can_reach(node) || !replica.can_become_leader(node));
   });
-  const std::vector<NodeId> best = leader_priorities_.highest_priority_nodes(std::move(nodes));
-  if (best.empty() || contains_node(best, preferred) ||
-      std::min(leader_priorities_.priority_of(preferred),
+  const std::vector<NodeId> top_priority_nodes =
+      leader_priorities_.highest_priority_nodes(std::move(candidates));
+  if (top_priority_nodes.empty() || contains_node(top_priority_nodes, preferred_node) ||
+      std::min(leader_priorities_.priority_of(preferred_node),
                leader_priorities_.priority_of(self_id())) >=
-          leader_priorities_.priority_of(best.front()))
-    return preferred;
-  return best[replica.is_on_selected_nodes() ? replica.group().value % best.size() : 0];
+          leader_priorities_.priority_of(top_priority_nodes.front()))
+    return preferred_node;
+  return top_priority_nodes[replica.is_on_selected_nodes()
+                                ? replica.group().value % top_priority_nodes.size()
+                                : 0];
 }
 
 // Returns a voter that is not partially partitioned, or this node if there is none. The choice
@@ -670,9 +685,10 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
 // the index `required_index`. The member must also have applied the shard's configuration and the system
 // group's log.
-inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft, GroupId id,
+inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft,
+                                                            GroupId shard_id,
                                                             Index required_index) const {
-  std::vector<NodeId> ready = {self_id()};
+  std::vector<NodeId> ready_members = {self_id()};
   for (const raft::PeerStatus& peer : raft.peers()) {
     const std::optional<NodeStatus> status = dependencies_.status_of(peer.id);
     if (!status || !peer.reachable || peer.match_index < required_index) continue;
@@ -681,13 +697,13 @@ inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& ra
       return found != status->groups.end() && found->applied_index >= index &&
              !found->lacks_replica && !found->has_forgotten;
     };
-    if (has_applied(id, raft.configuration_index()) &&
+    if (has_applied(shard_id, raft.configuration_index()) &&
         has_applied(kSystemGroup, system_group_applied_index())) {
-      ready.push_back(peer.id);
+      ready_members.push_back(peer.id);
     }
   }
-  std::ranges::sort(ready);
-  return ready;
+  std::ranges::sort(ready_members);
+  return ready_members;
 }
 
 // ---- Reports ------------------------------------------------------------------------------------
@@ -710,8 +726,9 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   if (status.move) on_move_report(*status.move);
   reachable_nodes_by_peer_[from] = status.reached;
   leader_priorities_.on_peer_status(from, status);
-  const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
-  if (system == status.groups.end()) return;
+  const auto system_group_status =
+      std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
+  if (system_group_status == status.groups.end()) return;
   for (ShardState& shard : shard_states_) {
     const auto group = std::ranges::find(status.groups, shard.id(), &GroupStatus::group);
     if (group == status.groups.end()) continue;
@@ -730,7 +747,8 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
     shard.usage = group->usage.value_or(shard.usage);
     const raft::Position position{group->term, group->commit_index};
     if (position < shard.members_position) continue;
-    shard.leader_system_index = group->members ? system->applied_index : Index{};
+    shard.leader_system_applied_index =
+        group->members ? system_group_status->applied_index : Index{};
     if (!group->members) continue;
     shard.members = *group->members;
     shard.members_position = position;
@@ -742,11 +760,11 @@ inline bool Placement::poll_own_status_changed() {
   std::vector<std::uint64_t> fingerprint = {system_group_applied_index().value};
   for (const ShardState& shard : shard_states_) {
     const raft::Raft& raft = shard.replica->raft();
-    const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
+    const bool has_applied_configuration = raft.last_applied() >= raft.configuration_index();
     fingerprint.insert(
         fingerprint.end(),
         {local_replica_generation(shard.id()), is_leader_with_committed_config(raft) ? 1U : 0U,
-         has_applied_members ? raft.configuration_index().value : 0});
+         has_applied_configuration ? raft.configuration_index().value : 0});
   }
   return std::exchange(last_status_fingerprint_, fingerprint) != fingerprint;
 }
@@ -755,13 +773,13 @@ inline bool Placement::poll_own_status_changed() {
 // reachable only after its status report has arrived, because a link may work in just one
 // direction.
 inline void Placement::detect_partial_partition() {
-  const auto is_reporting = [this](NodeId node) {
+  const auto is_reachable_and_reporting = [this](NodeId node) {
     return dependencies_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
   };
   const bool has_broken_link =
-      std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
-        return other.first != self_id() && is_reporting(other.first) &&
-               !std::ranges::all_of(other.second, is_reporting);
+      std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& peer_report) {
+        return peer_report.first != self_id() && is_reachable_and_reporting(peer_report.first) &&
+               !std::ranges::all_of(peer_report.second, is_reachable_and_reporting);
       });
   partitioned_since_ms_ =
       has_broken_link ? std::optional(partitioned_since_ms_.value_or(dependencies_.clock.now_ms()))
@@ -777,7 +795,7 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
   }
   detect_partial_partition();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
-  std::vector<GroupId> changed;
+  std::vector<GroupId> changed_shards;
   for (ShardState& shard : shard_states_) {
     const raft::Raft& raft = shard.replica->raft();
     if (leader(shard.id()) != NodeId{} || leader(kSystemGroup) == NodeId{})
@@ -797,9 +815,9 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
     if (has_replica) ++shard.replica_generation;
     shard.has_replica = has_replica;
     shard.remote_leadership = remote_leadership;
-    changed.push_back(shard.id());
+    changed_shards.push_back(shard.id());
   }
-  return changed;
+  return changed_shards;
 }
 
 inline Leadership Placement::reported_leadership(const ShardState& shard) const {

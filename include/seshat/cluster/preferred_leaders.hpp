@@ -44,25 +44,26 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
 }
 
 // Takes one shard away from the node `path.back()`, by giving the shard another preferred leader.
-// The node that gains a shard must have had at most `max_count` shards. A chain of moves may be
+// The node that gains a shard must have had at most `max_shard_count` shards. A chain of moves may be
 // needed: A passes one shard to B, and B passes another to C (an augmenting path). `path` lists the
 // nodes that were already tried. Returns true on success.
 inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
-                                          std::ptrdiff_t max_count) {
-  const NodeId from = path.back();
+                                          std::ptrdiff_t max_shard_count) {
+  const NodeId old_leader = path.back();
   for (GroupInfo& shard : shards) {
-    if (shard.preferred_leader != from) continue;
-    const NodeId to = node_preferred_by_fewest_shards(shards, shard.replicas);
-    if (count_shards_preferring(shards, to) > max_count) continue;
-    shard.preferred_leader = to;
+    if (shard.preferred_leader != old_leader) continue;
+    const NodeId new_leader = node_preferred_by_fewest_shards(shards, shard.replicas);
+    if (count_shards_preferring(shards, new_leader) > max_shard_count) continue;
+    shard.preferred_leader = new_leader;
     return true;
   }
   for (GroupInfo& shard : shards) {
-    for (const NodeId to : shard.replicas) {
-      if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
-      path.push_back(to);  // never popped, so that each node is tried only once
-      if (!try_reassign_preferred_leader(shards, path, max_count)) continue;
-      shard.preferred_leader = to;
+    for (const NodeId new_leader : shard.replicas) {
+      if (shard.preferred_leader != old_leader || std::ranges::count(path, new_leader) != 0)
+        continue;
+      path.push_back(new_leader);  // never popped, so that each node is tried only once
+      if (!try_reassign_preferred_leader(shards, path, max_shard_count)) continue;
+      shard.preferred_leader = new_leader;
       return true;
     }
   }
@@ -76,23 +77,24 @@ inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::v
 // placement allows. Each shard must have at least one replica.
 inline void balance_preferred_leaders(std::vector<GroupInfo>& shards) {
   for (GroupInfo& shard : shards) {
-    const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
-    if (!has_replica)
+    const bool is_preferred_among_replicas =
+        std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
+    if (!is_preferred_among_replicas)
       shard.preferred_leader =
           leaders_detail::node_preferred_by_fewest_shards(shards, shard.replicas);
   }
-  std::vector<NodeId> nodes(shards.size());
-  const auto try_offload = [&](NodeId node) {
+  std::vector<NodeId> preferred_leaders(shards.size());
+  const auto try_offload_one_shard = [&](NodeId node) {
     std::vector<NodeId> path = {node};
     return leaders_detail::try_reassign_preferred_leader(
         shards, path, leaders_detail::count_shards_preferring(shards, node) - 2);
   };
   do {
-    std::ranges::transform(shards, nodes.begin(), &GroupInfo::preferred_leader);
-    std::ranges::stable_sort(nodes, {}, [&](NodeId node) {
+    std::ranges::transform(shards, preferred_leaders.begin(), &GroupInfo::preferred_leader);
+    std::ranges::stable_sort(preferred_leaders, {}, [&](NodeId node) {
       return -leaders_detail::count_shards_preferring(shards, node);
     });
-  } while (std::ranges::any_of(nodes, try_offload));
+  } while (std::ranges::any_of(preferred_leaders, try_offload_one_shard));
 }
 
 // Tracks the setting node.leader_priority of every node, as given in the nodes' status reports.
@@ -104,9 +106,10 @@ class LeaderPriorities {
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
     priorities_by_node_[node] = {
         status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority, can_lead};
-    has_unequal_priorities_ = std::ranges::any_of(priorities_by_node_, [&](const auto& other) {
-      return other.second.priority != priority_of(node);
-    });
+    has_unequal_priorities_ =
+        std::ranges::any_of(priorities_by_node_, [&](const auto& node_and_priority) {
+          return node_and_priority.second.priority != priority_of(node);
+        });
   }
   [[nodiscard]] bool has_unequal_priorities() const { return has_unequal_priorities_; }
   // Returns the leader priority of `node`, or the default if it has reported none.
@@ -119,9 +122,10 @@ class LeaderPriorities {
     std::erase_if(candidates, [this](NodeId node) {
       return !priorities_by_node_.contains(node) || !priorities_by_node_.at(node).can_lead;
     });
-    std::uint32_t highest = 0;
-    for (const NodeId node : candidates) highest = std::max(highest, priority_of(node));
-    std::erase_if(candidates, [&](NodeId node) { return priority_of(node) < highest; });
+    std::uint32_t highest_priority = 0;
+    for (const NodeId node : candidates)
+      highest_priority = std::max(highest_priority, priority_of(node));
+    std::erase_if(candidates, [&](NodeId node) { return priority_of(node) < highest_priority; });
     return candidates;
   }
 
@@ -150,23 +154,24 @@ class PreferredLeaderEnforcer {
 
   // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each
   // shard. `has_no_writes` means that no client has written to the shard, so a transfer disturbs
-  // nobody. `preferred_in` is the shard map epoch in which an operator last chose the leader.
+  // nobody. `preference_epoch` is the shard map epoch in which an operator last chose the leader.
   // `is_urgent` skips the waiting period, as an operator's request does.
   void tick(Replica& replica, NodeId preferred_node, bool has_no_writes, std::uint64_t now_ms,
-            std::uint64_t preferred_in = 0, bool is_urgent = false) {
+            std::uint64_t preference_epoch = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
       transfers_.erase(replica.group());
       return;
     }
     TransferState& transfer =
-        transfers_.try_emplace(replica.group(), TransferState{preferred_node, preferred_in, now_ms})
+        transfers_
+            .try_emplace(replica.group(), TransferState{preferred_node, preference_epoch, now_ms})
             .first->second;
     if (std::exchange(transfer.preferred_node, preferred_node) != preferred_node)
       transfer.has_preference_changed = true;
-    if (std::exchange(transfer.preference_epoch, preferred_in) != preferred_in || is_urgent)
-      transfer.is_requested = true;
-    if (preferred_node == raft.id()) transfer.is_requested = false;
+    if (std::exchange(transfer.preference_epoch, preference_epoch) != preference_epoch || is_urgent)
+      transfer.is_urgent_or_requested = true;
+    if (preferred_node == raft.id()) transfer.is_urgent_or_requested = false;
     if (preferred_node == raft.id() || raft.transferring() || now_ms < transfer.next_check_at_ms)
       return;
     transfer.next_check_at_ms = now_ms + kCheckIntervalMs;
@@ -174,12 +179,13 @@ class PreferredLeaderEnforcer {
       transfer.healthy_since_ms = now_ms;
       return;
     }
-    const bool is_due = has_no_writes || transfer.is_requested || transfer.has_preference_changed ||
-                        now_ms - transfer.healthy_since_ms >= kMinHealthyBeforeTransferMs;
-    if (!is_due) return;
+    const bool is_transfer_due = has_no_writes || transfer.is_urgent_or_requested ||
+                                 transfer.has_preference_changed ||
+                                 now_ms - transfer.healthy_since_ms >= kMinHealthyBeforeTransferMs;
+    if (!is_transfer_due) return;
     replica.request_leadership_transfer(preferred_node);
     // Delay the next attempt, in case this transfer fails.
-    transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyBeforeTransferMs};
+    transfer = {preferred_node, preference_epoch, now_ms, now_ms + kMinHealthyBeforeTransferMs};
   }
   // Makes a newly preferred node wait kMinHealthyBeforeTransferMs before it gets the leadership.
   // Call this function before tick() if `preferred_node` was chosen by its priority. Such a node
@@ -205,7 +211,7 @@ class PreferredLeaderEnforcer {
     std::uint64_t next_check_at_ms = 0;
     // The preferred node has changed since the last transfer attempt.
     bool has_preference_changed = false;
-    bool is_requested = false;  // the transfer is urgent, or an operator has requested it
+    bool is_urgent_or_requested = false;  // the transfer is urgent, or an operator has requested it
     // The preferred node counts as caught up when it has applied this log index. The value trails
     // the commit index: it advances to `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};
@@ -229,7 +235,7 @@ class PreferredLeaderEnforcer {
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
     const std::optional<NodeStatus> status = lookup_node_status_(transfer.preferred_node);
     if (!status || status->is_stopping || status->disk_low || status->has_cut_link) return false;
-    if (status->disk_has_stalled && !transfer.is_requested) return false;
+    if (status->disk_has_stalled && !transfer.is_urgent_or_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
     return group != status->groups.end() && !group->has_forgotten && !group->restoring &&
            group->applied_index >= *transfer.required_index &&

@@ -104,11 +104,11 @@ class PubSubRelay {
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Delivers a Pub/Sub message from the log entry `entry` to this node's subscribers. `predecessor` is
+  // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers. `predecessor` is
   // the id of its predecessor, which must be delivered first.
-  void deliver_message_from_log(GroupId group, Index entry, PubSubMessageId predecessor,
+  void deliver_message_from_log(GroupId group, Index entry_index, PubSubMessageId predecessor,
                                 bool is_sharded, std::string_view channel, std::string_view text) {
-    const PubSubMessageId id{script_publisher_id(group), entry.value};
+    const PubSubMessageId id{script_publisher_id(group), entry_index.value};
     if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
     if (predecessor.source != self_id_ && !host_.is_connected(predecessor.source)) predecessor = {};
     if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, text)) {
@@ -130,12 +130,14 @@ class PubSubRelay {
   [[nodiscard]] PubSubMessageId last_sent_message_id() const {
     return message_id_if_recent(last_sent_message_);
   }
-  // Records that the script at log index `entry` has published Pub/Sub messages, so that this
+  // Records that the script at log index `entry_index` has published Pub/Sub messages, so that this
   // node's later messages are delivered after them. Call it when a local client gets the script's
   // reply.
-  void on_script_published(GroupId group, Index entry) {
-    SentMessage& last = last_script_messages_[group];
-    last = {{script_publisher_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
+  void on_script_published(GroupId group, Index entry_index) {
+    SentMessage& last_message = last_script_messages_[group];
+    last_message = {
+        {script_publisher_id(group), std::max(entry_index.value, last_message.id.number)},
+        clock_.now_ms()};
     last_script_message_group_ = group;
   }
 
@@ -152,9 +154,10 @@ class PubSubRelay {
   // try_resume_all_peers().
   [[nodiscard]] bool poll_all_peers_resumed() {
     if (!is_waiting_for_peers_to_resume_) return false;
-    is_waiting_for_peers_to_resume_ = std::ranges::any_of(
-        peers_asked_to_pause_,
-        [&](const auto& each) { return is_resume_pending(each.first, each.second); });
+    is_waiting_for_peers_to_resume_ =
+        std::ranges::any_of(peers_asked_to_pause_, [&](const auto& paused_peer) {
+          return is_resume_pending(paused_peer.first, paused_peer.second);
+        });
     return !is_waiting_for_peers_to_resume_;
   }
 
@@ -192,7 +195,7 @@ class PubSubRelay {
   // The id of a Pub/Sub message, and when it was published.
   struct SentMessage {
     PubSubMessageId id;
-    std::uint64_t at_ms = 0;
+    std::uint64_t sent_at_ms = 0;
   };
 
   // A request in flight to all peers. It ends when all have answered, or at `deadline_ms`.
@@ -210,8 +213,8 @@ class PubSubRelay {
   // name an old one as its predecessor. A recently started node has never received the old message,
   // and would wait for it in vain.
   [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
-    return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
-                                                                           : PubSubMessageId{};
+    return clock_.now_ms() < sent.sent_at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
+                                                                                : PubSubMessageId{};
   }
   // Returns whether this node must still wait for `node` to resume sending Pub/Sub messages.
   [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused) const {
@@ -233,11 +236,11 @@ class PubSubRelay {
   void request_pause_if_flooded(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_message_and_detect_flood(now_ms)) return;
-    const auto [position, is_new] = peers_asked_to_pause_.try_emplace(node);
+    const auto [paused_peer, is_new] = peers_asked_to_pause_.try_emplace(node);
     // Do not repeat the pause request at once: messages in flight keep arriving for a moment.
-    if (!is_new && now_ms < position->second.last_request_at_ms + kPauseResumeRetryIntervalMs)
+    if (!is_new && now_ms < paused_peer->second.last_request_at_ms + kPauseResumeRetryIntervalMs)
       return;
-    position->second = {now_ms};
+    paused_peer->second = {now_ms};
     host_.send_pubsub_message(node, {PubSubMessageKind::kPause});
   }
   // Counts a message that arrived while this node had no subscribers. Returns whether the sender
@@ -253,23 +256,23 @@ class PubSubRelay {
   }
   // Handles a peer's Pub/Sub message, or a control message such as a pause or a subscriber count.
   void handle_message(NodeId from, Published& message);
-  void handle_query_reply(NodeId node, std::uint64_t number, std::string answer) {
-    const auto request = pending_queries_.find(number);
-    if (request == pending_queries_.end() || request->second.awaited_peers.erase(node) == 0) return;
-    request->second.answers.push_back(std::move(answer));
-    finish_answered_or_late_queries(number);
+  void handle_query_reply(NodeId node, std::uint64_t query_number, std::string answer) {
+    const auto query = pending_queries_.find(query_number);
+    if (query == pending_queries_.end() || query->second.awaited_peers.erase(node) == 0) return;
+    query->second.answers.push_back(std::move(answer));
+    finish_answered_or_late_queries(query_number);
   }
   // Completes the queries that have all their answers or have timed out. Skips queries numbered
-  // below `number`. The `done` callbacks may call query_peer_subscriber_counts().
-  void finish_answered_or_late_queries(std::uint64_t number = 0) {
-    for (auto each = pending_queries_.lower_bound(number); each != pending_queries_.end();) {
-      number = each->first;
-      if (each->second.awaited_peers.empty() || clock_.now_ms() >= each->second.deadline_ms) {
-        const PeerQuery query = std::move(each->second);
-        pending_queries_.erase(each);
+  // below `query_number`. The `done` callbacks may call query_peer_subscriber_counts().
+  void finish_answered_or_late_queries(std::uint64_t query_number = 0) {
+    for (auto it = pending_queries_.lower_bound(query_number); it != pending_queries_.end();) {
+      query_number = it->first;
+      if (it->second.awaited_peers.empty() || clock_.now_ms() >= it->second.deadline_ms) {
+        const PeerQuery query = std::move(it->second);
+        pending_queries_.erase(it);
         query.done(query.answers);
       }
-      each = pending_queries_.upper_bound(number);
+      it = pending_queries_.upper_bound(query_number);
     }
   }
 
@@ -327,16 +330,16 @@ inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view chan
 
 inline void PubSubRelay::query_peer_subscriber_counts(const std::string& request,
                                                       std::function<void(const Answers&)> done) {
-  const std::uint64_t number = ++last_request_number_;
-  PeerQuery& pending = pending_queries_[number];
-  pending.deadline_ms = clock_.now_ms() + kQueryTimeoutMs;
-  pending.done = std::move(done);
+  const std::uint64_t query_number = ++last_request_number_;
+  PeerQuery& query = pending_queries_[query_number];
+  query.deadline_ms = clock_.now_ms() + kQueryTimeoutMs;
+  query.done = std::move(done);
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
-    pending.awaited_peers.insert(node);
-    host_.send_pubsub_message(node, {PubSubMessageKind::kCountRequest, number, 0, request});
+    query.awaited_peers.insert(node);
+    host_.send_pubsub_message(node, {PubSubMessageKind::kCountRequest, query_number, 0, request});
   }
-  finish_answered_or_late_queries(number);
+  finish_answered_or_late_queries(query_number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
@@ -386,13 +389,13 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
 
 inline bool PubSubRelay::try_resume_all_peers() {
   had_subscribers_at_ms_ = clock_.now_ms();
-  bool is_waiting = false;
+  bool is_any_resume_pending = false;
   for (auto& [node, paused] : peers_asked_to_pause_) {
     if (paused.resume_request_number == 0) send_resume_request(node, paused);
-    is_waiting = is_waiting || is_resume_pending(node, paused);
+    is_any_resume_pending = is_any_resume_pending || is_resume_pending(node, paused);
   }
-  is_waiting_for_peers_to_resume_ = is_waiting_for_peers_to_resume_ || is_waiting;
-  return !is_waiting;
+  is_waiting_for_peers_to_resume_ = is_waiting_for_peers_to_resume_ || is_any_resume_pending;
+  return !is_any_resume_pending;
 }
 
 // Handles timeouts. Also repeats unanswered resume requests, which may have been lost.
@@ -402,9 +405,9 @@ inline void PubSubRelay::tick() {
   reorder_buffer_.deliver_ready_messages();
   if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
   for (auto& [node, paused] : peers_asked_to_pause_) {
-    const bool is_due = paused.resume_request_number != 0 &&
-                        now_ms >= paused.last_request_at_ms + kPauseResumeRetryIntervalMs;
-    if (is_due && host_.is_connected(node)) send_resume_request(node, paused);
+    const bool is_retry_due = paused.resume_request_number != 0 &&
+                              now_ms >= paused.last_request_at_ms + kPauseResumeRetryIntervalMs;
+    if (is_retry_due && host_.is_connected(node)) send_resume_request(node, paused);
   }
 }
 
@@ -414,7 +417,7 @@ inline void PubSubRelay::on_peer_down(NodeId peer) {
   deliver_received_messages();  // must run before the peer's state is erased
   reorder_buffer_.flush_and_forget_node(peer);
   peers_that_requested_pause_.erase(peer);
-  for (auto& [number, request] : pending_queries_) request.awaited_peers.erase(peer);
+  for (auto& [number, query] : pending_queries_) query.awaited_peers.erase(peer);
   finish_answered_or_late_queries();
 }
 

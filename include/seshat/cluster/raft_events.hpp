@@ -97,8 +97,10 @@ class RaftListener {
   // message.
   virtual void before_message_sent(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
-  // trace only if the request takes at least `min_us`. A call of end_forwarded_trace() must follow.
-  [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_us*/) { return {}; }
+  // trace only if the request takes at least `min_duration_us`. A call of end_forwarded_trace() must follow.
+  [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_duration_us*/) {
+    return {};
+  }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
   [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*request*/,
                                                                    GroupId /*group*/,

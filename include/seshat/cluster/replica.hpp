@@ -65,20 +65,21 @@ class Replica {
 
   // ---- clients
   // Appends `data` to the log and returns the entry's index. To see this write, a read must pass
-  // that index as `after`. If the proposal is refused, calls waiter.on_failed() and returns 0.
+  // that index as `last_write_index`. If the proposal is refused, calls waiter.on_failed() and returns 0.
   Index propose(std::string data, Waiter& waiter);
-  // Returns whether a linearizable read may access the state machine now. `after` is the index of
+  // Returns whether a linearizable read may access the state machine now. `last_write_index` is the index of
   // the caller's last write, which the read must see. The function reads the clock on every call,
   // because a cached time could make an expired lease look valid after the process was paused.
-  [[nodiscard]] bool can_read_now(Index after) {
+  [[nodiscard]] bool can_read_now(Index last_write_index) {
     if (has_disk_failed_) return false;
-    const auto index = raft_.lease_read(dependencies_.clock.now_ms());
-    return index && raft_.last_applied() >= std::max(*index, clamp_to_last_log_index(after));
+    const auto read_index = raft_.lease_read(dependencies_.clock.now_ms());
+    return read_index &&
+           raft_.last_applied() >= std::max(*read_index, clamp_to_last_log_index(last_write_index));
   }
   // Starts a linearizable read on the leader. Calls waiter.on_read_allowed() once leadership is
-  // confirmed, and the log is applied up to the read index and `after`. Otherwise calls
+  // confirmed, and the log is applied up to the read index and `last_write_index`. Otherwise calls
   // waiter.on_failed().
-  void start_linearizable_read(Index after, Waiter& waiter);
+  void start_linearizable_read(Index last_write_index, Waiter& waiter);
   // Calls waiter.on_read_allowed() as soon as this replica has applied all entries up to `index`. A
   // follower serves reads this way, after getting `index` from the leader.
   void notify_reader_when_applied(Index index, Waiter& waiter);
@@ -100,30 +101,31 @@ class Replica {
     raft_.unreachable(dependencies_.clock.now_ms(), peer);
     report_raft_state();
   }
-  void transfer_leadership_now(NodeId to = {}) {
-    raft_.transfer_leadership(dependencies_.clock.now_ms(), to);
+  void transfer_leadership_now(NodeId target = {}) {
+    raft_.transfer_leadership(dependencies_.clock.now_ms(), target);
   }
-  // Starts a graceful leadership transfer to `to`, which clients should not notice. If
+  // Starts a graceful leadership transfer to `target`, which clients should not notice. If
   // LeaderTransferHooks are set, passes the request to them instead.
-  void request_leadership_transfer(NodeId to) {
-    if (leader_transfer_hooks_.request) return leader_transfer_hooks_.request(to);
-    raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
+  void request_leadership_transfer(NodeId target) {
+    if (leader_transfer_hooks_.request_transfer)
+      return leader_transfer_hooks_.request_transfer(target);
+    raft_.transfer_leadership(dependencies_.clock.now_ms(), target, true);
   }
   // Callbacks with which the Replica's owner prepares for a leadership transfer.
-  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership_now()
+  // request_leadership_transfer() calls `request_transfer`, and the owner calls transfer_leadership_now()
   // when it is ready.
   struct LeaderTransferHooks {
     // Requests a leadership transfer to the given node. Node id 0 leaves the choice to the
     // callback.
-    std::function<void(NodeId)> request;
-    std::function<bool()> is_requested;
+    std::function<void(NodeId)> request_transfer;
+    std::function<bool()> is_transfer_requested;
     std::function<bool(NodeId)> can_take_over;
   };
   void set_leader_transfer_hooks(LeaderTransferHooks hooks) {
     leader_transfer_hooks_ = std::move(hooks);
   }
   [[nodiscard]] bool has_leader_transfer_hooks() const {
-    return leader_transfer_hooks_.request != nullptr;
+    return leader_transfer_hooks_.request_transfer != nullptr;
   }
   // Returns whether `node` is ready to become the group's leader. Always true if no
   // LeaderTransferHooks are set.
@@ -133,7 +135,7 @@ class Replica {
   // Returns whether a leadership transfer is running or has been requested.
   [[nodiscard]] bool is_transferring_leadership() const {
     return raft_.transferring() ||
-           (has_leader_transfer_hooks() && leader_transfer_hooks_.is_requested());
+           (has_leader_transfer_hooks() && leader_transfer_hooks_.is_transfer_requested());
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
@@ -148,7 +150,7 @@ class Replica {
     raft_.synced(dependencies_.clock.now_ms(), write_id);
     report_raft_state();
   }
-  void on_applied(Index last, const std::vector<Outcome>& outcomes);
+  void on_applied(Index last_applied_index, const std::vector<Outcome>& outcomes);
   void on_entries_fetched(NodeId peer, Term prev_log_term, std::vector<raft::Entry> entries) {
     raft_.fetched(dependencies_.clock.now_ms(), peer, prev_log_term, std::move(entries));
   }
@@ -209,10 +211,10 @@ class Replica {
   // ---- state
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
-  // Gives this group's log an equal share, 1/`share_count`, of the memory limits in `total`.
-  void set_log_memory_share(const raft::Config& total, std::size_t share_count) {
-    raft_.limit_log(total.max_log_memory_size_bytes / share_count,
-                    total.applied_tail_size_bytes / share_count);
+  // Gives this group's log an equal share, 1/`share_count`, of the memory limits in `total_limits`.
+  void set_log_memory_share(const raft::Config& total_limits, std::size_t share_count) {
+    raft_.limit_log(total_limits.max_log_memory_size_bytes / share_count,
+                    total_limits.applied_tail_size_bytes / share_count);
   }
   [[nodiscard]] bool has_lease() const { return raft_.has_lease(dependencies_.clock.now_ms()); }
   // Returns whether a majority seems unreachable. Either this node has stepped down for that
@@ -250,7 +252,7 @@ class Replica {
   // A client's read that waits until this replica can serve it.
   struct PendingRead {
     std::uint64_t deadline_ms;
-    Index after;  // the index of the client's last write, which the read must see
+    Index last_write_index;  // the index of the client's last write, which the read must see
     Waiter* waiter;
     // The index that must be applied before the read runs; unset until leadership is confirmed.
     std::optional<Index> awaited_index = {};
@@ -260,12 +262,12 @@ class Replica {
     return dependencies_.listener != nullptr && dependencies_.listener->is_listening;
   }
   // Reports an event to the listener. Call it only if has_active_listener().
-  void report_event(RaftEvent::Kind kind, Index first, Index last,
+  void report_event(RaftEvent::Kind kind, Index first_index, Index last_index,
                     std::uint64_t write_id = 0) const {
-    dependencies_.listener->on_raft_event({kind, group_, first, last, write_id});
+    dependencies_.listener->on_raft_event({kind, group_, first_index, last_index, write_id});
   }
-  void report_event(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
-    dependencies_.listener->on_request_event({kind, read.trace_handle().id, group_, round});
+  void report_event(RequestEvent::Kind kind, const Waiter& waiter, std::uint64_t round = 0) const {
+    dependencies_.listener->on_request_event({kind, waiter.trace_handle().id, group_, round});
   }
   // Tells the listener about the messages, the log write and the committed entries in `ready`.
   void report_raft_output(raft::Ready& ready) const {
@@ -289,11 +291,11 @@ class Replica {
     if (has_disk_failed_) return Refusal::kDiskFailed;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  // Returns `after`, but at most the last log index. `after` is the index of a write that a read
+  // Returns `last_write_index`, but at most the last log index. `last_write_index` is the index of a write that a read
   // waits for. A new leader may have removed that write from the log. Without this limit, the read
   // could then wait forever.
-  [[nodiscard]] Index clamp_to_last_log_index(Index after) const {
-    return std::min(after, raft_.log().last_index());
+  [[nodiscard]] Index clamp_to_last_log_index(Index last_write_index) const {
+    return std::min(last_write_index, raft_.log().last_index());
   }
   // Makes the read `read_id` wait until the log is applied up to `index`.
   void defer_read_until_applied(std::uint64_t read_id, Index index) {
@@ -311,12 +313,12 @@ class Replica {
   // Returns those log entries for which a client is still awaiting a reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited;
-    awaited.from =
+    awaited.first_index =
         pending_proposals_.empty() ? entries.back().index + 1 : pending_proposals_.front().index;
     for (const Proposal& proposal : pending_proposals_) {
       if (proposal.index > entries.back().index) break;
       const bool is_awaited = proposal.waiter != nullptr && proposal.waiter->wants_reply();
-      if (!is_awaited) awaited.except.push_back(proposal.index);
+      if (!is_awaited) awaited.skipped_indexes.push_back(proposal.index);
     }
     return awaited;
   }
@@ -337,10 +339,10 @@ class Replica {
   void fail_timed_out_requests();
   // Fails a proposal. The failure is counted in the statistics, unless the client is merely
   // redirected to the leader.
-  void fail_proposal(Waiter& proposal, Refusal refusal) {
+  void fail_proposal(Waiter& waiter, Refusal refusal) {
     const bool is_redirect = refusal == Refusal::kNotLeader && raft_.leader() != NodeId{};
     if (!is_redirect) ++failed_proposal_count_;
-    proposal.on_failed(refusal);
+    waiter.on_failed(refusal);
   }
   // Fails all waiting requests at once, for example when leadership is lost.
   void fail_all_waiting_requests() { fail_all_waiting_requests(current_refusal_reason()); }
@@ -357,11 +359,11 @@ class Replica {
   // if the node was elected, accepted a proposal and was deposed, all since that call. Another
   // leader's entry may then have replaced the proposal.
   [[nodiscard]] bool has_lost_leadership() const {
-    const bool leading = raft_.is_leader();
-    if (was_leader_at_last_check_ && (!leading || raft_.current_term() != term_at_last_check_))
+    const bool is_leader = raft_.is_leader();
+    if (was_leader_at_last_check_ && (!is_leader || raft_.current_term() != term_at_last_check_))
       return true;
     if (pending_proposals_.empty()) return false;
-    return !leading || pending_proposals_.front().term != raft_.current_term();
+    return !is_leader || pending_proposals_.front().term != raft_.current_term();
   }
 
   GroupId group_;
@@ -415,32 +417,32 @@ inline Index Replica::propose(std::string data, Waiter& waiter) {
     pending_proposals_.push_back({proposed.index, proposed.term, deadline_ms, &waiter});
     return proposed.index;
   }
-  const bool full = proposed.status == raft::ProposeStatus::kLogFull;
-  fail_proposal(waiter, full ? Refusal::kLogFull : current_refusal_reason());
+  const bool is_log_full = proposed.status == raft::ProposeStatus::kLogFull;
+  fail_proposal(waiter, is_log_full ? Refusal::kLogFull : current_refusal_reason());
   return {};
 }
 
-inline void Replica::start_linearizable_read(Index after, Waiter& waiter) {
+inline void Replica::start_linearizable_read(Index last_write_index, Waiter& waiter) {
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
-  const std::uint64_t id = next_read_id_++;
-  if (has_disk_failed_ || !raft_.read(now_ms, id))
+  const std::uint64_t read_id = next_read_id_++;
+  if (has_disk_failed_ || !raft_.read(now_ms, read_id))
     return waiter.on_failed(current_refusal_reason());
   if (has_active_listener()) {
     using Kind = RequestEvent::Kind;
     report_event(raft_.has_lease(now_ms) ? Kind::kCatchUp : Kind::kConfirmLeadership, waiter);
   }
-  pending_reads_.emplace(
-      id, PendingRead{now_ms + request_timeout_ms_, clamp_to_last_log_index(after), &waiter});
+  pending_reads_.emplace(read_id, PendingRead{now_ms + request_timeout_ms_,
+                                              clamp_to_last_log_index(last_write_index), &waiter});
 }
 
 inline void Replica::notify_reader_when_applied(Index index, Waiter& waiter) {
   if (has_disk_failed_) return waiter.on_failed(current_refusal_reason());
   if (raft_.last_applied() >= index) return waiter.on_read_allowed();
   if (has_active_listener()) report_event(RequestEvent::Kind::kCatchUp, waiter);
-  const std::uint64_t id = next_read_id_++;
+  const std::uint64_t read_id = next_read_id_++;
   const std::uint64_t deadline_ms = dependencies_.clock.now_ms() + request_timeout_ms_;
-  pending_reads_.emplace(id, PendingRead{deadline_ms, {}, &waiter});
-  defer_read_until_applied(id, index);
+  pending_reads_.emplace(read_id, PendingRead{deadline_ms, {}, &waiter});
+  defer_read_until_applied(read_id, index);
 }
 
 // Begins to install `snapshot`. Calls process_ready() first, so that earlier writes reach the disk
@@ -453,19 +455,21 @@ inline bool Replica::try_begin_snapshot_install(const raft::Snapshot& snapshot) 
   return has_begun;
 }
 
-inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes) {
-  if (has_active_listener()) report_event(RaftEvent::Kind::kApplied, {}, last);
-  raft_.applied(dependencies_.clock.now_ms(), last);
+inline void Replica::on_applied(Index last_applied_index, const std::vector<Outcome>& outcomes) {
+  if (has_active_listener()) report_event(RaftEvent::Kind::kApplied, {}, last_applied_index);
+  raft_.applied(dependencies_.clock.now_ms(), last_applied_index);
   raft_.hand_out_again();  // log entries that were not applied return in the next Ready
   report_raft_state();
-  const Index first = last + 1 - outcomes.size();
-  while (!pending_proposals_.empty() && pending_proposals_.front().index <= last) {
+  const Index first_applied_index = last_applied_index + 1 - outcomes.size();
+  while (!pending_proposals_.empty() && pending_proposals_.front().index <= last_applied_index) {
     const Proposal proposal = pending_proposals_.front();
     pending_proposals_.pop_front();
     // No other leader can have replaced this entry. If this node had lost leadership, the proposal
     // would already have failed.
-    raft::require(proposal.index >= first, "an entry that somebody waits for was never applied");
-    if (proposal.waiter != nullptr) proposal.waiter->on_done(outcomes[proposal.index - first]);
+    raft::require(proposal.index >= first_applied_index,
+                  "an entry that somebody waits for was never applied");
+    if (proposal.waiter != nullptr)
+      proposal.waiter->on_done(outcomes[proposal.index - first_applied_index]);
   }
   release_unblocked_reads();
 }
@@ -498,7 +502,7 @@ inline void Replica::on_read_index_result(const raft::ReadResult& result) {
   if (found == pending_reads_.end()) return;  // the read has timed out
   Waiter* waiter = found->second.waiter;
   if (result.ok) {
-    const Index index = std::max(result.index, found->second.after);
+    const Index index = std::max(result.index, found->second.last_write_index);
     if (has_active_listener()) {
       report_event(RequestEvent::Kind::kConfirmed, *waiter, result.round);
       if (raft_.last_applied() < index) report_event(RequestEvent::Kind::kCatchUp, *waiter);
@@ -521,29 +525,30 @@ inline void Replica::fail_timed_out_requests() {
     if (waiter != nullptr) fail_proposal(*waiter, Refusal::kTimeout);
   }
   while (!pending_reads_.empty() && pending_reads_.begin()->second.deadline_ms <= now_ms) {
-    const auto [id, read] = *pending_reads_.begin();
+    const auto [read_id, read] = *pending_reads_.begin();
     pending_reads_.erase(pending_reads_.begin());
-    if (read.awaited_index) reads_awaiting_apply_.erase({*read.awaited_index, id});
+    if (read.awaited_index) reads_awaiting_apply_.erase({*read.awaited_index, read_id});
     read.waiter->on_failed(Refusal::kTimeout);
   }
 }
 
 inline void Replica::handle_any_leadership_change() {
-  const bool lost = has_lost_leadership();
-  const bool leading = raft_.is_leader();
-  const bool changed = leading != was_leader_at_last_check_ ||
-                       raft_.leader() != leader_at_last_check_ ||
-                       raft_.current_term() != term_at_last_check_;
-  was_leader_at_last_check_ = leading;
+  const bool was_leadership_lost = has_lost_leadership();
+  const bool is_leader = raft_.is_leader();
+  const bool has_leadership_changed = is_leader != was_leader_at_last_check_ ||
+                                      raft_.leader() != leader_at_last_check_ ||
+                                      raft_.current_term() != term_at_last_check_;
+  was_leader_at_last_check_ = is_leader;
   if (raft_.leader() != NodeId{} && raft_.leader() != last_known_leader_) {
     last_known_leader_ = raft_.leader();
     ++leader_change_count_;
   }
   leader_at_last_check_ = raft_.leader();
   term_at_last_check_ = raft_.current_term();
-  if (lost) fail_all_waiting_requests();
-  if (changed && has_active_listener()) report_event(RaftEvent::Kind::kLeaderChanged, {}, {});
-  if (changed) dependencies_.leadership_observer.on_leadership_changed(group_);
+  if (was_leadership_lost) fail_all_waiting_requests();
+  if (has_leadership_changed && has_active_listener())
+    report_event(RaftEvent::Kind::kLeaderChanged, {}, {});
+  if (has_leadership_changed) dependencies_.leadership_observer.on_leadership_changed(group_);
 }
 
 }  // namespace seshat

@@ -44,12 +44,12 @@ inline std::ptrdiff_t replica_count_on(const ShardMap& map, NodeId node) {
                                [&](const auto& shard) { return has_replica_on(shard, node); });
 }
 
-// Counts the shard's replicas in the zone of `node`, ignoring the replica on `except`.
+// Counts the shard's replicas in the zone of `node`, ignoring the replica on `ignored_node`.
 inline std::ptrdiff_t count_replicas_in_same_zone(const GroupInfo& shard, NodeId node,
-                                                  NodeId except, const ReplicaHosts& hosts) {
+                                                  NodeId ignored_node, const ReplicaHosts& hosts) {
   const std::string& zone = hosts.at(node).zone;
-  return std::ranges::count_if(shard.replicas, [&](NodeId other) {
-    return other != except && !zone.empty() && hosts.at(other).zone == zone;
+  return std::ranges::count_if(shard.replicas, [&](NodeId replica_node) {
+    return replica_node != ignored_node && !zone.empty() && hosts.at(replica_node).zone == zone;
   });
 }
 
@@ -65,16 +65,17 @@ inline void restore_replication_factor(ShardMap& map, const ReplicaHosts& hosts)
   for (GroupInfo& shard : map.shards) {
     std::erase_if(shard.replicas, [&](NodeId node) { return !hosts.contains(node); });
   }
-  const std::size_t wanted = std::min<std::size_t>(map.replication_factor, hosts.size());
+  const std::size_t wanted_replica_count =
+      std::min<std::size_t>(map.replication_factor, hosts.size());
   for (GroupInfo& shard : map.shards) {
-    const auto cost = [&](const auto& host) {
+    const auto placement_cost = [&](const auto& host) {
       return std::tuple(choice_detail::has_replica_on(shard, host.first), !host.second.is_reachable,
                         !host.second.has_disk_space,
                         choice_detail::count_replicas_in_same_zone(shard, host.first, {}, hosts),
                         choice_detail::replica_count_on(map, host.first));
     };
-    while (shard.replicas.size() < wanted) {
-      choice_detail::add_replica(shard, std::ranges::min_element(hosts, {}, cost)->first);
+    while (shard.replicas.size() < wanted_replica_count) {
+      choice_detail::add_replica(shard, std::ranges::min_element(hosts, {}, placement_cost)->first);
     }
   }
 }
@@ -82,26 +83,27 @@ inline void restore_replication_factor(ShardMap& map, const ReplicaHosts& hosts)
 // Moves the one replica that most improves zone diversity or balance. Returns false if no move
 // would improve either. Call it after restore_replication_factor().
 inline bool rebalance_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
-  std::map<NodeId, std::ptrdiff_t> counts;
-  for (const auto& [node, host] : hosts) counts[node] = choice_detail::replica_count_on(map, node);
+  std::map<NodeId, std::ptrdiff_t> replica_counts;
+  for (const auto& [node, host] : hosts)
+    replica_counts[node] = choice_detail::replica_count_on(map, node);
   // Rank moves by zone diversity, then by balance, then by whether the preferred leader stays.
-  std::tuple<std::ptrdiff_t, std::ptrdiff_t, bool> best_gain = {0, 1, true};
-  std::tuple<GroupInfo*, NodeId, NodeId> best = {};
+  std::tuple<std::ptrdiff_t, std::ptrdiff_t, bool> best_improvement = {0, 1, true};
+  std::tuple<GroupInfo*, NodeId, NodeId> best_move = {};
   for (GroupInfo& shard : map.shards) {
     for (const NodeId from : shard.replicas) {
-      for (const auto& [to, count] : counts) {
+      for (const auto& [to, target_replica_count] : replica_counts) {
         if (choice_detail::has_replica_on(shard, to) || !hosts.at(to).has_disk_space) continue;
-        const std::tuple gain(
+        const std::tuple improvement(
             choice_detail::count_replicas_in_same_zone(shard, from, from, hosts) -
                 choice_detail::count_replicas_in_same_zone(shard, to, from, hosts),
-            counts[from] - count, from != shard.preferred_leader);
-        if (gain <= best_gain) continue;
-        best_gain = gain;
-        best = {&shard, from, to};
+            replica_counts[from] - target_replica_count, from != shard.preferred_leader);
+        if (improvement <= best_improvement) continue;
+        best_improvement = improvement;
+        best_move = {&shard, from, to};
       }
     }
   }
-  const auto [shard, from, to] = best;
+  const auto [shard, from, to] = best_move;
   if (shard == nullptr) return false;
   std::erase(shard->replicas, from);
   choice_detail::add_replica(*shard, to);

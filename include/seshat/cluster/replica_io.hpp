@@ -125,31 +125,34 @@ struct Outcome {
 
 // Decodes a result of encode_integer_or_detail() into `outcome`, whose `kind` and `reply` must
 // already be set. `type` is the type of the operation that produced the outcome.
-inline void decode_integer_or_detail(Outcome& outcome, std::int64_t number, OperationType type) {
+inline void decode_integer_or_detail(Outcome& outcome, std::int64_t encoded_number,
+                                     OperationType type) {
   using Kind = Outcome::Kind;
-  if (number == 0 || outcome.kind <= Kind::kInteger) {
-    outcome.integer = number;
+  if (encoded_number == 0 || outcome.kind <= Kind::kInteger) {
+    outcome.integer = encoded_number;
   } else if (outcome.kind == Kind::kTooLarge) {
-    outcome.detail = static_cast<Outcome::Limit>(number);
+    outcome.detail = static_cast<Outcome::Limit>(encoded_number);
   } else if (outcome.kind == Kind::kNone) {
     outcome.detail = Outcome::ReadOnlyDuringImport{};
   } else if (type == OperationType::kMoveStep) {
-    outcome.detail = static_cast<Outcome::UnownedRowsState>(number);
+    outcome.detail = static_cast<Outcome::UnownedRowsState>(encoded_number);
   } else if (outcome.kind == Kind::kRetry && outcome.reply.empty()) {
-    outcome.detail = static_cast<Outcome::AbortCutoffTimestamp>(number);
+    outcome.detail = static_cast<Outcome::AbortCutoffTimestamp>(encoded_number);
   } else {
-    outcome.detail = Index{static_cast<std::uint64_t>(number)};
+    outcome.detail = Index{static_cast<std::uint64_t>(encoded_number)};
   }
 }
 
 // The log entries for which a client awaits a reply. The state machine may skip building replies
 // for all other entries.
 struct AwaitedEntries {
-  Index from = {};                 // the first awaited entry
-  std::vector<Index> except = {};  // indexes after `from` that need no reply; sorted
+  Index first_index = {};  // the first awaited entry
+  std::vector<Index> skipped_indexes =
+      {};  // indexes after `first_index` that need no reply; sorted
 
   [[nodiscard]] bool includes(Index index) const {
-    return index >= from && !std::binary_search(except.begin(), except.end(), index);
+    return index >= first_index &&
+           !std::binary_search(skipped_indexes.begin(), skipped_indexes.end(), index);
   }
 };
 

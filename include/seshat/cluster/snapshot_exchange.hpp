@@ -110,10 +110,10 @@ class SnapshotExchange final : public SnapshotSender {
   // ---- the follower: see PeerEvents and StoreEvents
   // Handles a leader's offer of a snapshot: refuses the offer, or starts or resumes the transfer.
   void on_snapshot_offered(const SnapshotOffer& offer,
-                           std::function<void(SnapshotOfferDecision)> answer);
-  // Starts installing a snapshot whose rows have all arrived. `done` receives the final reply.
+                           std::function<void(SnapshotOfferDecision)> send_decision);
+  // Starts installing a snapshot whose rows have all arrived. `send_reply` receives the final reply.
   void on_snapshot_received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-                            std::function<void(SnapshotReply)> done);
+                            std::function<void(SnapshotReply)> send_reply);
   void on_connection_lost(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                           const std::string& reason);
   void on_receive_failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
@@ -144,7 +144,7 @@ class SnapshotExchange final : public SnapshotSender {
   using GroupAndPeer = std::pair<GroupId, NodeId>;
   struct OutgoingTransfer {
     std::uint64_t attempt_id = 0;  // id of this attempt; callbacks with another id are ignored
-    Index index;                   // last log index that the snapshot includes
+    Index snapshot_index;          // last log index that the snapshot includes
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
@@ -158,7 +158,7 @@ class SnapshotExchange final : public SnapshotSender {
     SnapshotMetadata metadata;
     std::shared_ptr<SnapshotWriter> writer;
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
-    std::function<void(SnapshotReply)> done;
+    std::function<void(SnapshotReply)> send_reply;
 
     // Returns whether the transfer is interrupted and no connection uses `writer`. Both checks are
     // needed, because the sender may reconnect before the old connection is reported as broken.
@@ -188,14 +188,14 @@ class SnapshotExchange final : public SnapshotSender {
   // Discards idle incoming snapshots that are no longer needed or have timed out.
   void drop_stale_incoming_snapshots() {
     const std::uint64_t now_ms = dependencies_.clock.now_ms();
-    std::vector<GroupId> abandoned;
+    std::vector<GroupId> stale_groups;
     for (const auto& [group, incoming] : incoming_transfers_) {
       if (!incoming.is_idle()) continue;
-      const bool needed = find_replica(group)->raft().needs(incoming.metadata.snapshot);
-      if (!needed || now_ms > incoming.idle_since_ms + kIdleSnapshotTimeoutMs)
-        abandoned.push_back(group);
+      const bool is_needed = find_replica(group)->raft().needs(incoming.metadata.snapshot);
+      if (!is_needed || now_ms > incoming.idle_since_ms + kIdleSnapshotTimeoutMs)
+        stale_groups.push_back(group);
     }
-    for (const GroupId group : abandoned) drop_incoming_snapshot(group);
+    for (const GroupId group : stale_groups) drop_incoming_snapshot(group);
   }
 
   // Compacts the group's log if it has enough removable entries, or is larger than `threshold_bytes`.
@@ -204,13 +204,13 @@ class SnapshotExchange final : public SnapshotSender {
   // of the last compaction, another one could already free more than
   // early_compaction_threshold_bytes(). Such a log is compacted early, so that its entries are
   // deleted before RocksDB flushes them.
-  [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log,
-                                            Index compactable) const {
+  [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log_stats,
+                                            Index compactable_index) const {
     const auto compacted_at = last_compaction_at_ms_.find(group);
     return compacted_at != last_compaction_at_ms_.end() &&
            dependencies_.clock.now_ms() < compacted_at->second + 1000 &&
-           log.last_index < log.first_index + options_.snapshot_interval_entries &&
-           dependencies_.store.log_size_until(group, compactable) >
+           log_stats.last_index < log_stats.first_index + options_.snapshot_interval_entries &&
+           dependencies_.store.log_bytes_up_to(group, compactable_index) >
                early_compaction_threshold_bytes();
   }
   // Returns how many bytes an early compaction of a fast-growing log must be able to free.
@@ -239,9 +239,9 @@ class SnapshotExchange final : public SnapshotSender {
   }
   // Erases each LogRetention whose peer no longer needs the extra log entries.
   void expire_log_retentions() {
-    for (auto at = log_retentions_.begin(); at != log_retentions_.end();) {
-      at = renew_log_retention_if_needed(at->first, at->second) ? std::next(at)
-                                                                : log_retentions_.erase(at);
+    for (auto it = log_retentions_.begin(); it != log_retentions_.end();) {
+      it = renew_log_retention_if_needed(it->first, it->second) ? std::next(it)
+                                                                : log_retentions_.erase(it);
     }
   }
   // Returns whether the log must still keep extra entries for a peer that was sent a snapshot. They
@@ -290,15 +290,15 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void on_snapshot_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
   void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& snapshot);
-  void on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt,
+  void on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt_id,
                           const SnapshotMetadata& snapshot,
                           Result<std::shared_ptr<SnapshotReader>> reader);
-  void on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt,
-                         const Result<Index>& outcome);
-  void warn_and_retry_transfer_later(GroupAndPeer group_and_peer, const std::string& why) {
+  void on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt_id,
+                         const Result<Index>& installed_index);
+  void warn_and_retry_transfer_later(GroupAndPeer group_and_peer, const std::string& reason) {
     logger_.warn(
         "could not send a snapshot, trying again",
-        {{"group", group_and_peer.first}, {"peer", group_and_peer.second}, {"reason", why}});
+        {{"group", group_and_peer.first}, {"peer", group_and_peer.second}, {"reason", reason}});
     schedule_transfer_retry(group_and_peer);
   }
   // Drops the current snapshot transfer to a peer, and schedules another after kRetryDelayMs.
@@ -330,9 +330,11 @@ class SnapshotExchange final : public SnapshotSender {
       remove_snapshot_unless_pinned(group);
   }
   void remove_snapshot_unless_pinned(GroupId group) {
-    const auto newest = dependencies_.store.newest_snapshot(group);
-    if (!newest || is_snapshot_pinned(group, newest->snapshot.last_included_index)) return;
-    dependencies_.store.remove_snapshot(group, newest->snapshot.last_included_index);
+    const auto newest_snapshot = dependencies_.store.newest_snapshot(group);
+    if (!newest_snapshot ||
+        is_snapshot_pinned(group, newest_snapshot->snapshot.last_included_index))
+      return;
+    dependencies_.store.remove_snapshot(group, newest_snapshot->snapshot.last_included_index);
   }
   void remove_idle_snapshots();
 
@@ -347,13 +349,13 @@ class SnapshotExchange final : public SnapshotSender {
                                                                 : std::nullopt;
   }
   // Deletes this node's replica of `group` by installing a snapshot that has no keys.
-  void install_empty_snapshot(GroupId group, const raft::Snapshot& position);
+  void install_empty_snapshot(GroupId group, const raft::Snapshot& empty_snapshot);
 
   // Returns why this node must refuse the offered snapshot, or nullopt if the offer is valid.
   [[nodiscard]] std::optional<std::string> why_offer_is_refused(const SnapshotOffer& offer) const;
   // Starts to receive the offered snapshot, discarding the group's earlier incoming snapshot.
   void start_receiving_snapshot(const SnapshotOffer& offer,
-                                std::function<void(SnapshotOfferDecision)> answer);
+                                std::function<void(SnapshotOfferDecision)> send_decision);
   // Discards the group's incoming snapshot. The store destroys the snapshot's writer on another
   // thread, because deleting the files may take time.
   void drop_incoming_snapshot(GroupId group) {
@@ -392,7 +394,7 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupId, IncomingTransfer> incoming_transfers_;
   // A pending deletion of this node's replica of a group.
   struct PendingReplicaDeletion {
-    raft::Snapshot position;
+    raft::Snapshot empty_snapshot;
     std::optional<std::uint64_t> retry_at_ms = {};  // when to retry a failed deletion
   };
   std::map<GroupId, PendingReplicaDeletion> pending_replica_deletions_;
@@ -414,15 +416,15 @@ inline void SnapshotExchange::tick() {
   for (auto& [group, deletion] : pending_replica_deletions_) {
     if (!deletion.retry_at_ms || *deletion.retry_at_ms > dependencies_.clock.now_ms()) continue;
     deletion.retry_at_ms.reset();
-    install_empty_snapshot(group, deletion.position);
+    install_empty_snapshot(group, deletion.empty_snapshot);
   }
   remove_idle_snapshots();
   drop_stale_incoming_snapshots();
 }
 
 inline bool SnapshotExchange::is_log_compaction_due() const {
-  return std::any_of(replicas_.begin(), replicas_.end(), [this](const auto& entry) {
-    const raft::Raft& raft = entry.second->raft();
+  return std::any_of(replicas_.begin(), replicas_.end(), [this](const auto& group_and_replica) {
+    const raft::Raft& raft = group_and_replica.second->raft();
     return !raft.is_installing() &&
            raft.compactable_index() >= raft.first_index() + options_.snapshot_interval_entries;
   });
@@ -433,32 +435,33 @@ inline bool SnapshotExchange::is_log_compaction_due() const {
 inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica,
                                                  std::uint64_t threshold_bytes) {
   if (replica.raft().is_installing()) return;
-  const LogStats log = dependencies_.store.log_stats(group);
-  const Index compacted_index = std::max(requested_compaction_indexes_[group], log.first_index - 1);
+  const LogStats log_stats = dependencies_.store.log_stats(group);
+  const Index compacted_index =
+      std::max(requested_compaction_indexes_[group], log_stats.first_index - 1);
   Index target_index = replica.raft().compactable_index();
-  if (is_log_filling_quickly(group, log, target_index))
+  if (is_log_filling_quickly(group, log_stats, target_index))
     threshold_bytes = std::min(threshold_bytes, early_compaction_threshold_bytes());
-  const std::uint64_t max_bytes = effective_log_limit_bytes(group);
-  const bool too_long = log.size_bytes > max_bytes;
-  if (too_long)
-    target_index =
-        std::max(target_index, dependencies_.store.compaction_index_for_size(group, max_bytes));
-  const bool has_many_entries =
+  const std::uint64_t log_limit_bytes = effective_log_limit_bytes(group);
+  const bool is_over_size_limit = log_stats.size_bytes > log_limit_bytes;
+  if (is_over_size_limit)
+    target_index = std::max(target_index,
+                            dependencies_.store.compaction_index_for_size(group, log_limit_bytes));
+  const bool has_many_removable_entries =
       target_index > compacted_index &&
       target_index - compacted_index >
           kSnapshotIntervalsBeforeFlush * options_.snapshot_interval_entries;
-  if (target_index > log.durable_applied_index &&
-      (has_many_entries || log.size_bytes > threshold_bytes)) {
+  if (target_index > log_stats.durable_applied_index &&
+      (has_many_removable_entries || log_stats.size_bytes > threshold_bytes)) {
     dependencies_.store.request_flush(group);
   }
-  target_index = std::min(target_index, log.durable_applied_index);
+  target_index = std::min(target_index, log_stats.durable_applied_index);
   if (target_index <= compacted_index) return;
   // A small compaction is worthwhile only if the log is over its size limit (`threshold_bytes`), and
   // the compaction frees at least a tenth of that limit.
   if (target_index - compacted_index < options_.snapshot_interval_entries) {
     const SnapshotStore& store = dependencies_.store;
-    if (log.size_bytes <= threshold_bytes) return;
-    if (store.log_size_until(group, target_index) - store.log_size_until(group, compacted_index) <
+    if (log_stats.size_bytes <= threshold_bytes) return;
+    if (store.log_bytes_up_to(group, target_index) - store.log_bytes_up_to(group, compacted_index) <
         threshold_bytes / 10)
       return;
   }
@@ -479,18 +482,19 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
       outgoing != outgoing_transfers_.end()) {
     if (!outgoing->second.retry_at_ms) {
       // Remind Raft of the running transfer, which Raft may have forgotten.
-      find_replica(group)->on_snapshot_transfer_started(peer, outgoing->second.index);
+      find_replica(group)->on_snapshot_transfer_started(peer, outgoing->second.snapshot_index);
     }
     return;
   }
   const auto status = peer_status(group_and_peer);
   if (!status || !status->reachable) return schedule_transfer_retry(group_and_peer);
-  const auto newest = dependencies_.store.newest_snapshot(group);
-  const Index first = dependencies_.store.log_stats(group).first_index;
-  const Index min_index = std::max({first, requested_compaction_indexes_[group],
-                                    min_snapshot_index_for(group_and_peer).value_or(first)});
-  if (newest && newest->snapshot.last_included_index >= min_index) {
-    return begin_transfer(group, peer, *newest);
+  const auto newest_snapshot = dependencies_.store.newest_snapshot(group);
+  const Index first_log_index = dependencies_.store.log_stats(group).first_index;
+  const Index min_index =
+      std::max({first_log_index, requested_compaction_indexes_[group],
+                min_snapshot_index_for(group_and_peer).value_or(first_log_index)});
+  if (newest_snapshot && newest_snapshot->snapshot.last_included_index >= min_index) {
+    return begin_transfer(group, peer, *newest_snapshot);
   }
   peers_awaiting_snapshot_[group].insert(peer);
   if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group, nullptr);
@@ -499,7 +503,7 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
 inline void SnapshotExchange::on_snapshot_built(GroupId group,
                                                 const Result<SnapshotMetadata>& snapshot) {
   groups_building_snapshot_.erase(groups_building_snapshot_.find(group));
-  const std::set<NodeId> peers = std::exchange(peers_awaiting_snapshot_[group], {});
+  const std::set<NodeId> waiting_peers = std::exchange(peers_awaiting_snapshot_[group], {});
   if (snapshot) {
     snapshot_used_at_ms_[group] = dependencies_.clock.now_ms();
     logger_.info("took a snapshot", {{"group", group},
@@ -507,7 +511,7 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
                                      {"rows", snapshot->row_count},
                                      {"bytes", snapshot->size_bytes}});
   }
-  for (const NodeId peer : peers) {
+  for (const NodeId peer : waiting_peers) {
     if (snapshot) {
       begin_transfer(group, peer, *snapshot);
     } else {
@@ -525,31 +529,32 @@ inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
   OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer];
   outgoing = {};
   outgoing.attempt_id = next_transfer_attempt_id_++;
-  outgoing.index = snapshot.snapshot.last_included_index;
+  outgoing.snapshot_index = snapshot.snapshot.last_included_index;
   log_retentions_[group_and_peer] = {snapshot.size_bytes, dependencies_.clock.now_ms()};
-  find_replica(group)->on_snapshot_transfer_started(peer, outgoing.index);
+  find_replica(group)->on_snapshot_transfer_started(peer, outgoing.snapshot_index);
   dependencies_.store.open_snapshot(
-      group, outgoing.index,
-      [this, group_and_peer, attempt = outgoing.attempt_id,
+      group, outgoing.snapshot_index,
+      [this, group_and_peer, attempt_id = outgoing.attempt_id,
        snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
         dependencies_.post_to_loop(
-            [this, group_and_peer, attempt, snapshot, reader = std::move(reader)] {
-              on_snapshot_opened(group_and_peer, attempt, snapshot, reader);
+            [this, group_and_peer, attempt_id, snapshot, reader = std::move(reader)] {
+              on_snapshot_opened(group_and_peer, attempt_id, snapshot, reader);
             });
       });
 }
 
-inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt,
+inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer,
+                                                 std::uint64_t attempt_id,
                                                  const SnapshotMetadata& snapshot,
                                                  Result<std::shared_ptr<SnapshotReader>> reader) {
   const auto found = outgoing_transfers_.find(group_and_peer);
-  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
+  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt_id) return;
   const auto [group, peer] = group_and_peer;
   // Only the leader may offer a snapshot. If this node was deposed, erase the transfer at once. A
   // leftover transfer would block a new one if the node is quickly reelected.
   if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
-    remove_damaged_snapshot(group, found->second.index);
+    remove_damaged_snapshot(group, found->second.snapshot_index);
     return warn_and_retry_transfer_later(group_and_peer, reader.error().text);
   }
   const std::string addr = dependencies_.dial_addr(peer);
@@ -563,26 +568,28 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer, st
   SnapshotTransferOptions options;
   options.max_bytes_per_second = options_.max_bytes_per_second;
   logger_.info("sending a snapshot",
-               {{"group", group}, {"peer", peer}, {"index", found->second.index}});
+               {{"group", group}, {"peer", peer}, {"index", found->second.snapshot_index}});
   found->second.transfer = dependencies_.transport->send_snapshot(
       addr, offer, std::move(*reader), options,
-      [this, group_and_peer, attempt](const Result<Index>& outcome) {
-        dependencies_.post_to_loop([this, group_and_peer, attempt, outcome] {
-          on_transfer_ended(group_and_peer, attempt, outcome);
+      [this, group_and_peer, attempt_id](const Result<Index>& installed_index) {
+        dependencies_.post_to_loop([this, group_and_peer, attempt_id, installed_index] {
+          on_transfer_ended(group_and_peer, attempt_id, installed_index);
         });
       });
 }
 
-inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt,
-                                                const Result<Index>& outcome) {
+inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer,
+                                                std::uint64_t attempt_id,
+                                                const Result<Index>& installed_index) {
   const auto found = outgoing_transfers_.find(group_and_peer);
-  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
+  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt_id) return;
   const auto [group, peer] = group_and_peer;
   const SnapshotProgress progress =
       found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
-  if (!outcome) {
-    if (progress.is_snapshot_unreadable) remove_damaged_snapshot(group, found->second.index);
-    warn_and_retry_transfer_later(group_and_peer, outcome.error().text);
+  if (!installed_index) {
+    if (progress.is_snapshot_unreadable)
+      remove_damaged_snapshot(group, found->second.snapshot_index);
+    warn_and_retry_transfer_later(group_and_peer, installed_index.error().text);
     // After many failures, wait longer and remove the snapshot to free its disk space. Repeated
     // failures suggest a lasting cause, such as a full disk.
     if (++transfer_failure_counts_[group_and_peer] % kRetriesBeforeBackoff != 0) return;
@@ -590,25 +597,26 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer, std
     return remove_snapshot_unless_pinned(group);
   }
   transfer_failure_counts_.erase(group_and_peer);
-  logger_.info(
-      "a peer has installed a snapshot",
-      {{"group", group}, {"peer", peer}, {"index", *outcome}, {"sent_bytes", progress.sent_bytes}});
+  logger_.info("a peer has installed a snapshot", {{"group", group},
+                                                   {"peer", peer},
+                                                   {"index", *installed_index},
+                                                   {"sent_bytes", progress.sent_bytes}});
   outgoing_transfers_.erase(found);
-  find_replica(group)->on_snapshot_transfer_ended(peer, *outcome);
+  find_replica(group)->on_snapshot_transfer_ended(peer, *installed_index);
   remove_snapshot_if_unused(group);
 }
 
 // Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a
 // restart.
 inline void SnapshotExchange::remove_idle_snapshots() {
-  if (dependencies_.store.disk_nearly_low()) release_unused_snapshots();
+  if (dependencies_.store.is_disk_nearly_low()) release_unused_snapshots();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
     const bool is_in_use =
         groups_building_snapshot_.contains(group) ||
         std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
-                    [id = group](const auto& outgoing) {
-                      return outgoing.first.first == id && !outgoing.second.retry_at_ms;
+                    [group_id = group](const auto& outgoing) {
+                      return outgoing.first.first == group_id && !outgoing.second.retry_at_ms;
                     });
     const std::uint64_t used_at_ms = snapshot_used_at_ms_.try_emplace(group, now_ms).first->second;
     if (is_in_use) snapshot_used_at_ms_[group] = now_ms;
@@ -620,14 +628,14 @@ inline void SnapshotExchange::remove_idle_snapshots() {
 
 inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallReply)>& done) {
   struct SnapshotBuildTotals {
-    std::size_t groups_left;
-    std::uint64_t rows = 0;
+    std::size_t pending_group_count;
+    std::uint64_t row_count = 0;
     std::uint64_t size_bytes = 0;
     std::string first_error = {};
   };
   std::map<GroupId, Replica*> nonempty_replicas = replicas_;
-  std::erase_if(nonempty_replicas, [](const auto& group) {
-    const raft::Raft& raft = group.second->raft();
+  std::erase_if(nonempty_replicas, [](const auto& group_and_replica) {
+    const raft::Raft& raft = group_and_replica.second->raft();
     return raft.is_empty() || raft.last_applied() == Index{};
   });
   if (nonempty_replicas.empty())
@@ -639,16 +647,16 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
                                  group = group](const Result<SnapshotMetadata>& snapshot) {
       if (snapshot) {
         pinned_snapshots_[group] = snapshot->snapshot.last_included_index;
-        totals->rows += snapshot->row_count;
+        totals->row_count += snapshot->row_count;
         totals->size_bytes += snapshot->size_bytes;
       } else if (totals->first_error.empty()) {
         totals->first_error = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
       }
-      if (--totals->groups_left > 0) return;
+      if (--totals->pending_group_count > 0) return;
       if (!totals->first_error.empty()) return done({CallStatus::kRefused, totals->first_error});
       done({CallStatus::kAccepted,
-            "a snapshot of every group was built: " + std::to_string(totals->rows) + " rows, " +
-                std::to_string(totals->size_bytes) + " bytes"});
+            "a snapshot of every group was built: " + std::to_string(totals->row_count) +
+                " rows, " + std::to_string(totals->size_bytes) + " bytes"});
     });
   }
 }
@@ -670,8 +678,8 @@ inline std::optional<std::string> SnapshotExchange::why_offer_is_refused(
   }
   const raft::Raft& raft = replica->raft();
   if (message.term < raft.current_term()) return "it comes from an old leader";
-  const auto* install = std::get_if<raft::InstallSnapshot>(&message.body);
-  if (install == nullptr || install->snapshot != offer.metadata.snapshot) {
+  const auto* install_message = std::get_if<raft::InstallSnapshot>(&message.body);
+  if (install_message == nullptr || install_message->snapshot != offer.metadata.snapshot) {
     return "the offer contradicts itself";
   }
   if (raft.is_installing()) return "another snapshot is being installed";
@@ -679,27 +687,28 @@ inline std::optional<std::string> SnapshotExchange::why_offer_is_refused(
 }
 
 inline void SnapshotExchange::on_snapshot_offered(
-    const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> answer) {
-  if (const auto why = why_offer_is_refused(offer)) return answer({make_refusal_reply(*why), {}});
+    const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> send_decision) {
+  if (const auto refusal_reason = why_offer_is_refused(offer))
+    return send_decision({make_refusal_reply(*refusal_reason), {}});
   const GroupId group = offer.message.group;
   Replica& replica = *find_replica(group);
   replica.receive(offer.message.message);
   if (replica.raft().is_leader())
-    return answer({make_refusal_reply("this node is the leader"), {}});
+    return send_decision({make_refusal_reply("this node is the leader"), {}});
   if (!replica.raft().needs(offer.metadata.snapshot))
-    return answer({make_snapshot_installed_reply(replica.raft()), {}});
-  const auto existing = incoming_transfers_.find(group);
-  if (existing == incoming_transfers_.end() || existing->second.metadata != offer.metadata) {
-    return start_receiving_snapshot(offer, std::move(answer));
+    return send_decision({make_snapshot_installed_reply(replica.raft()), {}});
+  const auto incoming = incoming_transfers_.find(group);
+  if (incoming == incoming_transfers_.end() || incoming->second.metadata != offer.metadata) {
+    return start_receiving_snapshot(offer, std::move(send_decision));
   }
-  if (!existing->second.writer)
-    return answer({make_refusal_reply("the transfer has already begun"), {}});
-  existing->second.idle_since_ms = 0;
-  answer({{SnapshotReply::Status::kContinue}, existing->second.writer});
+  if (!incoming->second.writer)
+    return send_decision({make_refusal_reply("the transfer has already begun"), {}});
+  incoming->second.idle_since_ms = 0;
+  send_decision({{SnapshotReply::Status::kContinue}, incoming->second.writer});
 }
 
 inline void SnapshotExchange::start_receiving_snapshot(
-    const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> answer) {
+    const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> send_decision) {
   const GroupId group = offer.message.group;
   drop_incoming_snapshot(group);
   incoming_transfers_[group].metadata = offer.metadata;
@@ -707,18 +716,20 @@ inline void SnapshotExchange::start_receiving_snapshot(
                                         {"from", offer.message.message.from},
                                         {"index", offer.metadata.snapshot.last_included_index},
                                         {"bytes", offer.metadata.size_bytes}});
-  const auto on_writer_ready = [this, group, metadata = offer.metadata, answer = std::move(answer)](
+  const auto on_writer_ready = [this, group, metadata = offer.metadata,
+                                send_decision = std::move(send_decision)](
                                    const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     const auto incoming = incoming_transfers_.find(group);
-    const bool wanted =
+    const bool is_still_expected =
         incoming != incoming_transfers_.end() && incoming->second.metadata == metadata;
-    if (!wanted) return answer({make_refusal_reply("it was replaced by another snapshot"), {}});
+    if (!is_still_expected)
+      return send_decision({make_refusal_reply("it was replaced by another snapshot"), {}});
     if (!writer) {
       incoming_transfers_.erase(incoming);
-      return answer({make_refusal_reply(writer.error().text), {}});
+      return send_decision({make_refusal_reply(writer.error().text), {}});
     }
     incoming->second.writer = *writer;
-    answer({{SnapshotReply::Status::kContinue}, *writer});
+    send_decision({{SnapshotReply::Status::kContinue}, *writer});
   };
   dependencies_.store.receive_snapshot(
       offer.metadata, [this, on_writer_ready](Result<std::shared_ptr<SnapshotWriter>> writer) {
@@ -729,17 +740,17 @@ inline void SnapshotExchange::start_receiving_snapshot(
 
 inline void SnapshotExchange::on_snapshot_received(GroupId group,
                                                    const std::shared_ptr<SnapshotWriter>& writer,
-                                                   std::function<void(SnapshotReply)> done) {
+                                                   std::function<void(SnapshotReply)> send_reply) {
   const auto incoming = incoming_transfers_.find(group);
   if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) {
-    return done(make_refusal_reply("it was replaced by another snapshot"));
+    return send_reply(make_refusal_reply("it was replaced by another snapshot"));
   }
   Replica& replica = *find_replica(group);
   if (!replica.try_begin_snapshot_install(incoming->second.metadata.snapshot)) {
-    done(make_snapshot_installed_reply(replica.raft()));
+    send_reply(make_snapshot_installed_reply(replica.raft()));
     return drop_incoming_snapshot(group);
   }
-  incoming->second.done = std::move(done);
+  incoming->second.send_reply = std::move(send_reply);
   dependencies_.store.install_snapshot(group, writer);
 }
 
@@ -755,7 +766,8 @@ inline void SnapshotExchange::on_snapshot_installed(GroupId group) {
   logger_.info(
       "installed a snapshot",
       {{"group", group}, {"index", incoming->second.metadata.snapshot.last_included_index}});
-  if (incoming->second.done) incoming->second.done(make_snapshot_installed_reply(replica.raft()));
+  if (incoming->second.send_reply)
+    incoming->second.send_reply(make_snapshot_installed_reply(replica.raft()));
   drop_incoming_snapshot(group);
 }
 
@@ -793,36 +805,40 @@ inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
   if (!pending_replica_deletions_.empty())
     next_replica_deletion_at_ms_ = dependencies_.clock.now_ms() + kMinReplicaDeletionIntervalMs;
   if (dependencies_.clock.now_ms() < next_replica_deletion_at_ms_) return;
-  const std::optional<raft::Snapshot> position = find_replica(group)->begin_replica_deletion();
-  if (!position) return;
+  const std::optional<raft::Snapshot> empty_snapshot =
+      find_replica(group)->begin_replica_deletion();
+  if (!empty_snapshot) return;
   pinned_snapshots_.erase(group);
   remove_snapshot_unless_pinned(group);
-  pending_replica_deletions_[group] = {*position};
-  install_empty_snapshot(group, *position);
+  pending_replica_deletions_[group] = {*empty_snapshot};
+  install_empty_snapshot(group, *empty_snapshot);
 }
 
 inline void SnapshotExchange::install_empty_snapshot(GroupId group,
-                                                     const raft::Snapshot& position) {
-  const MachineState state{.applied_index = position.last_included_index,
-                           .applied_term = position.last_included_term,
-                           .configuration_index = position.configuration_index,
-                           .configuration = position.configuration,
+                                                     const raft::Snapshot& empty_snapshot) {
+  const MachineState state{.applied_index = empty_snapshot.last_included_index,
+                           .applied_term = empty_snapshot.last_included_term,
+                           .configuration_index = empty_snapshot.configuration_index,
+                           .configuration = empty_snapshot.configuration,
                            .is_dropped = true};
   std::string row;
   append_snapshot_row(kMachineStateRowKey, codec::encode(state), row);
-  const auto install = [this, group](const Result<std::shared_ptr<SnapshotWriter>>& writer) {
+  const auto install_or_retry_later = [this, group](
+                                          const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     if (writer) return dependencies_.store.install_snapshot(group, *writer);
     logger_.warn("could not delete a replica, trying again",
                  {{"group", group}, {"reason", writer.error().text}});
     pending_replica_deletions_.at(group).retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   };
   dependencies_.store.receive_snapshot(
-      {group, position, {}, 0, row.size(), 1, fnv1a(row, kFnv1aOffsetBasis)},
-      [this, row, install](Result<std::shared_ptr<SnapshotWriter>> writer) {
-        Result<void> written = writer ? (*writer)->write(row) : writer.error();
-        if (written) written = (*writer)->finish();
-        if (!written) writer = written.error();
-        dependencies_.post_to_loop([install, writer = std::move(writer)] { install(writer); });
+      {group, empty_snapshot, {}, 0, row.size(), 1, fnv1a(row, kFnv1aOffsetBasis)},
+      [this, row, install_or_retry_later](Result<std::shared_ptr<SnapshotWriter>> writer) {
+        Result<void> write_result = writer ? (*writer)->write(row) : writer.error();
+        if (write_result) write_result = (*writer)->finish();
+        if (!write_result) writer = write_result.error();
+        dependencies_.post_to_loop([install_or_retry_later, writer = std::move(writer)] {
+          install_or_retry_later(writer);
+        });
       });
 }
 

@@ -41,18 +41,18 @@ class SnapshotStore {
   // Returns the index up to which the log must be deleted so that about `keep_size_bytes` remain.
   [[nodiscard]] virtual Index compaction_index_for_size(GroupId group,
                                                         std::uint64_t keep_size_bytes) const = 0;
-  // Returns the approximate size of the log's entries up to and including `last`.
-  [[nodiscard]] virtual std::uint64_t log_size_until(GroupId group, Index last) const = 0;
-  // Removes the applied entries up to and including `to`, once the applied state is durable. The
+  // Returns the approximate size of the log's entries up to and including `last_index`.
+  [[nodiscard]] virtual std::uint64_t log_bytes_up_to(GroupId group, Index last_index) const = 0;
+  // Removes the applied entries up to and including `last_index`, once the applied state is durable. The
   // store then calls StoreEvents::on_log_compacted().
-  virtual void compact_log(GroupId group, Index to) = 0;
+  virtual void compact_log(GroupId group, Index last_index) = 0;
   // Starts flushing the group's applied changes to disk, so that the group's log can be compacted.
   virtual void request_flush(GroupId group) = 0;
   // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
   // Returns whether the disk is so full that snapshots should be deleted to leave room for
   // compactions.
-  [[nodiscard]] virtual bool disk_nearly_low() const { return disk_low(); }
+  [[nodiscard]] virtual bool is_disk_nearly_low() const { return disk_low(); }
 
   using BuildCallback = std::function<void(Result<SnapshotMetadata>)>;
   using OpenCallback = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
@@ -73,10 +73,10 @@ class SnapshotStore {
   // receive_snapshot(), and its finish() must have succeeded. During the installation, the caller
   // may still write the group's term and vote. It must not append entries, apply entries or install
   // another snapshot.
-  virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
+  virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> writer) = 0;
   // Destroys a snapshot writer and deletes the rows it has received. The work runs on a thread that
   // may block.
-  virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) = 0;
+  virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> writer) = 0;
 };
 
 // ---- The network --------------------------------------------------------------------------------
@@ -96,7 +96,7 @@ struct SnapshotTransferOptions {
 
 struct SnapshotProgress {
   std::uint64_t sent_bytes = 0;  // bytes sent over all connections of this transfer
-  std::uint64_t connection_attempts = 0;
+  std::uint64_t connection_attempt_count = 0;
   // Whether the sender could not read its own snapshot. A retry with that snapshot is useless.
   bool is_snapshot_unreadable = false;
 };

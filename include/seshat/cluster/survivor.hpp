@@ -64,10 +64,10 @@ struct RecoveryLosses {
   // Keys that have moved to another shard. This node has only their values from before the move.
   KeySet outdated_keys;
   std::vector<PartlyLostCommand> partly_lost_commands;
-  SqlLossExtent sql = SqlLossExtent::kNothing;
+  SqlLossExtent sql_loss = SqlLossExtent::kNothing;
 
   [[nodiscard]] bool loses_more_than_recent_writes() const {
-    return !keys.empty() || !outdated_keys.empty() || sql != SqlLossExtent::kNothing;
+    return !keys.empty() || !outdated_keys.empty() || sql_loss != SqlLossExtent::kNothing;
   }
 };
 
@@ -95,14 +95,15 @@ struct RecoveryPlan {
 
 // Returns the newest shard map in the rows or in the log of the system group.
 [[nodiscard]] inline Result<ShardMap> newest_shard_map(const SurvivingNode& survivor) {
-  const SurvivingNode::Group& system = survivor.groups.at(kSystemGroup);
-  Result<std::optional<ShardMap>> map = read_shard_map(*system.rows);
+  const SurvivingNode::Group& system_group = survivor.groups.at(kSystemGroup);
+  Result<std::optional<ShardMap>> map = read_shard_map(*system_group.rows);
   if (!map) return map.error();
-  for (const raft::Entry& entry : system.log.entries) {
-    if (!entry.data || entry.index <= system.state.applied_index) continue;
+  for (const raft::Entry& entry : system_group.log.entries) {
+    if (!entry.data || entry.index <= system_group.state.applied_index) continue;
     const Result<Operation> operation = codec::decode_operation(*entry.data);
     if (!operation || operation->type != OperationType::kSetShardMap) continue;
-    if (const auto newer = codec::decode_shard_map(operation->arguments.at(0))) *map = *newer;
+    if (const auto newer_map = codec::decode_shard_map(operation->arguments.at(0)))
+      *map = *newer_map;
   }
   return upgrade_legacy_shard_map(map->value_or(initial_shard_map(survivor.identity.shards)));
 }

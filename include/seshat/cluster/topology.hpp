@@ -60,9 +60,9 @@ struct MoveStatus {
   std::string goal;
   bool is_active = false;
   bool is_cancelled = false;
-  std::uint32_t percent = 0;  // share of the plan's slots and databases that have moved
+  std::uint32_t percent_done = 0;  // share of the plan's slots and databases that have moved
   // What the current move is doing, as text: "copying ... from shard 1 to shard 2".
-  std::string step;
+  std::string current_step;
   std::uint64_t sent_bytes = 0;
   std::string problem;  // why the move is waiting; empty: it is not waiting
 };
@@ -113,16 +113,18 @@ struct Topology {
       shard_with_leader != topology.shards.end() ? shard_with_leader->leader : topology.self;
   for (ClusterShard& shard : std::exchange(topology.shards, {})) {
     const ClusterNode* leader = topology.find_node(shard.leader);
-    const bool is_up = leader != nullptr && !leader->host.empty() &&
-                       (shard.has_leader || leader->connected || leader->id == topology.self);
-    if (shard.is_on_selected_nodes && !is_up) shard.leader = fallback_leader;
+    const bool is_leader_up =
+        leader != nullptr && !leader->host.empty() &&
+        (shard.has_leader || leader->connected || leader->id == topology.self);
+    if (shard.is_on_selected_nodes && !is_leader_up) shard.leader = fallback_leader;
     if (shard.is_on_selected_nodes) shard.replicas = {shard.leader};
-    const auto same_leader =
+    const auto shard_with_same_leader =
         std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
-    if (same_leader == topology.shards.end()) {
+    if (shard_with_same_leader == topology.shards.end()) {
       topology.shards.push_back(std::move(shard));
     } else {
-      same_leader->slots.insert(same_leader->slots.end(), shard.slots.begin(), shard.slots.end());
+      shard_with_same_leader->slots.insert(shard_with_same_leader->slots.end(), shard.slots.begin(),
+                                           shard.slots.end());
     }
   }
   return topology;
@@ -137,7 +139,7 @@ struct Topology {
 // What this node knows about one member of the cluster.
 struct MemberStatus {
   NodeInfo info;
-  bool connected = false;  // whether this node is connected to the member; true if `is_self`
+  bool is_connected = false;  // whether this node is connected to the member; true if `is_self`
   bool is_self = false;
   std::optional<NodeStatus> status = {};  // the member's last report; nullopt: none has arrived
   std::uint64_t status_age_ms = 0;
@@ -170,7 +172,7 @@ class PeerStatuses {
  public:
   struct StatusReport {
     NodeStatus status;
-    std::uint64_t at_ms = 0;
+    std::uint64_t received_at_ms = 0;
   };
 
   // Sets the peers to dial and their addresses, and keeps what is known about peers that remain.
@@ -178,8 +180,9 @@ class PeerStatuses {
   bool set_peer_addrs(std::map<NodeId, std::string> addrs) {
     if (addrs == peer_addrs_) return false;
     peer_addrs_ = std::move(addrs);
-    std::erase_if(peer_states_,
-                  [&](const auto& state) { return !peer_addrs_.contains(state.first); });
+    std::erase_if(peer_states_, [&](const auto& node_and_state) {
+      return !peer_addrs_.contains(node_and_state.first);
+    });
     for (const auto& [node, addr] : peer_addrs_) peer_states_.try_emplace(node);
     return true;
   }
@@ -203,28 +206,28 @@ class PeerStatuses {
       non_member_refusal_reasons_.clear();
     }
     std::string& logged_reason = found == peer_states_.end() ? non_member_refusal_reasons_[node]
-                                                             : found->second.logged_refusal;
+                                                             : found->second.logged_refusal_reason;
     return std::exchange(logged_reason, reason) != reason;
   }
   // Records a successful handshake with `node`, so that the next refused connection is logged
   // again.
   void on_handshake_accepted(NodeId node) {
     const auto found = peer_states_.find(node);
-    if (found != peer_states_.end()) found->second.logged_refusal.clear();
+    if (found != peer_states_.end()) found->second.logged_refusal_reason.clear();
   }
 
   // Returns the last status report of `node`, or null if there is none.
   [[nodiscard]] const StatusReport* last_status_report(NodeId node) const {
-    const PeerState* state = find(node);
+    const PeerState* state = find_peer_state(node);
     return state != nullptr && state->report ? &*state->report : nullptr;
   }
   // Returns the last status of `node`, or nullopt if no status has arrived in the last
   // kMaxStatusAgeMs.
   [[nodiscard]] std::optional<NodeStatus> recent_status_of(NodeId node,
                                                            std::uint64_t now_ms) const {
-    const PeerState* state = find(node);
+    const PeerState* state = find_peer_state(node);
     if (state == nullptr || !state->report) return std::nullopt;
-    if (now_ms - state->report->at_ms > kMaxStatusAgeMs) return std::nullopt;
+    if (now_ms - state->report->received_at_ms > kMaxStatusAgeMs) return std::nullopt;
     return state->report->status;
   }
 
@@ -235,10 +238,10 @@ class PeerStatuses {
 
   struct PeerState {
     std::optional<StatusReport> report;
-    std::string logged_refusal;  // last logged reason why a connection was refused
+    std::string logged_refusal_reason;  // last logged reason why a connection was refused
   };
 
-  [[nodiscard]] const PeerState* find(NodeId node) const {
+  [[nodiscard]] const PeerState* find_peer_state(NodeId node) const {
     const auto found = peer_states_.find(node);
     return found == peer_states_.end() ? nullptr : &found->second;
   }

@@ -57,8 +57,8 @@ struct TreeHeader {
   // The page numbers that are available for new pages.
   PageAllocator page_allocator;
   TreeRoot root;
-  TreeRoot member_root;       // a sorted set's second tree, which maps members to scores
-  std::string metadata = {};  // metadata of a stream, or the expiry times of a hash's fields
+  TreeRoot member_to_score_root;  // a sorted set's second tree, which maps members to scores
+  std::string metadata = {};      // metadata of a stream, or the expiry times of a hash's fields
 
   friend bool operator==(const TreeHeader&, const TreeHeader&) = default;
 };
@@ -84,12 +84,12 @@ inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
 // A packed collection has no header and is returned unchanged. `data` must not begin with metadata
 // (Collection::metadata()).
 [[nodiscard]] inline std::string replace_header_database_number(std::string_view data,
-                                                                std::uint32_t number) {
+                                                                std::uint32_t database_number) {
   const std::optional<TreeHeader> header = decode_tree_header(data);
   if (!header) return std::string(data);
   std::string result(data.substr(0, 1 + varint_size_bytes(header->id.slot)));
   data.remove_prefix(result.size() + varint_size_bytes(header->id.database));
-  append_varint(result, number);
+  append_varint(result, database_number);
   return result.append(data);
 }
 // Returns the number of elements of a collection, given the data stored with its key.
@@ -111,10 +111,10 @@ class Collection {
   // collection. The map must outlive this object.
   Collection(const OrderedMap& map, std::string_view data, ElementOrder order)
       : Collection(map, nullptr, data, order, {}) {}
-  // Opens a collection for writing. `new_id` is called to allocate an id if the collection outgrows
+  // Opens a collection for writing. `allocate_id` is called to allocate an id if the collection outgrows
   // one row and becomes a tree. The batch must outlive this object.
-  Collection(Batch& batch, std::string_view data, ElementOrder order, IdAllocator new_id)
-      : Collection(batch, &batch, data, order, std::move(new_id)) {}
+  Collection(Batch& batch, std::string_view data, ElementOrder order, IdAllocator allocate_id)
+      : Collection(batch, &batch, data, order, std::move(allocate_id)) {}
   Collection(const Collection&) = delete;
   Collection& operator=(const Collection&) = delete;
 
@@ -162,11 +162,11 @@ class Collection {
   [[nodiscard]] std::string_view last_found_value() {
     return tree_ ? tree_->last_found_value() : last_found_value_;
   }
-  // Calls visit(element) for `count` elements from rank `first` on. Stops early if the callback
+  // Calls visit(element) for `count` elements from rank `first_rank` on. Stops early if the callback
   // returns false. An element is valid only during its callback. Returns false if a row can't be
   // read.
   template <class Visit>
-  bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
+  bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit);
   // Visits about `count` elements from `cursor` on, in hash order. Visits fewer if the elements are
   // large. Returns the next cursor, or 0 at the end. As in Redis, a full scan visits every element
   // that exists throughout the scan.
@@ -179,7 +179,7 @@ class Collection {
   bool erase(std::string_view key);
   void insert_at(std::uint64_t rank, std::string_view key, std::string_view value);
   void replace_at(std::uint64_t rank, std::string_view value);
-  void erase_range(std::uint64_t first, std::uint64_t count);
+  void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // The next three functions change many elements at once, much faster than one by one. For streams
   // and sorted sets, the keys must ascend. If a key is repeated, its last value is stored.
   // put_all() returns how many elements are new, and erase_all() how many were erased.
@@ -202,7 +202,7 @@ class Collection {
 
  private:
   Collection(const OrderedMap& map, Batch* batch, std::string_view data, ElementOrder order,
-             IdAllocator new_id);
+             IdAllocator allocate_id);
   // Creates tree_ from header_, and also member_to_score_tree_ for a sorted set.
   void open_trees();
   // Converts the collection from a single row to a tree of pages, if the row exceeds
@@ -289,13 +289,14 @@ inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
   header.id.slot = static_cast<std::uint16_t>(in.read_varint());
   header.id.database = in.read_varint32();
   header.id.number = in.read_varint();
-  header.page_allocator.next = in.read_varint();
-  const std::uint64_t free = in.read_varint();
-  if (free > PageAllocator::kMaxFreePages) return std::nullopt;
-  header.page_allocator.free.reserve(free);
-  for (std::uint64_t i = 0; i < free; ++i) header.page_allocator.free.push_back(in.read_varint());
+  header.page_allocator.next_unused_page = in.read_varint();
+  const std::uint64_t free_pages = in.read_varint();
+  if (free_pages > PageAllocator::kMaxFreePages) return std::nullopt;
+  header.page_allocator.free_pages.reserve(free_pages);
+  for (std::uint64_t i = 0; i < free_pages; ++i)
+    header.page_allocator.free_pages.push_back(in.read_varint());
   header.root = {in.read_varint(), in.read_varint()};
-  if (!in.at_end()) header.member_root = {in.read_varint(), in.read_varint()};
+  if (!in.at_end()) header.member_to_score_root = {in.read_varint(), in.read_varint()};
   if (in.failed()) return std::nullopt;
   return header;
 }
@@ -307,14 +308,14 @@ inline std::string encode_tree_header(const TreeHeader& header, ElementOrder ord
   append_varint(data, header.id.slot);
   append_varint(data, header.id.database);
   append_varint(data, header.id.number);
-  append_varint(data, header.page_allocator.next);
-  append_varint(data, header.page_allocator.free.size());
-  for (const std::uint64_t page : header.page_allocator.free) append_varint(data, page);
+  append_varint(data, header.page_allocator.next_unused_page);
+  append_varint(data, header.page_allocator.free_pages.size());
+  for (const std::uint64_t page : header.page_allocator.free_pages) append_varint(data, page);
   append_varint(data, header.root.page);
   append_varint(data, header.root.count);
   if (order == ElementOrder::kScore) {
-    append_varint(data, header.member_root.page);
-    append_varint(data, header.member_root.count);
+    append_varint(data, header.member_to_score_root.page);
+    append_varint(data, header.member_to_score_root.count);
   }
   return data;
 }
@@ -327,22 +328,22 @@ inline std::uint64_t decode_element_count(std::string_view data) {
 }
 
 inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_view data,
-                              ElementOrder order, IdAllocator new_id)
+                              ElementOrder order, IdAllocator allocate_id)
     : map_(map),
       batch_(batch),
       order_(order),
-      allocate_id_(std::move(new_id)),
+      allocate_id_(std::move(allocate_id)),
       stored_value_(data) {
   if (stored_value_.empty()) stored_value_.assign(1, kPackedTag);
   if (auto header = decode_tree_header(stored_value_)) {
     header_ = *std::move(header);
     open_trees();
   } else {
-    std::string_view elements = stored_value_;
-    header_.metadata = collection_detail::consume_metadata_prefix(elements);
-    is_damaged_ = !decode(elements, packed_page_) || !packed_page_.is_leaf();
+    std::string_view encoded_elements = stored_value_;
+    header_.metadata = collection_detail::consume_metadata_prefix(encoded_elements);
+    is_damaged_ = !decode(encoded_elements, packed_page_) || !packed_page_.is_leaf();
     if (is_damaged_) packed_page_ = {};
-    packed_size_bytes_ = elements.size();
+    packed_size_bytes_ = encoded_elements.size();
     try_charge_work(packed_page_.entries.size() * kWorkPerElementDecode);
   }
 }
@@ -355,19 +356,19 @@ inline void Collection::open_trees() {
   }
   tree_.emplace(*page_rows_, header_.root);
   if (order_ == ElementOrder::kScore)
-    member_to_score_tree_.emplace(*page_rows_, header_.member_root);
+    member_to_score_tree_.emplace(*page_rows_, header_.member_to_score_root);
 }
 
 inline std::string Collection::encoded() {
   if (tree_ && may_have_shrunk_) pack_if_small();
   if (tree_) return encode_tree_header(header_, order_);
-  std::string elements;
+  std::string encoded_elements;
   try_charge_work(packed_page_.entries.size() * kWorkPerElementDecode);
-  encode(packed_page_, elements);
-  if (header_.metadata.empty()) return elements;
+  encode(packed_page_, encoded_elements);
+  if (header_.metadata.empty()) return encoded_elements;
   std::string data;
   collection_detail::append_metadata(data, header_.metadata);
-  return data += elements;
+  return data += encoded_elements;
 }
 
 // ---- Packing and unpacking
@@ -377,7 +378,7 @@ inline void Collection::convert_to_tree_if_large() {
   header_.id = allocate_id_();
   is_tree_new_ = true;
   header_.page_allocator = {};
-  header_.root = header_.member_root = {};
+  header_.root = header_.member_to_score_root = {};
   open_trees();
   for (const Entry& entry : packed_page_.entries) {
     if (order_ == ElementOrder::kHash) {
@@ -400,20 +401,20 @@ inline void Collection::pack_if_small() {
   if (size() > kMinTreeCollectionBytes / 2 || failed()) return;
   Page page;
   std::forward_list<std::string> owned_strings;
-  std::size_t bytes = 1;
+  std::size_t packed_bytes = 1;
   tree_->visit(0, size(), Direction::kForward, [&](const Element& element) {
     const std::string_view key =
         order_ == ElementOrder::kHash ? element.key.substr(kHashPrefixBytes) : element.key;
     page.entries.push_back(make_inline_entry(owned_strings.emplace_front(key),
                                              owned_strings.emplace_front(element.value)));
-    bytes += size_bytes(page.entries.back(), true);
-    return bytes < kMinTreeCollectionBytes;
+    packed_bytes += size_bytes(page.entries.back(), true);
+    return packed_bytes < kMinTreeCollectionBytes;
   });
-  if (failed() || bytes >= kMinTreeCollectionBytes) return;
+  if (failed() || packed_bytes >= kMinTreeCollectionBytes) return;
   if (is_tree_new_) page_rows_->mark_all_as_garbage();
   packed_page_ = std::move(page);
   owned_strings_ = std::move(owned_strings);
-  packed_size_bytes_ = bytes;
+  packed_size_bytes_ = packed_bytes;
   member_to_score_tree_.reset();
   tree_.reset();
   page_rows_.reset();
@@ -425,34 +426,37 @@ inline Tree::SearchResult Collection::find(std::string_view key) {
   if (tree_) return tree_->find(to_tree_key(key));
   const auto begin = packed_page_.entries.begin();
   const auto end = packed_page_.entries.end();
-  auto at = end;
+  auto position = end;
   if (order_ == ElementOrder::kHash) {
-    at = std::find_if(begin, end, [&](const Entry& entry) { return entry.key == key; });
+    position = std::find_if(begin, end, [&](const Entry& entry) { return entry.key == key; });
   } else {
-    at = std::partition_point(begin, end, [&](const Entry& entry) { return entry.key < key; });
+    position =
+        std::partition_point(begin, end, [&](const Entry& entry) { return entry.key < key; });
   }
-  const bool found = at != end && at->key == key;
-  last_found_value_ = found ? at->value : std::string_view();
-  const auto rank = static_cast<std::uint64_t>(at - begin);
+  const bool is_found = position != end && position->key == key;
+  last_found_value_ = is_found ? position->value : std::string_view();
+  const auto rank = static_cast<std::uint64_t>(position - begin);
   try_charge_work(kWorkPerPackedSearch + (order_ == ElementOrder::kHash ? 4 * rank : 0));
-  return {rank, found};
+  return {rank, is_found};
 }
 
 template <class Visit>
-bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
+bool Collection::visit(std::uint64_t first_rank, std::uint64_t count, Direction direction,
+                       Visit visit) {
   if (tree_) {
-    const std::size_t hash_bytes = order_ == ElementOrder::kHash ? kHashPrefixBytes : 0;
-    return tree_->visit(first, count, direction, [&](const Element& element) {
-      return visit(
-          Element{element.key.substr(std::min(hash_bytes, element.key.size())), element.value});
+    const std::size_t hash_prefix_bytes = order_ == ElementOrder::kHash ? kHashPrefixBytes : 0;
+    return tree_->visit(first_rank, count, direction, [&](const Element& element) {
+      return visit(Element{element.key.substr(std::min(hash_prefix_bytes, element.key.size())),
+                           element.value});
     });
   }
-  if (first >= size()) return !failed();
-  count = std::min(count, size() - first);
+  if (first_rank >= size()) return !failed();
+  count = std::min(count, size() - first_rank);
   if (!try_charge_work(count * kWorkPerElementVisit)) return false;
   for (std::uint64_t i = 0; i < count; ++i) {
-    const std::uint64_t at = direction == Direction::kForward ? first + i : first + count - 1 - i;
-    const Entry& entry = packed_page_.entries[static_cast<std::size_t>(at)];
+    const std::uint64_t rank =
+        direction == Direction::kForward ? first_rank + i : first_rank + count - 1 - i;
+    const Entry& entry = packed_page_.entries[static_cast<std::size_t>(rank)];
     if (!visit(Element{entry.key, entry.value})) break;
   }
   return !failed();
@@ -472,25 +476,26 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
   Tree& tree = member_to_score_tree_ ? *member_to_score_tree_ : *tree_;
   if (cursor >> (8 * kHashPrefixBytes) != 0) return 0;
   constexpr std::uint64_t kMaxScanBytes = 1 << 20;
-  std::uint64_t seen_bytes = 0;
-  std::string from;
-  append_big_endian(from, cursor, kHashPrefixBytes);
-  const std::uint64_t first = tree.find(from).rank;
-  std::uint64_t seen = 0;
+  std::uint64_t visited_bytes = 0;
+  std::string start_key;
+  append_big_endian(start_key, cursor, kHashPrefixBytes);
+  const std::uint64_t first_rank = tree.find(start_key).rank;
+  std::uint64_t visited_count = 0;
   std::uint64_t next_cursor = 0;
   std::string last_hash;
-  (void)tree.visit(first, tree.size() - first, Direction::kForward, [&](const Element& element) {
-    const std::string_view hash = element.key.substr(0, kHashPrefixBytes);
-    if ((seen >= count || seen_bytes >= kMaxScanBytes) && hash != last_hash) {
-      next_cursor = read_big_endian(hash);
-      return false;
-    }
-    ++seen;
-    seen_bytes += element.key.size() + element.value.size();
-    last_hash.assign(hash);
-    visit(Element{element.key.substr(hash.size()), element.value});
-    return true;
-  });
+  (void)tree.visit(
+      first_rank, tree.size() - first_rank, Direction::kForward, [&](const Element& element) {
+        const std::string_view hash = element.key.substr(0, kHashPrefixBytes);
+        if ((visited_count >= count || visited_bytes >= kMaxScanBytes) && hash != last_hash) {
+          next_cursor = read_big_endian(hash);
+          return false;
+        }
+        ++visited_count;
+        visited_bytes += element.key.size() + element.value.size();
+        last_hash.assign(hash);
+        visit(Element{element.key.substr(hash.size()), element.value});
+        return true;
+      });
   return next_cursor;
 }
 
@@ -498,21 +503,21 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
 
 inline bool Collection::put(std::string_view key, std::string_view value) {
   if (tree_) return tree_->put(to_tree_key(key), value);
-  const Tree::SearchResult position = find(key);
-  if (position.found) {
-    replace_at(position.rank, value);
+  const Tree::SearchResult search_result = find(key);
+  if (search_result.found) {
+    replace_at(search_result.rank, value);
   } else {
-    insert_at(position.rank, key, value);
+    insert_at(search_result.rank, key, value);
   }
-  return !position.found;
+  return !search_result.found;
 }
 
 inline bool Collection::erase(std::string_view key) {
   may_have_shrunk_ = true;
   if (tree_) return tree_->erase(to_tree_key(key));
-  const Tree::SearchResult position = find(key);
-  if (position.found) erase_range(position.rank, 1);
-  return position.found;
+  const Tree::SearchResult search_result = find(key);
+  if (search_result.found) erase_range(search_result.rank, 1);
+  return search_result.found;
 }
 
 inline void Collection::insert_at(std::uint64_t rank, std::string_view key,
@@ -535,54 +540,57 @@ inline void Collection::replace_at(std::uint64_t rank, std::string_view value) {
   convert_to_tree_if_large();
 }
 
-inline void Collection::erase_range(std::uint64_t first, std::uint64_t count) {
+inline void Collection::erase_range(std::uint64_t first_rank, std::uint64_t count) {
   may_have_shrunk_ = true;
-  if (tree_) return tree_->erase_range(first, count);
-  if (first >= size()) return;
-  const auto from = packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(first);
-  const auto to = from + static_cast<std::ptrdiff_t>(std::min(count, size() - first));
-  for (auto entry = from; entry != to; ++entry) packed_size_bytes_ -= size_bytes(*entry, true);
-  packed_page_.entries.erase(from, to);
+  if (tree_) return tree_->erase_range(first_rank, count);
+  if (first_rank >= size()) return;
+  const auto range_begin = packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(first_rank);
+  const auto range_end =
+      range_begin + static_cast<std::ptrdiff_t>(std::min(count, size() - first_rank));
+  for (auto entry = range_begin; entry != range_end; ++entry)
+    packed_size_bytes_ -= size_bytes(*entry, true);
+  packed_page_.entries.erase(range_begin, range_end);
 }
 
 inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
-  std::uint64_t added = 0;
+  std::uint64_t added_count = 0;
   for (; !tree_ && !elements.empty(); elements = elements.subspan(1)) {
-    added += put(elements.front().key, elements.front().value) ? 1 : 0;
+    added_count += put(elements.front().key, elements.front().value) ? 1 : 0;
   }
-  if (elements.empty()) return added;
-  if (order_ != ElementOrder::kHash) return added + tree_->put_all(elements);
-  if (!try_charge_work(elements.size() * kWorkPerElementSort)) return added;
-  std::vector<std::string> keys;
-  keys.reserve(elements.size());  // keeps the views in `sorted` valid
-  std::vector<Element> sorted;
-  sorted.reserve(elements.size());
+  if (elements.empty()) return added_count;
+  if (order_ != ElementOrder::kHash) return added_count + tree_->put_all(elements);
+  if (!try_charge_work(elements.size() * kWorkPerElementSort)) return added_count;
+  std::vector<std::string> tree_keys;
+  tree_keys.reserve(elements.size());  // keeps the views in `sorted_elements` valid
+  std::vector<Element> sorted_elements;
+  sorted_elements.reserve(elements.size());
   for (const auto& [key, value] : elements) {
-    sorted.push_back({keys.emplace_back(hash_prefixed_key(key)), value});
+    sorted_elements.push_back({tree_keys.emplace_back(hash_prefixed_key(key)), value});
   }
-  std::ranges::stable_sort(sorted, {}, &Element::key);
+  std::ranges::stable_sort(sorted_elements, {}, &Element::key);
   // Remove duplicate keys, keeping the last of each.
-  const auto end = std::unique(sorted.rbegin(), sorted.rend(), [](const auto& a, const auto& b) {
-                     return a.key == b.key;
-                   }).base();
-  return added +
-         tree_->put_all(std::span(sorted).subspan(static_cast<std::size_t>(end - sorted.begin())));
+  const auto unique_begin = std::unique(sorted_elements.rbegin(), sorted_elements.rend(),
+                                        [](const auto& a, const auto& b) { return a.key == b.key; })
+                                .base();
+  return added_count + tree_->put_all(std::span(sorted_elements)
+                                          .subspan(static_cast<std::size_t>(
+                                              unique_begin - sorted_elements.begin())));
 }
 
 inline std::uint64_t Collection::erase_all(std::span<const std::string_view> keys) {
   may_have_shrunk_ = true;
-  std::uint64_t erased = 0;
+  std::uint64_t erased_count = 0;
   if (!tree_) {
-    for (const std::string_view key : keys) erased += erase(key) ? 1 : 0;
-    return erased;
+    for (const std::string_view key : keys) erased_count += erase(key) ? 1 : 0;
+    return erased_count;
   }
   if (order_ != ElementOrder::kHash) return tree_->erase_all(keys);
-  if (!try_charge_work(keys.size() * kWorkPerElementSort)) return erased;
-  std::vector<std::string> sorted;
-  sorted.reserve(keys.size());
-  for (const std::string_view key : keys) sorted.push_back(hash_prefixed_key(key));
-  std::ranges::sort(sorted);
-  return tree_->erase_all(std::vector<std::string_view>(sorted.begin(), sorted.end()));
+  if (!try_charge_work(keys.size() * kWorkPerElementSort)) return erased_count;
+  std::vector<std::string> sorted_keys;
+  sorted_keys.reserve(keys.size());
+  for (const std::string_view key : keys) sorted_keys.push_back(hash_prefixed_key(key));
+  std::ranges::sort(sorted_keys);
+  return tree_->erase_all(std::vector<std::string_view>(sorted_keys.begin(), sorted_keys.end()));
 }
 
 inline void Collection::insert_all_at(std::uint64_t rank,
@@ -595,36 +603,37 @@ inline void Collection::insert_all_at(std::uint64_t rank,
   tree_->insert_all_at(rank, elements);
 }
 
-// Copies all pages of a collection to the id `to`, for COPY and MOVE. Each row is read once and
+// Copies all pages of a collection to the id `copy_id`, for COPY and MOVE. Each row is read once and
 // copied unchanged, under the same page number. On success, returns kFound and makes `header` refer
 // to the copy.
-[[nodiscard]] inline Lookup copy_pages(Batch& batch, TreeHeader& header, const CollectionId& to) {
-  PageRows from(batch, header.id);
+[[nodiscard]] inline Lookup copy_pages(Batch& batch, TreeHeader& header,
+                                       const CollectionId& copy_id) {
+  PageRows source_rows(batch, header.id);
   PageAllocator allocator;
-  PageRows copy(batch, to, allocator);
-  std::vector<std::uint64_t> pages;
-  for (const TreeRoot& root : {header.root, header.member_root}) {
-    if (root.page != 0) pages.push_back(root.page);
+  PageRows target_rows(batch, copy_id, allocator);
+  std::vector<std::uint64_t> pages_to_copy;
+  for (const TreeRoot& root : {header.root, header.member_to_score_root}) {
+    if (root.page != 0) pages_to_copy.push_back(root.page);
   }
   std::string bytes;
   std::string overflow_bytes;
   Page page;
-  while (!pages.empty()) {
-    const std::uint64_t number = pages.back();
-    pages.pop_back();
-    if (!from.read(number, bytes)) return from.read_status();
+  while (!pages_to_copy.empty()) {
+    const std::uint64_t page_number = pages_to_copy.back();
+    pages_to_copy.pop_back();
+    if (!source_rows.read(page_number, bytes)) return source_rows.read_status();
     if (!decode(bytes, page)) return Lookup::kFailed;
-    copy.write(number, bytes);
+    target_rows.write(page_number, bytes);
     for (const Entry& entry : page.entries) {
       if (!page.is_leaf()) {
-        pages.push_back(entry.row);
+        pages_to_copy.push_back(entry.row);
       } else if (entry.row != 0) {
-        if (!from.read(entry.row, overflow_bytes)) return from.read_status();
-        copy.write(entry.row, overflow_bytes);
+        if (!source_rows.read(entry.row, overflow_bytes)) return source_rows.read_status();
+        target_rows.write(entry.row, overflow_bytes);
       }
     }
   }
-  header.id = to;
+  header.id = copy_id;
   return Lookup::kFound;
 }
 

@@ -88,8 +88,8 @@ class ConsumerGroup {
   [[nodiscard]] std::uint32_t group_number() const { return group_number_; }
   // Extracts the consumer group's number from the key of a consumer or a pending entry.
   [[nodiscard]] static std::uint32_t group_number_from_key(std::string_view key) {
-    const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
-    return static_cast<std::uint32_t>(read_big_endian(number));
+    const std::string_view number_bytes = key.substr(std::min<std::size_t>(1, key.size()), 4);
+    return static_cast<std::uint32_t>(read_big_endian(number_bytes));
   }
   [[nodiscard]] const StreamId& last_delivered_id() const { return last_delivered_id_; }
   [[nodiscard]] const EntriesRead& entries_read() const { return entries_read_; }
@@ -104,16 +104,16 @@ class ConsumerGroup {
     return Consumer::decode(stream_collection_.last_found_value());
   }
   // Creates the consumer if needed, records that it was seen at `now_ms`, and returns its number.
-  // `active_ms` is when the consumer last received an entry; 0 keeps the stored time.
+  // `active_at_ms` is when the consumer last received an entry; 0 keeps the stored time.
   std::uint32_t add_or_touch_consumer(std::string_view name, std::uint64_t now_ms,
-                                      std::uint64_t active_ms = 0);
+                                      std::uint64_t active_at_ms = 0);
   // Erases a consumer and its pending entries. Returns the number of these entries.
   std::uint64_t erase_consumer(std::string_view name);
   [[nodiscard]] std::uint64_t consumer_count() {
     return stream_.range_with_prefix(record_key(kConsumer)).count;
   }
-  [[nodiscard]] std::string consumer_name(std::uint32_t consumer) {
-    if (!stream_collection_.find(key_prefix(kConsumerName, consumer)).found) return {};
+  [[nodiscard]] std::string consumer_name(std::uint32_t consumer_number) {
+    if (!stream_collection_.find(key_prefix(kConsumerName, consumer_number)).found) return {};
     return std::string(stream_collection_.last_found_value());
   }
   // Calls visit(name, consumer) for each consumer, until the callback returns false.
@@ -128,15 +128,17 @@ class ConsumerGroup {
     return PendingEntry::decode(stream_collection_.last_found_value());
   }
   [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
-  // Calls visit(id, entry) for the pending entries with ids from `first` to `last`, until the
+  // Calls visit(id, entry) for the pending entries with ids from `first_id` to `last_id`, until the
   // callback returns false. visit() may read the stream, but must not change it.
   template <class Visit>
-  void visit_pending_entries(const StreamId& first, const StreamId& last, ConsumerFilter consumer,
-                             Visit visit, Direction direction = Direction::kForward);
+  void visit_pending_entries(const StreamId& first_id, const StreamId& last_id,
+                             ConsumerFilter consumer, Visit visit,
+                             Direction direction = Direction::kForward);
 
-  // Records the entries `ids` as pending for `consumer`, and removes them from any other consumer.
+  // Records the entries `ids` as pending for `consumer_number`, and removes them from any other consumer.
   // The ids must ascend.
-  void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
+  void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer_number,
+                       std::uint64_t now_ms);
   // Adds or changes one pending entry. `old_entry` must be the current result of
   // find_pending_entry(id).
   void put_pending_entry(const StreamId& id, const PendingEntry& entry,
@@ -172,8 +174,8 @@ class ConsumerGroup {
 
   // Returns the key prefix of this consumer group's records of type `kind`.
   [[nodiscard]] std::string record_key(RecordKind kind) const { return key_prefix(kind, {}); }
-  [[nodiscard]] std::string record_key(RecordKind kind, std::string_view rest) const {
-    return key_prefix(kind, {}).append(rest);
+  [[nodiscard]] std::string record_key(RecordKind kind, std::string_view key_suffix) const {
+    return key_prefix(kind, {}).append(key_suffix);
   }
   [[nodiscard]] std::string record_key(const StreamId& id, ConsumerFilter consumer = {}) const {
     std::string key = key_prefix(consumer ? kPendingByConsumer : kPending, consumer);
@@ -203,8 +205,8 @@ class ConsumerGroup {
 // callback returns false.
 template <class Visit>
 void visit_consumer_group_names(Stream& stream, Visit visit) {
-  const Stream::Range groups = stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix});
-  stream.collection().visit(groups.first, groups.count, Direction::kForward,
+  const Stream::Range group_range = stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix});
+  stream.collection().visit(group_range.first, group_range.count, Direction::kForward,
                             [&](const Element& element) { return visit(element.key.substr(1)); });
 }
 [[nodiscard]] inline std::uint64_t consumer_group_count(Stream& stream) {
@@ -252,38 +254,41 @@ inline void ConsumerGroup::erase() {
 
 inline std::uint32_t ConsumerGroup::add_or_touch_consumer(std::string_view name,
                                                           std::uint64_t now_ms,
-                                                          std::uint64_t active_ms) {
-  const std::optional<Consumer> existing = find_consumer(name);
-  if (existing && active_ms == 0) active_ms = existing->active_at_ms;
-  if (existing && existing->seen_at_ms == now_ms && existing->active_at_ms == active_ms)
-    return existing->number;
-  const std::uint32_t number =
-      existing ? existing->number : stream_.metadata().next_group_or_consumer_number++;
+                                                          std::uint64_t active_at_ms) {
+  const std::optional<Consumer> existing_consumer = find_consumer(name);
+  if (existing_consumer && active_at_ms == 0) active_at_ms = existing_consumer->active_at_ms;
+  if (existing_consumer && existing_consumer->seen_at_ms == now_ms &&
+      existing_consumer->active_at_ms == active_at_ms)
+    return existing_consumer->number;
+  const std::uint32_t consumer_number = existing_consumer
+                                            ? existing_consumer->number
+                                            : stream_.metadata().next_group_or_consumer_number++;
   std::string value;
-  append_varint(value, number);
+  append_varint(value, consumer_number);
   append_varint(value, now_ms);
-  append_varint(value, active_ms);
+  append_varint(value, active_at_ms);
   stream_collection_.put(record_key(kConsumer, name), value);
-  if (!existing) stream_collection_.put(key_prefix(kConsumerName, number), name);
-  return number;
+  if (!existing_consumer) stream_collection_.put(key_prefix(kConsumerName, consumer_number), name);
+  return consumer_number;
 }
 
 inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
-  const std::optional<Consumer> existing = find_consumer(name);
-  if (!existing) return 0;
+  const std::optional<Consumer> existing_consumer = find_consumer(name);
+  if (!existing_consumer) return 0;
   const Stream::Range consumer_range =
-      stream_.range_with_prefix(key_prefix(kPendingByConsumer, existing->number));
-  std::vector<std::string> pending;
+      stream_.range_with_prefix(key_prefix(kPendingByConsumer, existing_consumer->number));
+  std::vector<std::string> pending_keys;
   stream_collection_.visit(
       consumer_range.first, consumer_range.count, Direction::kForward, [&](const Element& element) {
         const std::size_t id_offset =
             element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-        pending.push_back(record_key(kPending, element.key.substr(id_offset)));
+        pending_keys.push_back(record_key(kPending, element.key.substr(id_offset)));
         return true;
       });
   stream_collection_.erase_range(consumer_range.first, consumer_range.count);
-  stream_collection_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
-  stream_collection_.erase(key_prefix(kConsumerName, existing->number));
+  stream_collection_.erase_all(
+      std::vector<std::string_view>(pending_keys.begin(), pending_keys.end()));
+  stream_collection_.erase(key_prefix(kConsumerName, existing_consumer->number));
   stream_collection_.erase(record_key(kConsumer, name));
   return consumer_range.count;
 }
@@ -305,11 +310,11 @@ void ConsumerGroup::decode_consumer_or_pending(const Element& element, OnConsume
                                                OnPending on_pending) {
   constexpr std::size_t kRecordKindOffset = 5;
   if (element.key.size() <= kRecordKindOffset) return;
-  const std::string_view rest = element.key.substr(kRecordKindOffset + 1);
+  const std::string_view key_suffix = element.key.substr(kRecordKindOffset + 1);
   if (element.key[kRecordKindOffset] == kConsumer)
-    on_consumer(rest, Consumer::decode(element.value));
+    on_consumer(key_suffix, Consumer::decode(element.value));
   if (element.key[kRecordKindOffset] != kPending) return;
-  on_pending(Stream::decode_id(rest), PendingEntry::decode(element.value));
+  on_pending(Stream::decode_id(key_suffix), PendingEntry::decode(element.value));
 }
 
 // ---- Pending entries ----------------------------------------------------------------------------
@@ -320,29 +325,31 @@ inline std::uint64_t ConsumerGroup::pending_count(ConsumerFilter consumer) {
 }
 
 template <class Visit>
-void ConsumerGroup::visit_pending_entries(const StreamId& first, const StreamId& last,
+void ConsumerGroup::visit_pending_entries(const StreamId& first_id, const StreamId& last_id,
                                           ConsumerFilter consumer, Visit visit,
                                           Direction direction) {
-  if (first > last) return;
-  const std::uint64_t from = stream_collection_.find(record_key(first, consumer)).rank;
-  const Tree::SearchResult end = stream_collection_.find(record_key(last, consumer));
-  const std::uint64_t to = end.rank + (end.found ? 1 : 0);
-  stream_collection_.visit(from, to - std::min(from, to), direction, [&](const Element& element) {
-    const std::size_t id_offset =
-        element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-    const StreamId id = Stream::decode_id(element.key.substr(id_offset));
-    if (!consumer) return visit(id, PendingEntry::decode(element.value));
-    const std::optional<PendingEntry> entry = find_pending_entry(id);
-    return entry && visit(id, *entry);
-  });
+  if (first_id > last_id) return;
+  const std::uint64_t first_rank = stream_collection_.find(record_key(first_id, consumer)).rank;
+  const Tree::SearchResult last_id_search = stream_collection_.find(record_key(last_id, consumer));
+  const std::uint64_t end_rank = last_id_search.rank + (last_id_search.found ? 1 : 0);
+  stream_collection_.visit(first_rank, end_rank - std::min(first_rank, end_rank), direction,
+                           [&](const Element& element) {
+                             const std::size_t id_offset =
+                                 element.key.size() -
+                                 std::min(element.key.size(), Stream::kIdBytes);
+                             const StreamId id = Stream::decode_id(element.key.substr(id_offset));
+                             if (!consumer) return visit(id, PendingEntry::decode(element.value));
+                             const std::optional<PendingEntry> entry = find_pending_entry(id);
+                             return entry && visit(id, *entry);
+                           });
 }
 
-inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids, std::uint32_t consumer,
-                                           std::uint64_t now_ms) {
+inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids,
+                                           std::uint32_t consumer_number, std::uint64_t now_ms) {
   if (ids.empty()) return;
   // Some ids may already be pending if XGROUP SETID has moved the group backwards.
   unassign_pending_entries(ids);
-  const std::string value = PendingEntry{consumer, now_ms, 1}.encoded();
+  const std::string value = PendingEntry{consumer_number, now_ms, 1}.encoded();
   std::vector<std::string> keys;
   keys.reserve(2 * ids.size());
   std::vector<Element> elements;
@@ -351,7 +358,7 @@ inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids, std::u
   stream_collection_.put_all(elements);
   elements.clear();
   for (const StreamId& id : ids)
-    elements.push_back({keys.emplace_back(record_key(id, consumer)), {}});
+    elements.push_back({keys.emplace_back(record_key(id, consumer_number)), {}});
   stream_collection_.put_all(elements);
 }
 

@@ -45,11 +45,11 @@ struct FieldExpiryTimes {
     const std::string_view metadata = collection_detail::consume_metadata_prefix(data);
     if (metadata.empty()) return std::nullopt;
     ByteReader in(metadata);
-    FieldExpiryTimes times{in.read_varint(), in.read_varint()};
+    FieldExpiryTimes expiry_times{in.read_varint(), in.read_varint()};
     if (!in.failed())
-      times.sorted_set = metadata.substr(varint_size_bytes(times.first_expiry_ms) +
-                                         varint_size_bytes(times.last_expiry_ms));
-    return times;
+      expiry_times.sorted_set = metadata.substr(varint_size_bytes(expiry_times.first_expiry_ms) +
+                                                varint_size_bytes(expiry_times.last_expiry_ms));
+    return expiry_times;
   }
   // Encodes the earliest and latest expiry time and `sorted_set`, as the hash's metadata.
   [[nodiscard]] std::string encoded() const {
@@ -67,20 +67,21 @@ class Hash {
   // Opens a hash for reading. Fields that expire at `now_ms` or earlier are treated as absent.
   Hash(const OrderedMap& map, std::string_view data, std::uint64_t now_ms)
       : fields_(map, data, ElementOrder::kHash), now_ms_(now_ms) {
-    const auto stored = FieldExpiryTimes::from_stored_hash(data);
-    if (!stored) return;
-    expiry_times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
-    if (stored->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
+    const auto stored_expiries = FieldExpiryTimes::from_stored_hash(data);
+    if (!stored_expiries) return;
+    expiry_times_ = std::make_unique<SortedSet>(map, stored_expiries->sorted_set);
+    if (stored_expiries->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
   }
-  Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::IdAllocator new_id)
-      : fields_(batch, data, ElementOrder::kHash, new_id),
+  Hash(Batch& batch, std::string_view data, std::uint64_t now_ms,
+       Collection::IdAllocator allocate_id)
+      : fields_(batch, data, ElementOrder::kHash, allocate_id),
         now_ms_(now_ms),
         batch_(&batch),
-        allocate_id_(std::move(new_id)) {
-    const auto stored = FieldExpiryTimes::from_stored_hash(data);
-    if (!stored) return;
-    expiry_times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, allocate_id_);
-    if (stored->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
+        allocate_id_(std::move(allocate_id)) {
+    const auto stored_expiries = FieldExpiryTimes::from_stored_hash(data);
+    if (!stored_expiries) return;
+    expiry_times_ = std::make_unique<SortedSet>(batch, stored_expiries->sorted_set, allocate_id_);
+    if (stored_expiries->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
   }
 
   // Enables an optimization: if nearly all fields have expired, visit() searches for the unexpired
@@ -104,13 +105,15 @@ class Hash {
   [[nodiscard]] std::string encoded() {
     if (!expiry_times_) return fields_.encoded();
     const std::string encoded_expiries = expiry_times_->collection().encoded();
-    const std::uint64_t count = expiry_times_->size();
-    fields_.set_metadata(
-        count == 0 ? ""
-                   : FieldExpiryTimes{expiry_at_rank(0),
-                                      count == fields_.size() ? expiry_at_rank(count - 1) : 0,
-                                      encoded_expiries}
-                         .encoded());
+    const std::uint64_t expiring_field_count = expiry_times_->size();
+    fields_.set_metadata(expiring_field_count == 0
+                             ? ""
+                             : FieldExpiryTimes{expiry_ms_at_rank(0),
+                                                expiring_field_count == fields_.size()
+                                                    ? expiry_ms_at_rank(expiring_field_count - 1)
+                                                    : 0,
+                                                encoded_expiries}
+                                   .encoded());
     return fields_.encoded();
   }
 
@@ -121,27 +124,29 @@ class Hash {
   }
   // Returns the value of the field that find() has just found.
   [[nodiscard]] std::string_view last_found_value() { return fields_.last_found_value(); }
-  // Calls visit(field) for `count` unexpired fields, from rank `first` on. Ranks count only
+  // Calls visit(field) for `count` unexpired fields, from rank `first_rank` on. Ranks count only
   // unexpired fields.
   template <class Visit>
-  bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
+  bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
     if (!live_field_ranks_.empty() || try_collect_live_field_ranks()) {
       bool wants_more = true;
       const auto visit_one = [&](const Element& field) { return wants_more = visit(field); };
       for (std::uint64_t i = 0; i < count && wants_more && !failed(); ++i) {
-        const std::uint64_t rank = first + (direction == Direction::kForward ? i : count - 1 - i);
+        const std::uint64_t rank =
+            first_rank + (direction == Direction::kForward ? i : count - 1 - i);
         if (rank < live_field_ranks_.size())
           fields_.visit(live_field_ranks_[rank], 1, direction, visit_one);
       }
       return wants_more && !failed();
     }
-    const std::uint64_t from = first == 0 ? 0 : live_to_stored_rank(first);
-    const std::uint64_t end =
-        first + count >= size() ? fields_.size() : live_to_stored_rank(first + count - 1) + 1;
-    return fields_.visit(from, end - from, direction, [&](const Element& field) {
-      return is_field_expired(field.key) || visit(field);
-    });
+    const std::uint64_t stored_first_rank = first_rank == 0 ? 0 : live_to_stored_rank(first_rank);
+    const std::uint64_t stored_end_rank = first_rank + count >= size()
+                                              ? fields_.size()
+                                              : live_to_stored_rank(first_rank + count - 1) + 1;
+    return fields_.visit(
+        stored_first_rank, stored_end_rank - stored_first_rank, direction,
+        [&](const Element& field) { return is_field_expired(field.key) || visit(field); });
   }
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit) {
@@ -156,11 +161,11 @@ class Hash {
   }
   // Sets many fields and clears their expiry times. Returns how many fields are new.
   std::uint64_t put_all(std::span<const Element> fields) {
-    const std::uint64_t before = size();
+    const std::uint64_t old_size = size();
     for (std::size_t i = 0; expiry_times_ && i < fields.size(); ++i)
       set_field_expiry(fields[i].key, std::nullopt);
     fields_.put_all(fields);
-    return size() - before;
+    return size() - old_size;
   }
   // Erases fields and returns how many were erased. Expired fields are left in place, because
   // erasing them would be a change that the result does not count. Callers save the hash only if
@@ -181,14 +186,14 @@ class Hash {
   }
   // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
   // in the future.
-  void set_field_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
+  void set_field_expiry(std::string_view field, std::optional<std::uint64_t> expiry_ms) {
     if (is_field_expired(field)) --expired_field_count_;
-    if (!at_ms) {
+    if (!expiry_ms) {
       if (expiry_times_) expiry_times_->erase(field);
       return;
     }
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
-    expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kLatestFieldExpiryTimeMs)),
+    expiry_times_->put(field, static_cast<double>(std::min(*expiry_ms, kLatestFieldExpiryTimeMs)),
                        expiry_times_->score(field));
   }
   // Sets many expiry times, much faster than set_field_expiry(). The fields must be distinct, and
@@ -197,42 +202,42 @@ class Hash {
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
     expiry_times_->add_all(expiries);
   }
-  // Returns whether any field expires between now and the time `ms`.
-  [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
-    return expiry_times_ && count_expired_by(ms) > expired_field_count_;
+  // Returns whether any field expires between now and the time `time_ms`.
+  [[nodiscard]] bool has_field_expiring_by(std::uint64_t time_ms) {
+    return expiry_times_ && count_expired_by(time_ms) > expired_field_count_;
   }
   // Removes some of the expired fields, the oldest first.
   void remove_some_expired_fields() {
     constexpr std::uint64_t kMaxFieldsPerCall = 256;
     constexpr std::size_t kMaxBytesPerCall = 64 << 10;
     if (expired_field_count_ == 0) return;
-    std::vector<std::string> names;
+    std::vector<std::string> expired_fields;
     std::size_t size_bytes = 0;
     expiry_times_->visit(0, std::min(expired_field_count_, kMaxFieldsPerCall), Direction::kForward,
                          [&](std::string_view field, double) {
-                           return (size_bytes += names.emplace_back(field).size()) <
+                           return (size_bytes += expired_fields.emplace_back(field).size()) <
                                   kMaxBytesPerCall;
                          });
-    expiry_times_->erase_range(0, names.size());
-    fields_.erase_all(std::vector<std::string_view>(names.begin(), names.end()));
-    expired_field_count_ -= names.size();
+    expiry_times_->erase_range(0, expired_fields.size());
+    fields_.erase_all(std::vector<std::string_view>(expired_fields.begin(), expired_fields.end()));
+    expired_field_count_ -= expired_fields.size();
   }
 
  private:
-  // Returns how many fields expire at or before the time `ms`.
-  [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t ms) {
-    return expiry_times_->count_scores_at_most(static_cast<double>(ms));
+  // Returns how many fields expire at or before the time `time_ms`.
+  [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t time_ms) {
+    return expiry_times_->count_scores_at_most(static_cast<double>(time_ms));
   }
   [[nodiscard]] bool is_field_expired(std::string_view field) {
     return expired_field_count_ != 0 && field_expires_at_ms(field).value_or(now_ms_ + 1) <= now_ms_;
   }
-  [[nodiscard]] std::uint64_t expiry_at_rank(std::uint64_t rank) {
-    double found = 0;
+  [[nodiscard]] std::uint64_t expiry_ms_at_rank(std::uint64_t rank) {
+    double expiry_ms = 0;
     expiry_times_->visit(rank, 1, Direction::kForward, [&](std::string_view, double score) {
-      found = score;
+      expiry_ms = score;
       return false;
     });
-    return static_cast<std::uint64_t>(found);
+    return static_cast<std::uint64_t>(expiry_ms);
   }
   // Converts a rank among the unexpired fields to a rank among all stored fields. The hash must not
   // change between calls, because the ranks of the expired fields are cached.
@@ -306,13 +311,13 @@ class Hash {
 // Copies the pages that hold the expiry times of a hash's fields. Updates the stored hash `data` to
 // refer to the copies. Returns kFound, or why a page could not be read.
 [[nodiscard]] inline Lookup copy_field_expiry_pages(Batch& batch, std::string& data,
-                                                    const Collection::IdAllocator& new_id) {
-  const auto times = FieldExpiryTimes::from_stored_hash(data);
-  auto header = times ? decode_tree_header(times->sorted_set) : std::nullopt;
+                                                    const Collection::IdAllocator& allocate_id) {
+  const auto expiry_times = FieldExpiryTimes::from_stored_hash(data);
+  auto header = expiry_times ? decode_tree_header(expiry_times->sorted_set) : std::nullopt;
   if (!header) return Lookup::kFound;
-  const Lookup lookup = copy_pages(batch, *header, new_id());
+  const Lookup lookup = copy_pages(batch, *header, allocate_id());
   Collection fields(batch, data, ElementOrder::kHash);
-  fields.set_metadata(FieldExpiryTimes{times->first_expiry_ms, times->last_expiry_ms,
+  fields.set_metadata(FieldExpiryTimes{expiry_times->first_expiry_ms, expiry_times->last_expiry_ms,
                                        encode_tree_header(*header, ElementOrder::kScore)}
                           .encoded());
   data = fields.encoded();

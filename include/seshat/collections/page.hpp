@@ -91,11 +91,11 @@ void encode(const Page& page, std::string& out);
   return (static_cast<std::size_t>(std::bit_width(number | 1)) * 9 + 64) / 64;
 }
 
-// Writes `number` as a varint at `at`, and returns the position after it.
-[[nodiscard]] inline char* write_varint(char* at, std::uint64_t number) {
-  for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
-  *at++ = static_cast<char>(number);
-  return at;
+// Writes `number` as a varint at `position`, and returns the position after it.
+[[nodiscard]] inline char* write_varint(char* position, std::uint64_t number) {
+  for (; number >= 0x80; number >>= 7) *position++ = static_cast<char>(number | 0x80);
+  *position++ = static_cast<char>(number);
+  return position;
 }
 
 inline void append_varint(std::string& out, std::uint64_t number) {
@@ -108,7 +108,7 @@ class ByteReader {
  public:
   explicit ByteReader(std::string_view bytes)
       : position_(bytes.data()), end_(bytes.data() + bytes.size()) {}
-  [[nodiscard]] bool failed() const { return failed_; }
+  [[nodiscard]] bool failed() const { return has_failed_; }
   [[nodiscard]] bool at_end() const { return position_ == end_; }
   [[nodiscard]] const char* position() const { return position_; }
 
@@ -123,11 +123,11 @@ class ByteReader {
     return static_cast<std::uint32_t>(number <= std::numeric_limits<std::uint32_t>::max() ? number
                                                                                           : fail());
   }
-  // Reads the next `size` bytes. If fewer remain, marks the reader as failed.
-  [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
-    if (size > static_cast<std::uint64_t>(end_ - position_)) size = fail();
-    const std::string_view result(position_, static_cast<std::size_t>(size));
-    position_ += size;
+  // Reads the next `byte_count` bytes. If fewer remain, marks the reader as failed.
+  [[nodiscard]] std::string_view read_bytes(std::uint64_t byte_count) {
+    if (byte_count > static_cast<std::uint64_t>(end_ - position_)) byte_count = fail();
+    const std::string_view result(position_, static_cast<std::size_t>(byte_count));
+    position_ += byte_count;
     return result;
   }
 
@@ -143,14 +143,14 @@ class ByteReader {
   }
   // Marks the input as invalid and skips the rest of it. Always returns 0.
   std::uint64_t fail() {
-    failed_ = true;
+    has_failed_ = true;
     position_ = end_;
     return 0;
   }
 
   const char* position_;
   const char* end_;
-  bool failed_ = false;
+  bool has_failed_ = false;
 };
 
 // =================================================================================================
@@ -175,27 +175,27 @@ inline std::size_t size_bytes(const Entry& entry, bool is_leaf) {
 }
 
 inline std::size_t Page::size_bytes() const {
-  std::size_t size = 1;
+  std::size_t total_bytes = 1;
   for (const Entry& entry : entries)
-    size +=
+    total_bytes +=
         entry.encoded.empty() ? collections::size_bytes(entry, is_leaf()) : entry.encoded.size();
-  return size;
+  return total_bytes;
 }
 
 namespace page_detail {
 
-inline char* write_entry(char* at, const Entry& entry, bool is_leaf) {
+inline char* write_entry(char* position, const Entry& entry, bool is_leaf) {
   if (is_leaf) {
-    at = write_varint(at, entry.key_bytes * 2 + (entry.row != 0 ? 1 : 0));
-    at = write_varint(at, entry.value_bytes);
-    if (entry.row != 0) at = write_varint(at, entry.row);
+    position = write_varint(position, entry.key_bytes * 2 + (entry.row != 0 ? 1 : 0));
+    position = write_varint(position, entry.value_bytes);
+    if (entry.row != 0) position = write_varint(position, entry.row);
   } else {
-    at = write_varint(at, entry.row);
-    at = write_varint(at, entry.count);
-    at = write_varint(at, entry.key.size());
+    position = write_varint(position, entry.row);
+    position = write_varint(position, entry.count);
+    position = write_varint(position, entry.key.size());
   }
-  at = std::copy(entry.key.begin(), entry.key.end(), at);
-  return std::copy(entry.value.begin(), entry.value.end(), at);
+  position = std::copy(entry.key.begin(), entry.key.end(), position);
+  return std::copy(entry.value.begin(), entry.value.end(), position);
 }
 
 inline void read_leaf_element(ByteReader& in, Entry& entry) {
@@ -226,24 +226,26 @@ inline void read_child_pointer(ByteReader& in, Entry& entry) {
 
 // Decodes into `entries` until the span is full or the input ends. Returns how many were decoded.
 inline std::size_t read_entries(ByteReader& in, bool is_leaf, std::span<Entry> entries) {
-  std::size_t count = 0;
+  std::size_t decoded_count = 0;
   if (is_leaf) {
-    while (count < entries.size() && !in.at_end()) read_leaf_element(in, entries[count++]);
+    while (decoded_count < entries.size() && !in.at_end())
+      read_leaf_element(in, entries[decoded_count++]);
   } else {
-    while (count < entries.size() && !in.at_end()) read_child_pointer(in, entries[count++]);
+    while (decoded_count < entries.size() && !in.at_end())
+      read_child_pointer(in, entries[decoded_count++]);
   }
-  return count;
+  return decoded_count;
 }
 
 }  // namespace page_detail
 
 inline void encode(const Page& page, std::string& out) {
   out.resize(page.size_bytes());
-  char* at = out.data();
-  *at++ = static_cast<char>(page.level);
+  char* position = out.data();
+  *position++ = static_cast<char>(page.level);
   for (auto entry = page.entries.begin(); entry != page.entries.end();) {
     if (entry->encoded.empty()) {
-      at = page_detail::write_entry(at, *entry++, page.is_leaf());
+      position = page_detail::write_entry(position, *entry++, page.is_leaf());
       continue;
     }
     // Copy a run of unchanged elements at once if their encoded bytes are adjacent.
@@ -251,7 +253,7 @@ inline void encode(const Page& page, std::string& out) {
     const char* end = begin;
     for (; entry != page.entries.end() && entry->encoded.data() == end; ++entry)
       end += entry->encoded.size();
-    at = std::copy(begin, end, at);
+    position = std::copy(begin, end, position);
   }
 }
 
@@ -262,14 +264,15 @@ inline void encode(const Page& page, std::string& out) {
   ByteReader in(bytes);
   const std::string_view level = in.read_bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
-  std::size_t count = 0;
+  std::size_t decoded_count = 0;
   while (!in.at_end()) {
     const auto consumed_bytes = static_cast<std::size_t>(in.position() - bytes.data());
-    if (count == page.entries.size())
-      page.entries.resize(kInitialEntryCapacity + count * bytes.size() / consumed_bytes);
-    count += page_detail::read_entries(in, page.is_leaf(), std::span(page.entries).subspan(count));
+    if (decoded_count == page.entries.size())
+      page.entries.resize(kInitialEntryCapacity + decoded_count * bytes.size() / consumed_bytes);
+    decoded_count += page_detail::read_entries(in, page.is_leaf(),
+                                               std::span(page.entries).subspan(decoded_count));
   }
-  page.entries.resize(count);
+  page.entries.resize(decoded_count);
   return !in.failed();
 }
 

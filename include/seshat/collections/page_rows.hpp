@@ -45,12 +45,13 @@ inline constexpr std::size_t kRowKeyPrefixBytes = 15;
 // Returns the key prefix that all rows of a collection share. `prefix` selects the rows: pages
 // (kPageRowPrefix) or garbage markers (kGarbageMarkerPrefix).
 [[nodiscard]] std::string row_key_prefix(char prefix, const CollectionId& id);
-void append_page_number(std::string& key, std::uint64_t page);
+void append_page_number(std::string& key, std::uint64_t page_number);
 // Returns the row key of a page (with kPageRowPrefix) or of its garbage marker (with
 // kGarbageMarkerPrefix).
-[[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
+[[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id,
+                                          std::uint64_t page_number) {
   std::string key = row_key_prefix(prefix, id);
-  append_page_number(key, page);
+  append_page_number(key, page_number);
   return key;
 }
 // Marks all pages of a collection for later deletion; see find_garbage_rows().
@@ -67,9 +68,9 @@ struct PageAllocator {
   // a queue, because it reuses pages as fast as it frees them.
   static constexpr std::size_t kMaxFreePages = 8;
   // The lowest page number that has never been allocated.
-  std::uint64_t next = 1;
+  std::uint64_t next_unused_page = 1;
   // The numbers of erased pages, which can be reused.
-  std::vector<std::uint64_t> free = {};
+  std::vector<std::uint64_t> free_pages = {};
 
   friend bool operator==(const PageAllocator&, const PageAllocator&) = default;
 };
@@ -104,39 +105,39 @@ class PageRows {
   [[nodiscard]] std::uint64_t bytes_written() const { return bytes_written_; }
 
   // Reads a page into `bytes`. Returns false if its row can't be read.
-  [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
+  [[nodiscard]] bool read(std::uint64_t page_number, std::string& bytes);
   // Charges the request's budget for searches in pages that were already read.
-  bool try_charge_search_work(std::uint64_t elements = 1) {
-    return try_charge_work(elements * kWorkPerLookup);
+  bool try_charge_search_work(std::uint64_t element_count = 1) {
+    return try_charge_work(element_count * kWorkPerLookup);
   }
   // Charges `bytes` to the request's work budget. Records a failure and returns false if the budget
   // is exceeded.
   bool try_charge_work(std::uint64_t bytes) {
     return map_.try_charge_work(bytes) || fail(Lookup::kNotInMemory);
   }
-  void write(std::uint64_t page, std::string_view bytes) {
+  void write(std::uint64_t page_number, std::string_view bytes) {
     bytes_written_ += bytes.size();
-    batch_->put(row_key(page), bytes);
+    batch_->put(row_key(page_number), bytes);
   }
   // Erases a page, and keeps its number for reuse if the free list has room.
-  void erase(std::uint64_t page) {
-    batch_->erase(row_key(page));
-    if (page_allocator_->free.size() < PageAllocator::kMaxFreePages)
-      page_allocator_->free.push_back(page);
+  void erase(std::uint64_t page_number) {
+    batch_->erase(row_key(page_number));
+    if (page_allocator_->free_pages.size() < PageAllocator::kMaxFreePages)
+      page_allocator_->free_pages.push_back(page_number);
   }
   // Returns an unused page number. Reuses the number of a freed page if there is one.
   [[nodiscard]] std::uint64_t allocate_page();
   // Marks a page and its subtree for later deletion; see find_garbage_rows().
-  void mark_subtree_as_garbage(std::uint64_t page) {
+  void mark_subtree_as_garbage(std::uint64_t page_number) {
     // The value "1" has no meaning. An empty value would make the store read the row twice.
-    batch_->put(page_key(kGarbageMarkerPrefix, collection_id_, page), "1");
+    batch_->put(page_key(kGarbageMarkerPrefix, collection_id_, page_number), "1");
   }
   void mark_all_as_garbage() { mark_pages_as_garbage(*batch_, collection_id_); }
 
  private:
-  [[nodiscard]] const std::string& row_key(std::uint64_t page) {
+  [[nodiscard]] const std::string& row_key(std::uint64_t page_number) {
     key_buffer_.resize(kRowKeyPrefixBytes);
-    append_page_number(key_buffer_, page);
+    append_page_number(key_buffer_, page_number);
     return key_buffer_;
   }
 
@@ -161,19 +162,19 @@ class PageRows {
 
 // The result of one call of find_garbage_rows().
 struct GarbageRows {
-  std::vector<std::string> rows;  // keys of the rows to remove
-  // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call
+  std::vector<std::string> row_keys;  // keys of the rows to remove
+  // Whether `row_keys` has all remaining rows, ending with the garbage marker. If false, call
   // find_garbage_rows() again.
   bool is_complete = false;
 };
 
-// Finds up to `max_rows` rows to delete for the garbage marker whose key is `garbage_row`. Returns
+// Finds up to `max_row_count` rows to delete for the garbage marker whose key is `marker_key`. Returns
 // kFound, or why a row could not be read. A subtree is swept from its leaves upwards, so that an
-// interrupted sweep can resume. `swept_until` is the last row that the previous call found for the
+// interrupted sweep can resume. `last_swept_key` is the last row that the previous call found for the
 // same marker.
-[[nodiscard]] Lookup find_garbage_rows(const OrderedMap& map, std::string_view garbage_row,
-                                       std::size_t max_rows, GarbageRows& found,
-                                       std::string_view swept_until = {});
+[[nodiscard]] Lookup find_garbage_rows(const OrderedMap& map, std::string_view marker_key,
+                                       std::size_t max_row_count, GarbageRows& garbage,
+                                       std::string_view last_swept_key = {});
 
 // =================================================================================================
 // Bodies
@@ -187,13 +188,13 @@ inline std::string row_key_prefix(char prefix, const CollectionId& id) {
   return key;
 }
 
-inline void append_page_number(std::string& key, std::uint64_t page) {
-  append_big_endian(key, page, 8);
+inline void append_page_number(std::string& key, std::uint64_t page_number) {
+  append_big_endian(key, page_number, 8);
 }
 
-inline bool PageRows::read(std::uint64_t page, std::string& bytes) {
+inline bool PageRows::read(std::uint64_t page_number, std::string& bytes) {
   if (failed()) return false;
-  const Lookup lookup = map_.get(row_key(page), bytes);
+  const Lookup lookup = map_.get(row_key(page_number), bytes);
   if (lookup == Lookup::kFound) {
     bytes_read_ += bytes.size();
     return true;
@@ -202,73 +203,76 @@ inline bool PageRows::read(std::uint64_t page, std::string& bytes) {
 }
 
 inline std::uint64_t PageRows::allocate_page() {
-  if (!page_allocator_->free.empty()) {
-    const std::uint64_t page = page_allocator_->free.back();
-    page_allocator_->free.pop_back();
-    return page;
+  if (!page_allocator_->free_pages.empty()) {
+    const std::uint64_t page_number = page_allocator_->free_pages.back();
+    page_allocator_->free_pages.pop_back();
+    return page_number;
   }
-  return page_allocator_->next++;
+  return page_allocator_->next_unused_page++;
 }
 
 // ---- Garbage
 
 namespace garbage_detail {
 
-// Returns the row key of `page`. `key_prefix` is the key prefix of the collection's rows.
-inline std::string page_row_key(std::string_view key_prefix, std::uint64_t page) {
-  std::string row(key_prefix);
-  append_page_number(row, page);
-  return row;
+// Returns the row key of `page_number`. `key_prefix` is the key prefix of the collection's rows.
+inline std::string page_row_key(std::string_view key_prefix, std::uint64_t page_number) {
+  std::string row_key(key_prefix);
+  append_page_number(row_key, page_number);
+  return row_key;
 }
 
-// Adds the rows of a subtree to `found`, children first. Skips missing pages, which an earlier
+// Adds the rows of a subtree to `garbage`, children first. Skips missing pages, which an earlier
 // sweep has removed.
 inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view key_prefix,
-                                   std::uint64_t number, std::size_t max_rows, GarbageRows& found) {
-  const std::string row = page_row_key(key_prefix, number);
+                                   std::uint64_t page_number, std::size_t max_row_count,
+                                   GarbageRows& garbage) {
+  const std::string row_key = page_row_key(key_prefix, page_number);
   std::string bytes;
-  const Lookup lookup = map.get(row, bytes);
+  const Lookup lookup = map.get(row_key, bytes);
   if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
   Page page;
   if (!decode(bytes, page)) return Lookup::kFailed;
   for (const Entry& entry : page.entries) {
-    if (found.rows.size() >= max_rows) return Lookup::kFound;
+    if (garbage.row_keys.size() >= max_row_count) return Lookup::kFound;
     if (page.is_leaf()) {
-      if (entry.row != 0) found.rows.push_back(page_row_key(key_prefix, entry.row));
+      if (entry.row != 0) garbage.row_keys.push_back(page_row_key(key_prefix, entry.row));
       continue;
     }
-    const Lookup child_lookup = collect_subtree_rows(map, key_prefix, entry.row, max_rows, found);
+    const Lookup child_lookup =
+        collect_subtree_rows(map, key_prefix, entry.row, max_row_count, garbage);
     if (child_lookup != Lookup::kFound) return child_lookup;
   }
-  if (found.rows.size() < max_rows) found.rows.push_back(row);
+  if (garbage.row_keys.size() < max_row_count) garbage.row_keys.push_back(row_key);
   return Lookup::kFound;
 }
 
 }  // namespace garbage_detail
 
-inline Lookup find_garbage_rows(const OrderedMap& map, std::string_view garbage_row,
-                                std::size_t max_rows, GarbageRows& found,
-                                std::string_view swept_until) {
-  found = {};
-  std::string key_prefix(garbage_row.substr(0, kRowKeyPrefixBytes));
+inline Lookup find_garbage_rows(const OrderedMap& map, std::string_view marker_key,
+                                std::size_t max_row_count, GarbageRows& garbage,
+                                std::string_view last_swept_key) {
+  garbage = {};
+  std::string key_prefix(marker_key.substr(0, kRowKeyPrefixBytes));
   if (key_prefix.size() < kRowKeyPrefixBytes) return Lookup::kFailed;
   key_prefix.front() = kPageRowPrefix;
-  const std::string_view page = garbage_row.substr(kRowKeyPrefixBytes);
+  const std::string_view encoded_page_number = marker_key.substr(kRowKeyPrefixBytes);
   Lookup lookup = Lookup::kFound;
-  if (page.empty()) {
-    const std::string end = key_prefix + std::string(9, '\xff');  // sorts after every page key
-    const std::string_view from = swept_until.empty() ? key_prefix : swept_until;
-    lookup = map.scan(from, end, [&](std::string_view row, std::string_view) {
-      found.rows.emplace_back(row);
-      return found.rows.size() < max_rows;
+  if (encoded_page_number.empty()) {
+    const std::string end_key = key_prefix + std::string(9, '\xff');  // sorts after every page key
+    const std::string_view start_key = last_swept_key.empty() ? key_prefix : last_swept_key;
+    lookup = map.scan(start_key, end_key, [&](std::string_view row_key, std::string_view) {
+      garbage.row_keys.emplace_back(row_key);
+      return garbage.row_keys.size() < max_row_count;
     });
   } else {
-    const std::uint64_t number = read_big_endian(page);
-    lookup = garbage_detail::collect_subtree_rows(map, key_prefix, number, max_rows, found);
+    const std::uint64_t page_number = read_big_endian(encoded_page_number);
+    lookup =
+        garbage_detail::collect_subtree_rows(map, key_prefix, page_number, max_row_count, garbage);
   }
-  if (lookup != Lookup::kFound || found.rows.size() >= max_rows) return lookup;
-  found.rows.emplace_back(garbage_row);
-  found.is_complete = true;
+  if (lookup != Lookup::kFound || garbage.row_keys.size() >= max_row_count) return lookup;
+  garbage.row_keys.emplace_back(marker_key);
+  garbage.is_complete = true;
   return Lookup::kFound;
 }
 

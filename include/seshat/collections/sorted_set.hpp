@@ -50,8 +50,8 @@ class SortedSet {
  public:
   SortedSet(const OrderedMap& map, std::string_view data)
       : elements_(map, data, ElementOrder::kScore) {}
-  SortedSet(Batch& batch, std::string_view data, Collection::IdAllocator new_id)
-      : elements_(batch, data, ElementOrder::kScore, std::move(new_id)) {}
+  SortedSet(Batch& batch, std::string_view data, Collection::IdAllocator allocate_id)
+      : elements_(batch, data, ElementOrder::kScore, std::move(allocate_id)) {}
 
   // Returns the underlying collection. member_of() and score_of() decode its elements.
   [[nodiscard]] Collection& collection() { return elements_; }
@@ -83,11 +83,11 @@ class SortedSet {
     if (score == std::numeric_limits<double>::infinity()) return size();
     return count_scores_below(std::nextafter(score, std::numeric_limits<double>::infinity()));
   }
-  // Calls visit(member, score) for `count` members from rank `first` on, until the callback returns
+  // Calls visit(member, score) for `count` members from rank `first_rank` on, until the callback returns
   // false.
   template <class Visit>
-  bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
-    return elements_.visit(first, count, direction, [&](const Element& element) {
+  bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
+    return elements_.visit(first_rank, count, direction, [&](const Element& element) {
       if (element.key.size() < kEncodedScoreBytes) return false;
       return visit(member_of(element), score_of(element));
     });
@@ -117,9 +117,9 @@ class SortedSet {
       member_tree->erase(Collection::hash_prefixed_key(member));
     return true;
   }
-  // Erases `count` members from rank `first` on. The cost is O(log n) for each erased member. If
+  // Erases `count` members from rank `first_rank` on. The cost is O(log n) for each erased member. If
   // most members are erased, the cost is O(log n) for each remaining member instead.
-  void erase_range(std::uint64_t first, std::uint64_t count);
+  void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // Makes erase_range() hold at most about 16 MB of members in memory at a time. The limit affects
   // which pages are written, so either all replicas must call this function, or none.
   void enable_erase_memory_limit() { max_bytes_per_erase_step_ = 16 << 20; }
@@ -127,16 +127,16 @@ class SortedSet {
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kMaxMembersPerEraseStep = 65'536;
-  // The next two functions update the member-to-score tree for `count` members from rank `first`
+  // The next two functions update the member-to-score tree for `count` members from rank `first_rank`
   // on. Both return how many members they processed, which may be fewer than `count`.
-  std::uint64_t remove_range_from_member_tree(std::uint64_t first, std::uint64_t count);
-  std::uint64_t add_range_to_member_tree(std::uint64_t first, std::uint64_t count);
+  std::uint64_t remove_range_from_member_tree(std::uint64_t first_rank, std::uint64_t count);
+  std::uint64_t add_range_to_member_tree(std::uint64_t first_rank, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).
   void put_in_member_tree(std::vector<std::pair<std::string, std::string>> member_entries) {
     std::ranges::sort(member_entries);
     std::vector<Element> elements;
     elements.reserve(member_entries.size());
-    for (const auto& [name, score] : member_entries) elements.push_back({name, score});
+    for (const auto& [member_key, score] : member_entries) elements.push_back({member_key, score});
     elements_.member_to_score_tree()->put_all(elements);
   }
 
@@ -156,8 +156,8 @@ inline std::optional<double> SortedSet::score(std::string_view member) {
     if (value.size() < kEncodedScoreBytes) return std::nullopt;  // a row could not be read
     return collections::decode_sortable_score(value);
   }
-  const auto ranked = rank_and_score(member);
-  return ranked ? std::optional(ranked->score) : std::nullopt;
+  const auto ranked_member = rank_and_score(member);
+  return ranked_member ? std::optional(ranked_member->score) : std::nullopt;
 }
 
 inline std::optional<SortedSet::RankAndScore> SortedSet::rank_and_score(std::string_view member) {
@@ -168,8 +168,8 @@ inline std::optional<SortedSet::RankAndScore> SortedSet::rank_and_score(std::str
   }
   std::optional<RankAndScore> found;
   std::uint64_t rank = 0;
-  (void)visit(0, size(), Direction::kForward, [&](std::string_view other, double score) {
-    if (other == member) found = RankAndScore{rank, score};
+  (void)visit(0, size(), Direction::kForward, [&](std::string_view visited_member, double score) {
+    if (visited_member == member) found = RankAndScore{rank, score};
     ++rank;
     return !found;
   });
@@ -234,12 +234,12 @@ inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   put_in_member_tree(std::move(member_entries));
 }
 
-inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t first,
+inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t first_rank,
                                                               std::uint64_t count) {
   if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
   std::uint64_t size_bytes = 0;
   std::vector<std::string> erased_keys;
-  (void)visit(first, count, Direction::kForward, [&](std::string_view member, double) {
+  (void)visit(first_rank, count, Direction::kForward, [&](std::string_view member, double) {
     erased_keys.push_back(Collection::hash_prefixed_key(member));
     return (size_bytes += member.size()) < max_bytes_per_erase_step_;
   });
@@ -249,11 +249,12 @@ inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t firs
   return size_bytes < max_bytes_per_erase_step_ ? count : erased_keys.size();
 }
 
-inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first, std::uint64_t count) {
+inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first_rank,
+                                                         std::uint64_t count) {
   if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
   std::uint64_t size_bytes = 0;
   std::vector<std::pair<std::string, std::string>> member_entries;
-  (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
+  (void)visit(first_rank, count, Direction::kForward, [&](std::string_view member, double score) {
     member_entries.emplace_back(Collection::hash_prefixed_key(member),
                                 encode_score_and_member(score, {}));
     return (size_bytes += member.size()) < max_bytes_per_erase_step_;
@@ -263,20 +264,22 @@ inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first, st
   return count;
 }
 
-inline void SortedSet::erase_range(std::uint64_t first, std::uint64_t count) {
-  first = std::min(first, size());
-  count = std::min(count, size() - first);
+inline void SortedSet::erase_range(std::uint64_t first_rank, std::uint64_t count) {
+  first_rank = std::min(first_rank, size());
+  count = std::min(count, size() - first_rank);
   const bool has_member_tree = elements_.member_to_score_tree() != nullptr && count > 0;
-  const bool erases_majority = count > size() - count;
-  for (std::uint64_t done = 0; has_member_tree && !erases_majority && done < count;) {
-    done += remove_range_from_member_tree(first + done,
-                                          std::min(kMaxMembersPerEraseStep, count - done));
+  const bool erases_most_members = count > size() - count;
+  for (std::uint64_t processed_count = 0;
+       has_member_tree && !erases_most_members && processed_count < count;) {
+    processed_count += remove_range_from_member_tree(
+        first_rank + processed_count, std::min(kMaxMembersPerEraseStep, count - processed_count));
   }
-  elements_.erase_range(first, count);
-  if (!has_member_tree || !erases_majority) return;
+  elements_.erase_range(first_rank, count);
+  if (!has_member_tree || !erases_most_members) return;
   elements_.member_to_score_tree()->erase_range(0, elements_.member_to_score_tree()->size());
-  for (std::uint64_t done = 0; done < size();) {
-    done += add_range_to_member_tree(done, std::min(kMaxMembersPerEraseStep, size() - done));
+  for (std::uint64_t processed_count = 0; processed_count < size();) {
+    processed_count += add_range_to_member_tree(
+        processed_count, std::min(kMaxMembersPerEraseStep, size() - processed_count));
   }
 }
 

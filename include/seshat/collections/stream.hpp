@@ -102,8 +102,8 @@ class Stream {
   Stream(const OrderedMap& map, std::string_view data) : elements_(map, data, ElementOrder::kKey) {
     decode_metadata();
   }
-  Stream(Batch& batch, std::string_view data, Collection::IdAllocator new_id)
-      : elements_(batch, data, ElementOrder::kKey, std::move(new_id)) {
+  Stream(Batch& batch, std::string_view data, Collection::IdAllocator allocate_id)
+      : elements_(batch, data, ElementOrder::kKey, std::move(allocate_id)) {
     decode_metadata();
   }
 
@@ -143,13 +143,14 @@ class Stream {
     std::uint64_t first = 0;  // position of the first element
     std::uint64_t count = 0;
   };
-  // Returns the range of entries with ids from `first` to `last`, inclusive.
-  [[nodiscard]] Range range_between(const StreamId& first, const StreamId& last) {
-    if (first > last) return {};
-    const std::uint64_t from = lower_bound_position(first);
-    const std::optional<StreamId> after_last = next_stream_id(last);
-    const std::uint64_t to = after_last ? lower_bound_position(*after_last) : metadata_.length;
-    return {from, to - std::min(from, to)};
+  // Returns the range of entries with ids from `first_id` to `last_id`, inclusive.
+  [[nodiscard]] Range range_between(const StreamId& first_id, const StreamId& last_id) {
+    if (first_id > last_id) return {};
+    const std::uint64_t first_position = lower_bound_position(first_id);
+    const std::optional<StreamId> after_last = next_stream_id(last_id);
+    const std::uint64_t end_position =
+        after_last ? lower_bound_position(*after_last) : metadata_.length;
+    return {first_position, end_position - std::min(first_position, end_position)};
   }
   // Calls visit(id, fields) for each entry in `range`, until the callback returns false.
   template <class Visit>
@@ -193,22 +194,23 @@ class Stream {
   [[nodiscard]] std::optional<std::uint64_t> entries_added_up_to(const StreamId& id);
 
   // Calls visit(element) for the stored records of consumer groups, consumers and pending entries.
-  // Starts at position `first`, and stops when the callback returns false.
+  // Starts at position `first_position`, and stops when the callback returns false.
   template <class Visit>
-  bool visit_consumer_group_records(std::uint64_t first, Visit visit) {
+  bool visit_consumer_group_records(std::uint64_t first_position, Visit visit) {
     return elements_.visit(
-        first, consumer_group_record_count() - std::min(first, consumer_group_record_count()),
+        first_position,
+        consumer_group_record_count() - std::min(first_position, consumer_group_record_count()),
         Direction::kForward, visit);
   }
 
   // ---- For ConsumerGroup
   // Returns the range of all elements whose keys begin with `prefix`.
   [[nodiscard]] Range range_with_prefix(std::string prefix) {
-    const std::uint64_t first = elements_.find(prefix).rank;
+    const std::uint64_t first_rank = elements_.find(prefix).rank;
     while (prefix.back() == '\xff') prefix.pop_back();
     ++prefix.back();  // `prefix` is now greater than every matching key
-    const std::uint64_t end = elements_.find(prefix).rank;
-    return {first, end - std::min(first, end)};
+    const std::uint64_t end_rank = elements_.find(prefix).rank;
+    return {first_rank, end_rank - std::min(first_rank, end_rank)};
   }
   static constexpr char kConsumerGroupKeyPrefix = '\x01';
   // The keys of consumers and pending entries begin with this byte.
@@ -291,13 +293,13 @@ inline std::string Stream::encoded() {
 
 // Returns the id of the entry at `position`, or 0-0 if `position` is out of range.
 inline StreamId Stream::id_at(std::uint64_t position) {
-  StreamId found;
-  if (position >= metadata_.length) return found;
+  StreamId found_id;
+  if (position >= metadata_.length) return found_id;
   visit({position, 1}, Direction::kForward, [&](const StreamId& id, std::string_view) {
-    found = id;
+    found_id = id;
     return false;
   });
-  return found;
+  return found_id;
 }
 
 // Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
@@ -307,10 +309,11 @@ inline std::optional<std::uint64_t> Stream::entries_added_up_to(const StreamId& 
   if (metadata_.length == 0 && id <= metadata_.last_id) return metadata_.entries_added;
   if (id >= metadata_.last_id)
     return id == metadata_.last_id ? std::optional(metadata_.entries_added) : std::nullopt;
-  const StreamId first = first_entry_id();
-  const bool has_gap = metadata_.max_deleted_id != StreamId{} && metadata_.max_deleted_id >= first;
-  if (has_gap || id > first) return std::nullopt;
-  return metadata_.entries_added - metadata_.length + (id == first ? 1 : 0);
+  const StreamId first_id = first_entry_id();
+  const bool has_gap =
+      metadata_.max_deleted_id != StreamId{} && metadata_.max_deleted_id >= first_id;
+  if (has_gap || id > first_id) return std::nullopt;
+  return metadata_.entries_added - metadata_.length + (id == first_id ? 1 : 0);
 }
 
 }  // namespace seshat::collections

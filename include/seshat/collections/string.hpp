@@ -36,10 +36,10 @@ class String {
   static constexpr std::uint64_t kMaxUnpagedBytes = 2 * kPageBytes;
 
   // Opens a string from `data`, the stored value of its Redis key. If `is_paged` is false, `data`
-  // must outlive this object. `new_id` allocates an id when the string is split into pages. Without
-  // `new_id`, the string is never split.
+  // must outlive this object. `allocate_id` allocates an id when the string is split into pages. Without
+  // `allocate_id`, the string is never split.
   String(const OrderedMap& map, std::string_view data, bool is_paged,
-         Collection::IdAllocator new_id = {});
+         Collection::IdAllocator allocate_id = {});
 
   // Returns why a page could not be read, or kFound if all reads have succeeded.
   [[nodiscard]] Lookup read_status() const { return read_status_; }
@@ -51,12 +51,12 @@ class String {
   // Returns the size of the pages that were read.
   [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
 
-  // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error.
+  // Returns `byte_count` bytes from `offset` on, or fewer at the end of the string or after an error.
   // The next read or change of this string invalidates the returned view.
-  [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t count);
-  // Returns the first `count` bytes of a paged string, or the whole string if it is shorter.
-  [[nodiscard]] std::string read_prefix(std::uint64_t count) {
-    (void)read(0, count);
+  [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t byte_count);
+  // Returns the first `byte_count` bytes of a paged string, or the whole string if it is shorter.
+  [[nodiscard]] std::string read_prefix(std::uint64_t byte_count) {
+    (void)read(0, byte_count);
     return std::move(read_buffer_);
   }
 
@@ -86,12 +86,12 @@ class String {
   [[nodiscard]] std::string_view unpaged_value() const {
     return changed_value_ ? *changed_value_ : stored_value_;
   }
-  void read_page(std::uint64_t page, std::string& bytes);
+  void read_page(std::uint64_t page_number, std::string& bytes);
   // Loads a page through the cache. One BITFIELD command may use the same page thousands of times.
-  LoadedPage& load_page(std::uint64_t page) {
-    const auto [at, is_new] = cached_pages_.try_emplace(page);
-    if (is_new) read_page(page, at->second.bytes);
-    return at->second;
+  LoadedPage& load_page(std::uint64_t page_number) {
+    const auto [cache_entry, is_new] = cached_pages_.try_emplace(page_number);
+    if (is_new) read_page(page_number, cache_entry->second.bytes);
+    return cache_entry->second;
   }
   // Marks the string as changed and extends it to `size_bytes`, which must be at least size().
   // Splits the string into pages if it has become large enough.
@@ -118,9 +118,9 @@ class String {
 // =================================================================================================
 
 inline String::String(const OrderedMap& map, std::string_view data, bool is_paged,
-                      Collection::IdAllocator new_id)
+                      Collection::IdAllocator allocate_id)
     : map_(map),
-      allocate_id_(std::move(new_id)),
+      allocate_id_(std::move(allocate_id)),
       stored_value_(is_paged ? std::string_view() : data) {
   if (!is_paged) return;
   header_ = decode_tree_header(data);
@@ -131,11 +131,11 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
 // Reads a page into `bytes`. A page of zeros may have no row; `bytes` is then empty. The request's
 // work budget is always charged for a full page. Otherwise a small request could read megabytes of
 // zeros for free.
-inline void String::read_page(std::uint64_t page, std::string& bytes) {
+inline void String::read_page(std::uint64_t page_number, std::string& bytes) {
   Lookup lookup = read_status_;
   if (lookup == Lookup::kFound) {
-    lookup = page * kPageBytes < stored_size_bytes_
-                 ? map_.get(page_key(kPageRowPrefix, header_->id, page), bytes)
+    lookup = page_number * kPageBytes < stored_size_bytes_
+                 ? map_.get(page_key(kPageRowPrefix, header_->id, page_number), bytes)
                  : Lookup::kAbsent;
   }
   if (lookup == Lookup::kFound && bytes.size() > kPageBytes) lookup = Lookup::kFailed;
@@ -145,23 +145,24 @@ inline void String::read_page(std::uint64_t page, std::string& bytes) {
   if (!map_.try_charge_work(kPageBytes - bytes.size())) read_status_ = Lookup::kNotInMemory;
 }
 
-inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) {
+inline std::string_view String::read(std::uint64_t offset, std::uint64_t byte_count) {
   offset = std::min(offset, size());
-  count = std::min(count, size() - offset);
-  if (!header_) return unpaged_value().substr(offset, count);
+  byte_count = std::min(byte_count, size() - offset);
+  if (!header_) return unpaged_value().substr(offset, byte_count);
   read_buffer_.clear();
-  read_buffer_.reserve(count);
-  std::string uncached;
-  while (read_buffer_.size() < count && read_status_ == Lookup::kFound) {
-    const std::uint64_t page = (offset + read_buffer_.size()) / kPageBytes;
+  read_buffer_.reserve(byte_count);
+  std::string uncached_page;
+  while (read_buffer_.size() < byte_count && read_status_ == Lookup::kFound) {
+    const std::uint64_t page_number = (offset + read_buffer_.size()) / kPageBytes;
     const std::uint64_t offset_in_page = (offset + read_buffer_.size()) % kPageBytes;
-    const bool uses_cache = count <= kPageBytes || cached_pages_.contains(page);
-    if (!uses_cache) read_page(page, uncached);
-    const std::string& bytes = uses_cache ? load_page(page).bytes : uncached;
-    const std::uint64_t end = std::min(count, read_buffer_.size() + kPageBytes - offset_in_page);
+    const bool uses_cache = byte_count <= kPageBytes || cached_pages_.contains(page_number);
+    if (!uses_cache) read_page(page_number, uncached_page);
+    const std::string& bytes = uses_cache ? load_page(page_number).bytes : uncached_page;
+    const std::uint64_t end_in_buffer =
+        std::min(byte_count, read_buffer_.size() + kPageBytes - offset_in_page);
     if (offset_in_page < bytes.size())
-      read_buffer_.append(bytes, offset_in_page, end - read_buffer_.size());
-    read_buffer_.resize(end, '\0');
+      read_buffer_.append(bytes, offset_in_page, end_in_buffer - read_buffer_.size());
+    read_buffer_.resize(end_in_buffer, '\0');
   }
   return read_buffer_;
 }
@@ -189,32 +190,32 @@ inline void String::write(std::uint64_t offset, std::string_view bytes) {
   if (!header_) return (void)changed_value_->replace(offset, bytes.size(), bytes);
   while (!bytes.empty() && read_status_ == Lookup::kFound) {
     const std::uint64_t offset_in_page = offset % kPageBytes;
-    const std::string_view part = bytes.substr(0, kPageBytes - offset_in_page);
-    LoadedPage& page = part.size() == kPageBytes ? cached_pages_[offset / kPageBytes]
-                                                 : load_page(offset / kPageBytes);
+    const std::string_view bytes_in_page = bytes.substr(0, kPageBytes - offset_in_page);
+    LoadedPage& page = bytes_in_page.size() == kPageBytes ? cached_pages_[offset / kPageBytes]
+                                                          : load_page(offset / kPageBytes);
     if (page.bytes.size() < offset_in_page) page.bytes.resize(offset_in_page, '\0');
-    page.bytes.replace(offset_in_page, part.size(), part);
+    page.bytes.replace(offset_in_page, bytes_in_page.size(), bytes_in_page);
     page.is_changed = true;
-    offset += part.size();
-    bytes.remove_prefix(part.size());
+    offset += bytes_in_page.size();
+    bytes.remove_prefix(bytes_in_page.size());
   }
 }
 
 inline std::string String::write_pages_and_encode(Batch& batch) {
   mark_changed_and_resize(size());
   if (!header_) return *std::move(changed_value_);
-  for (const auto& [number, page] : cached_pages_) {
-    if (page.is_changed) batch.put(page_key(kPageRowPrefix, header_->id, number), page.bytes);
+  for (const auto& [page_number, page] : cached_pages_) {
+    if (page.is_changed) batch.put(page_key(kPageRowPrefix, header_->id, page_number), page.bytes);
   }
   return encode_tree_header(*header_, ElementOrder::kPosition);
 }
 
 inline std::string String::copy_pages_to(Batch& batch, const CollectionId& id) {
   std::string bytes;
-  for (std::uint64_t page = 0; page * kPageBytes < size() && read_status_ == Lookup::kFound;
-       ++page) {
-    read_page(page, bytes);
-    if (!bytes.empty()) batch.put(page_key(kPageRowPrefix, id, page), bytes);
+  for (std::uint64_t page_number = 0;
+       page_number * kPageBytes < size() && read_status_ == Lookup::kFound; ++page_number) {
+    read_page(page_number, bytes);
+    if (!bytes.empty()) batch.put(page_key(kPageRowPrefix, id, page_number), bytes);
   }
   return encode_tree_header({id, {}, {0, size()}, {}}, ElementOrder::kPosition);
 }

@@ -68,11 +68,11 @@ class Tree {
   [[nodiscard]] SearchResult find(std::string_view key);
   [[nodiscard]] std::string_view last_found_value() { return found_element().value; }
 
-  // Calls visit(element) for `count` elements from rank `first` on, until the callback returns
+  // Calls visit(element) for `count` elements from rank `first_rank` on, until the callback returns
   // false. kBackward visits the same elements in reverse order. Returns false if a row can't be
   // read.
   template <class Visit>
-  bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
+  bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit);
 
   // Inserts an element, or replaces its value. Returns true if the element is new.
   bool put(std::string_view key, std::string_view value);
@@ -81,8 +81,8 @@ class Tree {
   void replace_at(std::uint64_t rank, std::string_view value);
   // Erases the element with this key. Returns whether it existed.
   bool erase(std::string_view key);
-  // Erases `count` elements from rank `first` on. Whole subtrees are marked for later deletion.
-  void erase_range(std::uint64_t first, std::uint64_t count);
+  // Erases `count` elements from rank `first_rank` on. Whole subtrees are marked for later deletion.
+  void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // Bulk versions of put(), erase() and insert_at(). The keys must ascend. All changes to a leaf
   // are written together, and an unchanged leaf is not written. put_all() returns how many elements
   // are new, and erase_all() how many were erased.
@@ -108,8 +108,8 @@ class Tree {
   // Buffers that pass from a destroyed Tree to the next Tree on the same thread. Without them,
   // every command would allocate new buffers and decode the same pages again.
   struct ReusableBuffers {
-    std::vector<PathNode> path;
-    std::string encoded;
+    std::vector<PathNode> search_path;
+    std::string page_buffer;
   };
   [[nodiscard]] static std::vector<ReusableBuffers>& thread_local_buffer_pool() {
     thread_local std::vector<ReusableBuffers> buffers;
@@ -121,11 +121,11 @@ class Tree {
     search_path_.reserve(kMaxLevels);
     return search_path_.emplace_back();
   }
-  // Reads page `number` into search_path_[level]. If the page is a leaf, removes the deeper levels
+  // Reads page `page_number` into search_path_[depth]. If the page is a leaf, removes the deeper levels
   // from search_path_. Returns false on failure.
-  bool load_page_into_path(std::size_t level, std::uint64_t number);
-  // Reads and decodes page `number` into `node`. Returns false on failure.
-  bool read_page(std::uint64_t number, PathNode& node);
+  bool load_page_into_path(std::size_t depth, std::uint64_t page_number);
+  // Reads and decodes page `page_number` into `node`. Returns false on failure.
+  bool read_page(std::uint64_t page_number, PathNode& node);
   bool decode_page(PathNode& node);
   // Encodes the node's page if necessary, and writes the page's row.
   void write_page(PathNode& node);
@@ -142,11 +142,11 @@ class Tree {
   // nothing, or if a read failed.
   [[nodiscard]] Element found_element();
   // Returns the full key and value of `entry`. A large element is read from its overflow row and
-  // assembled in `storage`.
-  [[nodiscard]] Element load_element(const Entry& entry, std::string& storage);
+  // assembled in `element_buffer`.
+  [[nodiscard]] Element load_element(const Entry& entry, std::string& element_buffer);
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
-                                      std::uint64_t row);
+                                      std::uint64_t overflow_row);
   // Inserts an element at the position that the last search has left in `search_path_`.
   void insert_at_search_position(std::string_view key, std::string_view value);
   // Replaces the value of the element that `search_path_` points to.
@@ -165,39 +165,39 @@ class Tree {
   [[nodiscard]] std::size_t put_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t insert_in_leaf(std::span<const Element> elements);
   // Erases the leading `keys` that belong in the current leaf, and returns how many keys it has
-  // handled. Adds the number of erased elements to `erased`.
+  // handled. Adds the number of erased elements to `erased_count`.
   [[nodiscard]] std::size_t erase_in_leaf(std::span<const std::string_view> keys,
-                                          std::uint64_t& erased);
+                                          std::uint64_t& erased_count);
 
   // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and
-  // merges pages if needed. `count_delta` is the change in the number of elements. If `check_all` is set,
+  // merges pages if needed. `count_delta` is the change in the number of elements. If `recheck_whole_path` is set,
   // every page on the path is encoded and checked again, even if `count_delta` is 0.
-  void write_leaf_and_rebalance(std::int64_t count_delta, bool check_all = false);
+  void write_leaf_and_rebalance(std::int64_t count_delta, bool recheck_whole_path = false);
   static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
     parent.is_encoding_current =
         parent.is_encoding_current && try_patch_subtree_element_count(child, count, parent.bytes);
     child.count = count;
   }
-  void remove_empty_page(std::size_t level);
-  // Splits the page search_path_[level] in two. `changed_index` is the position of the entry that made
+  void remove_empty_page(std::size_t depth);
+  // Splits the page search_path_[depth] in two. `changed_index` is the position of the entry that made
   // the page grow.
-  void split_page(std::size_t level, std::size_t changed_index);
-  // Returns the position at which to split the page at `level` of the search path.
-  [[nodiscard]] std::size_t choose_split_index(std::size_t level, std::size_t changed_index) const;
+  void split_page(std::size_t depth, std::size_t changed_index);
+  // Returns the position at which to split the page at `depth` of the search path.
+  [[nodiscard]] std::size_t choose_split_index(std::size_t depth, std::size_t changed_index) const;
   // Returns the key that separates two neighboring entries after a page split.
   [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
-  bool try_merge_with_sibling(std::size_t level);
+  bool try_merge_with_sibling(std::size_t depth);
   void collapse_root();
-  // Removes `count` elements, starting at rank `first`, from the subtree of page `number`.
-  bool erase_in_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count);
+  // Removes `count` elements, starting at rank `first_rank`, from the subtree of page `page_number`.
+  bool erase_in_subtree(std::uint64_t page_number, std::uint64_t first_rank, std::uint64_t count);
   // Frees the overflow rows or subtrees of entries that were removed from a page.
   void free_removed_entries(std::uint8_t level, std::vector<Entry> removed_entries);
 
   template <class Visit>
-  bool visit_entry(const Entry& entry, Visit& visit, std::string& storage);
+  bool visit_entry(const Entry& entry, Visit& visit, std::string& element_buffer);
   template <class Visit>
-  bool visit_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count,
+  bool visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, std::uint64_t count,
                      Direction direction, Visit& visit, std::size_t depth);
 
   PageRows& page_rows_;
@@ -223,11 +223,11 @@ class Tree {
 // =================================================================================================
 
 inline Tree::Tree(PageRows& rows, TreeRoot& root) : page_rows_(rows), root_(root) {
-  std::vector<ReusableBuffers>& spare = thread_local_buffer_pool();
-  if (spare.empty()) return;
-  search_path_.swap(spare.back().path);
-  page_buffer_.swap(spare.back().encoded);
-  spare.pop_back();
+  std::vector<ReusableBuffers>& buffer_pool = thread_local_buffer_pool();
+  if (buffer_pool.empty()) return;
+  search_path_.swap(buffer_pool.back().search_path);
+  page_buffer_.swap(buffer_pool.back().page_buffer);
+  buffer_pool.pop_back();
 }
 
 inline Tree::~Tree() {
@@ -243,10 +243,10 @@ inline Tree::~Tree() {
 
 // ---- Finding ------------------------------------------------------------------------------------
 
-inline bool Tree::read_page(std::uint64_t number, PathNode& node) {
-  node.page_number = number;
+inline bool Tree::read_page(std::uint64_t page_number, PathNode& node) {
+  node.page_number = page_number;
   node.is_encoding_current = false;
-  return page_rows_.read(number, node.bytes) && decode_page(node);
+  return page_rows_.read(page_number, node.bytes) && decode_page(node);
 }
 
 inline bool Tree::decode_page(PathNode& node) {
@@ -255,19 +255,19 @@ inline bool Tree::decode_page(PathNode& node) {
   return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
 }
 
-// Reads page `number` into search_path_[level]. The page is read even if search_path_ still holds
+// Reads page `page_number` into search_path_[depth]. The page is read even if search_path_ still holds
 // it from the last search. The reason is that each read is charged to the work budget. All replicas
 // must charge the same amount for a log entry, whatever their buffers hold.
-inline bool Tree::load_page_into_path(std::size_t level, std::uint64_t number) {
-  if (level == kMaxLevels) (void)page_rows_.fail();
-  if (!page_rows_.read(number, page_buffer_)) return false;
-  if (level == search_path_.size()) append_path_node();
-  PathNode& node = search_path_[level];
-  node.page_number = number;
+inline bool Tree::load_page_into_path(std::size_t depth, std::uint64_t page_number) {
+  if (depth == kMaxLevels) (void)page_rows_.fail();
+  if (!page_rows_.read(page_number, page_buffer_)) return false;
+  if (depth == search_path_.size()) append_path_node();
+  PathNode& node = search_path_[depth];
+  node.page_number = page_number;
   node.is_encoding_current = node.is_encoding_current && node.bytes == page_buffer_;
   if (!node.is_encoding_current) node.bytes.swap(page_buffer_);
   node.is_encoding_current = decode_page(node);
-  if (node.page.is_leaf()) search_path_.resize(level + 1);
+  if (node.page.is_leaf()) search_path_.resize(depth + 1);
   return node.is_encoding_current;
 }
 
@@ -279,17 +279,17 @@ inline void Tree::write_page(PathNode& node) {
   page_rows_.write(node.page_number, page_buffer_);
 }
 
-inline Element Tree::load_element(const Entry& entry, std::string& storage) {
+inline Element Tree::load_element(const Entry& entry, std::string& element_buffer) {
   if (entry.row == 0) return {entry.key, entry.value};
-  std::string rest;
-  if (!page_rows_.read(entry.row, rest)) return {};
-  storage.assign(entry.key);
-  storage += rest;
-  if (storage.size() != entry.key_bytes + entry.value_bytes) {
+  std::string overflow_bytes;
+  if (!page_rows_.read(entry.row, overflow_bytes)) return {};
+  element_buffer.assign(entry.key);
+  element_buffer += overflow_bytes;
+  if (element_buffer.size() != entry.key_bytes + entry.value_bytes) {
     (void)page_rows_.fail();
     return {};
   }
-  const std::string_view bytes = storage;
+  const std::string_view bytes = element_buffer;
   return {bytes.substr(0, entry.key_bytes), bytes.substr(entry.key_bytes)};
 }
 
@@ -304,19 +304,19 @@ inline bool Tree::descend_to_key(std::string_view key) {
   if (root_.page == 0) search_path_.clear();
   search_position_rank_ = 0;
   last_search_found_key_ = can_reuse_search_path_ = false;
-  for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
-    if (!load_page_into_path(level, number)) return false;
-    PathNode& node = search_path_[level];
+  for (std::uint64_t depth = 0, page_number = root_.page; page_number != 0; ++depth) {
+    if (!load_page_into_path(depth, page_number)) return false;
+    PathNode& node = search_path_[depth];
     if (node.page.is_leaf()) {
       find_in_leaf(key);
       return !page_rows_.failed();
     }
     const std::vector<Entry>& entries = node.page.entries;
-    const auto after = std::partition_point(entries.begin() + 1, entries.end(),
-                                            [&](const Entry& entry) { return entry.key <= key; });
-    node.entry_index = static_cast<std::size_t>(after - entries.begin()) - 1;
+    const auto next_child = std::partition_point(
+        entries.begin() + 1, entries.end(), [&](const Entry& entry) { return entry.key <= key; });
+    node.entry_index = static_cast<std::size_t>(next_child - entries.begin()) - 1;
     for (std::size_t i = 0; i < node.entry_index; ++i) search_position_rank_ += entries[i].count;
-    number = entries[node.entry_index].row;
+    page_number = entries[node.entry_index].row;
   }
   return search_path_.empty() || page_rows_.fail();
 }
@@ -326,12 +326,12 @@ inline bool Tree::descend_to_key(std::string_view key) {
 inline void Tree::find_in_leaf(std::string_view key) {
   PathNode& leaf = search_path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
-  const auto at = std::partition_point(entries.begin(), entries.end(), [&](const Entry& entry) {
-    return compare_key(entry, key) < 0;
-  });
-  leaf.entry_index = static_cast<std::size_t>(at - entries.begin());
+  const auto position =
+      std::partition_point(entries.begin(), entries.end(),
+                           [&](const Entry& entry) { return compare_key(entry, key) < 0; });
+  leaf.entry_index = static_cast<std::size_t>(position - entries.begin());
   search_position_rank_ += leaf.entry_index;
-  last_search_found_key_ = at != entries.end() && compare_key(*at, key) == 0;
+  last_search_found_key_ = position != entries.end() && compare_key(*position, key) == 0;
 }
 
 // Searches for `key`. Reuses the leaf of the preceding find() if possible. So ascending searches
@@ -353,9 +353,9 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page == 0) search_path_.clear();
   search_position_rank_ = rank;
   last_search_found_key_ = can_reuse_search_path_ = false;
-  for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
-    if (!load_page_into_path(level, number)) return false;
-    PathNode& node = search_path_[level];
+  for (std::uint64_t depth = 0, page_number = root_.page; page_number != 0; ++depth) {
+    if (!load_page_into_path(depth, page_number)) return false;
+    PathNode& node = search_path_[depth];
     const std::vector<Entry>& entries = node.page.entries;
     if (node.page.is_leaf()) {
       if (rank > entries.size()) return page_rows_.fail();
@@ -368,7 +368,7 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
          ++node.entry_index) {
       rank -= entries[node.entry_index].count;
     }
-    number = entries[node.entry_index].row;
+    page_number = entries[node.entry_index].row;
   }
   return search_path_.empty() || page_rows_.fail();
 }
@@ -386,66 +386,67 @@ inline Element Tree::found_element() {
 }
 
 template <class Visit>
-bool Tree::visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
-  if (first >= root_.count || count == 0) return !page_rows_.failed();
-  count = std::min(count, root_.count - first);
-  (void)visit_subtree(root_.page, first, count, direction, visit, 0);
+bool Tree::visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
+  if (first_rank >= root_.count || count == 0) return !page_rows_.failed();
+  count = std::min(count, root_.count - first_rank);
+  (void)visit_subtree(root_.page, first_rank, count, direction, visit, 0);
   return !page_rows_.failed();
 }
 
 // Visits one element, unless its row can't be read. Returns false if the traversal must stop.
 template <class Visit>
-bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& storage) {
-  const Element element = load_element(entry, storage);
+bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& element_buffer) {
+  const Element element = load_element(entry, element_buffer);
   return !page_rows_.failed() && visit(element) && !page_rows_.failed();
 }
 
 template <class Visit>
-bool Tree::visit_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count,
+bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, std::uint64_t count,
                          Direction direction, Visit& visit, std::size_t depth) {
   PathNode node;
   if (depth == kMaxLevels) return page_rows_.fail();
-  if (!read_page(number, node)) return false;
+  if (!read_page(page_number, node)) return false;
   const std::vector<Entry>& entries = node.page.entries;
   const bool is_leaf = node.page.is_leaf();
   if (is_leaf && !page_rows_.try_charge_work(count * kWorkPerElementVisit)) return false;
-  const bool forward = direction == Direction::kForward;
-  const std::uint64_t end = first + count;
+  const bool is_forward = direction == Direction::kForward;
+  const std::uint64_t end_rank = first_rank + count;
   // The number of elements in this subtree that come before `entry`.
-  std::uint64_t before = forward ? 0 : node.page.element_count();
-  std::string storage;
+  std::uint64_t preceding_count = is_forward ? 0 : node.page.element_count();
+  std::string element_buffer;
   for (std::size_t i = 0; i < entries.size(); ++i) {
-    const Entry& entry = entries[forward ? i : entries.size() - 1 - i];
-    if (!forward) before -= entry.count;
-    const std::uint64_t from = std::max(first, before);
-    const std::uint64_t to = std::min(end, before + entry.count);
-    if (from < to) {
-      const bool continues =
-          is_leaf ? visit_entry(entry, visit, storage)
-                  : visit_subtree(entry.row, from - before, to - from, direction, visit, depth + 1);
-      if (!continues) return false;
+    const Entry& entry = entries[is_forward ? i : entries.size() - 1 - i];
+    if (!is_forward) preceding_count -= entry.count;
+    const std::uint64_t overlap_begin = std::max(first_rank, preceding_count);
+    const std::uint64_t overlap_end = std::min(end_rank, preceding_count + entry.count);
+    if (overlap_begin < overlap_end) {
+      const bool should_continue =
+          is_leaf ? visit_entry(entry, visit, element_buffer)
+                  : visit_subtree(entry.row, overlap_begin - preceding_count,
+                                  overlap_end - overlap_begin, direction, visit, depth + 1);
+      if (!should_continue) return false;
     }
-    if (forward) before += entry.count;
+    if (is_forward) preceding_count += entry.count;
   }
   return true;
 }
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Builds a leaf entry. Writes a large element to the overflow row `row`, or to a new row if `row`
+// Builds a leaf entry. Writes a large element to the overflow row `overflow_row`, or to a new row if `overflow_row`
 // is 0.
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
-                                   std::uint64_t row) {
+                                   std::uint64_t overflow_row) {
   if (key.size() + value.size() <= kMaxInlineElementBytes) {
-    if (row != 0) page_rows_.erase(row);
+    if (overflow_row != 0) page_rows_.erase(overflow_row);
     return make_inline_entry(key, value);
   }
-  if (row == 0) row = page_rows_.allocate_page();
+  if (overflow_row == 0) overflow_row = page_rows_.allocate_page();
   const std::string_view key_prefix = key.substr(0, kInlineKeyPrefixBytes);
   overflow_buffer_.assign(key.substr(key_prefix.size()));
   overflow_buffer_ += value;
-  page_rows_.write(row, overflow_buffer_);
-  return {key_prefix, {}, row, 1, key.size(), value.size()};
+  page_rows_.write(overflow_row, overflow_buffer_);
+  return {key_prefix, {}, overflow_row, 1, key.size(), value.size()};
 }
 
 inline bool Tree::put(std::string_view key, std::string_view value) {
@@ -492,25 +493,25 @@ inline void Tree::replace_at_search_position(std::string_view value) {
 
 inline void Tree::erase_at_search_position() {
   PathNode& leaf = search_path_.back();
-  const auto at = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
-  if (at->row != 0) page_rows_.erase(at->row);
-  leaf.page.entries.erase(at);
+  const auto position = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
+  if (position->row != 0) page_rows_.erase(position->row);
+  leaf.page.entries.erase(position);
   write_leaf_and_rebalance(-1);
 }
 
 // ---- Changing many elements
 
 inline std::optional<std::string_view> Tree::next_leaf_start_key() const {
-  for (std::size_t level = search_path_.size() - 1; level-- > 0;) {
-    const std::vector<Entry>& children = search_path_[level].page.entries;
-    if (search_path_[level].entry_index + 1 < children.size())
-      return children[search_path_[level].entry_index + 1].key;
+  for (std::size_t depth = search_path_.size() - 1; depth-- > 0;) {
+    const std::vector<Entry>& children = search_path_[depth].page.entries;
+    if (search_path_[depth].entry_index + 1 < children.size())
+      return children[search_path_[depth].entry_index + 1].key;
   }
   return std::nullopt;
 }
 
 inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
-  const std::uint64_t before = root_.count;
+  const std::uint64_t old_size = root_.count;
   (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_key(elements.front().key)) {
     if (search_path_.empty()) {
@@ -520,92 +521,93 @@ inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
       elements = elements.subspan(put_in_leaf(elements));
     }
   }
-  return root_.count - before;
+  return root_.count - old_size;
 }
 
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
-  std::size_t size = leaf.page.size_bytes();
-  std::size_t done = 0;
-  std::int64_t added = 0;
+  std::size_t leaf_bytes = leaf.page.size_bytes();
+  std::size_t stored_count = 0;
+  std::int64_t added_count = 0;
   bool is_changed = false;
   for (const auto& [key, value] : elements) {
-    if (done > 0 && (size > kPageSplitThresholdBytes || (next_leaf_key && key >= *next_leaf_key)))
+    if (stored_count > 0 &&
+        (leaf_bytes > kPageSplitThresholdBytes || (next_leaf_key && key >= *next_leaf_key)))
       break;
     while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
       ++leaf.entry_index;
     if (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) == 0) {
-      ++done;
+      ++stored_count;
       if (has_same_inline_value(entries[leaf.entry_index], value)) continue;
-      size -= size_bytes(entries[leaf.entry_index], true);
+      leaf_bytes -= size_bytes(entries[leaf.entry_index], true);
       entries[leaf.entry_index] = make_leaf_entry(key, value, entries[leaf.entry_index].row);
-      size += size_bytes(entries[leaf.entry_index], true);
+      leaf_bytes += size_bytes(entries[leaf.entry_index], true);
       is_changed = true;
     } else {
       entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index),
                      make_leaf_entry(key, value, 0));
-      size += size_bytes(entries[leaf.entry_index], true);
-      ++done;
-      ++added;
+      leaf_bytes += size_bytes(entries[leaf.entry_index], true);
+      ++stored_count;
+      ++added_count;
     }
   }
-  if (is_changed || added > 0) write_leaf_and_rebalance(added);
-  return done;
+  if (is_changed || added_count > 0) write_leaf_and_rebalance(added_count);
+  return stored_count;
 }
 
 inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> elements) {
   (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_rank(rank)) {
-    std::size_t done = 1;
+    std::size_t inserted_count = 1;
     if (search_path_.empty()) {
       insert_at_search_position(elements.front().key, elements.front().value);
     } else {
-      done = insert_in_leaf(elements);
+      inserted_count = insert_in_leaf(elements);
     }
-    elements = elements.subspan(done);
-    rank += done;
+    elements = elements.subspan(inserted_count);
+    rank += inserted_count;
   }
 }
 
 // Inserts elements until the leaf is so large that it must be split.
 inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   PathNode& leaf = search_path_.back();
-  std::size_t size = leaf.page.size_bytes();
-  std::vector<Entry> added;
+  std::size_t leaf_bytes = leaf.page.size_bytes();
+  std::vector<Entry> new_entries;
   for (const auto& [key, value] : elements) {
-    if (!added.empty() && size > kPageSplitThresholdBytes) break;
-    added.push_back(make_leaf_entry(key, value, 0));
-    size += size_bytes(added.back(), true);
+    if (!new_entries.empty() && leaf_bytes > kPageSplitThresholdBytes) break;
+    new_entries.push_back(make_leaf_entry(key, value, 0));
+    leaf_bytes += size_bytes(new_entries.back(), true);
   }
   std::vector<Entry>& entries = leaf.page.entries;
-  entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index), added.begin(),
-                 added.end());
-  leaf.entry_index += added.size() - 1;
-  write_leaf_and_rebalance(static_cast<std::int64_t>(added.size()));
-  return added.size();
+  entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index),
+                 new_entries.begin(), new_entries.end());
+  leaf.entry_index += new_entries.size() - 1;
+  write_leaf_and_rebalance(static_cast<std::int64_t>(new_entries.size()));
+  return new_entries.size();
 }
 
 inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
-  std::uint64_t erased = 0;
+  std::uint64_t erased_count = 0;
   (void)page_rows_.try_charge_search_work(keys.size());
   while (!keys.empty() && descend_to_key(keys.front()) && !search_path_.empty()) {
-    keys = keys.subspan(erase_in_leaf(keys, erased));
+    keys = keys.subspan(erase_in_leaf(keys, erased_count));
   }
-  return erased;
+  return erased_count;
 }
 
 inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
-                                       std::uint64_t& erased) {
+                                       std::uint64_t& erased_count) {
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
-  std::size_t done = 0;
+  std::size_t handled_key_count = 0;
   std::int64_t count_delta = 0;
   for (const std::string_view key : keys) {
-    if (done > 0 && next_leaf_key && key >= *next_leaf_key) break;
-    ++done;
+    if (handled_key_count > 0 && next_leaf_key && key >= *next_leaf_key) break;
+    ++handled_key_count;
     while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
       ++leaf.entry_index;
     if (leaf.entry_index == entries.size() || compare_key(entries[leaf.entry_index], key) != 0)
@@ -615,50 +617,51 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
     --count_delta;
   }
   if (count_delta != 0) write_leaf_and_rebalance(count_delta);
-  erased += static_cast<std::uint64_t>(-count_delta);
-  return done;
+  erased_count += static_cast<std::uint64_t>(-count_delta);
+  return handled_key_count;
 }
 
 // ---- After a change
 
-inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool check_all) {
+inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool recheck_whole_path) {
   new_separator_keys_.clear();
   root_.count += static_cast<std::uint64_t>(count_delta);
-  // The entry that was added or changed in the page at `level`.
+  // The entry that was added or changed in the page at `depth`.
   std::size_t changed_index = search_path_.back().entry_index;
-  for (std::size_t level = search_path_.size(); level-- > 0;) {
-    PathNode& node = search_path_[level];
-    if (check_all || node.page.is_leaf()) node.is_encoding_current = false;
+  for (std::size_t depth = search_path_.size(); depth-- > 0;) {
+    PathNode& node = search_path_[depth];
+    if (recheck_whole_path || node.page.is_leaf()) node.is_encoding_current = false;
     const std::size_t size = node.is_encoding_current ? node.bytes.size() : node.page.size_bytes();
-    const std::size_t min_count = node.page.is_leaf() ? 2 : kMinChildrenToSplitInnerPage;
+    const std::size_t min_entries_to_split = node.page.is_leaf() ? 2 : kMinChildrenToSplitInnerPage;
     if (node.page.entries.empty()) {
-      remove_empty_page(level);
-    } else if (size > kPageSplitThresholdBytes && node.page.entries.size() >= min_count) {
-      split_page(level, changed_index);
-      if (level == 0) return;
-      changed_index = search_path_[level - 1].entry_index + 1;
-    } else if (level > 0 && size < kPageMergeThresholdBytes && try_merge_with_sibling(level)) {
-      changed_index = search_path_[level - 1].entry_index;
+      remove_empty_page(depth);
+    } else if (size > kPageSplitThresholdBytes &&
+               node.page.entries.size() >= min_entries_to_split) {
+      split_page(depth, changed_index);
+      if (depth == 0) return;
+      changed_index = search_path_[depth - 1].entry_index + 1;
+    } else if (depth > 0 && size < kPageMergeThresholdBytes && try_merge_with_sibling(depth)) {
+      changed_index = search_path_[depth - 1].entry_index;
     } else {
       write_page(node);
-      if (level == 0) break;
-      set_subtree_element_count(search_path_[level - 1], node.page.element_count());
-      if (count_delta == 0 && !check_all) return;
-      changed_index = search_path_[level - 1].entry_index;
+      if (depth == 0) break;
+      set_subtree_element_count(search_path_[depth - 1], node.page.element_count());
+      if (count_delta == 0 && !recheck_whole_path) return;
+      changed_index = search_path_[depth - 1].entry_index;
       continue;
     }
-    check_all = true;  // the parent page has changed
+    recheck_whole_path = true;  // the parent page has changed
   }
   collapse_root();
 }
 
-inline void Tree::remove_empty_page(std::size_t level) {
-  page_rows_.erase(search_path_[level].page_number);
-  if (level == 0) {
+inline void Tree::remove_empty_page(std::size_t depth) {
+  page_rows_.erase(search_path_[depth].page_number);
+  if (depth == 0) {
     root_.page = 0;
     return;
   }
-  PathNode& parent = search_path_[level - 1];
+  PathNode& parent = search_path_[depth - 1];
   parent.page.entries.erase(parent.page.entries.begin() +
                             static_cast<std::ptrdiff_t>(parent.entry_index));
 }
@@ -666,36 +669,37 @@ inline void Tree::remove_empty_page(std::size_t level) {
 // Returns the position at which to split a page. That is normally the middle. After an insertion at
 // either end of the tree, the page is split at that end instead. Otherwise repeated LPUSH or RPUSH
 // commands would produce half-empty pages.
-inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t changed_index) const {
-  const Page& page = search_path_[level].page;
+inline std::size_t Tree::choose_split_index(std::size_t depth, std::size_t changed_index) const {
+  const Page& page = search_path_[depth].page;
   const std::size_t size = page.entries.size();
-  const std::size_t min_count = page.is_leaf() ? 1 : 2;
-  bool is_first = changed_index == 0 && page.is_leaf();
-  bool is_last = changed_index + 1 == size;
-  for (std::size_t i = 0; i < level; ++i) {
-    is_first = is_first && search_path_[i].entry_index == 0;
-    is_last = is_last && search_path_[i].entry_index + 1 == search_path_[i].page.entries.size();
+  const std::size_t min_entries_per_side = page.is_leaf() ? 1 : 2;
+  bool is_at_tree_start = changed_index == 0 && page.is_leaf();
+  bool is_at_tree_end = changed_index + 1 == size;
+  for (std::size_t i = 0; i < depth; ++i) {
+    is_at_tree_start = is_at_tree_start && search_path_[i].entry_index == 0;
+    is_at_tree_end =
+        is_at_tree_end && search_path_[i].entry_index + 1 == search_path_[i].page.entries.size();
   }
-  if (is_last) return size - min_count;
-  if (is_first) return min_count;
-  const std::size_t half = page.size_bytes() / 2;
-  std::size_t bytes = 0;
-  std::size_t at = 0;
-  while (at < size - min_count && bytes < half)
-    bytes += size_bytes(page.entries[at++], page.is_leaf());
-  return std::clamp(at, min_count, size - min_count);
+  if (is_at_tree_end) return size - min_entries_per_side;
+  if (is_at_tree_start) return min_entries_per_side;
+  const std::size_t half_page_bytes = page.size_bytes() / 2;
+  std::size_t left_bytes = 0;
+  std::size_t split_index = 0;
+  while (split_index < size - min_entries_per_side && left_bytes < half_page_bytes)
+    left_bytes += size_bytes(page.entries[split_index++], page.is_leaf());
+  return std::clamp(split_index, min_entries_per_side, size - min_entries_per_side);
 }
 
-inline void Tree::split_page(std::size_t level, std::size_t changed_index) {
-  PathNode& left = search_path_[level];
+inline void Tree::split_page(std::size_t depth, std::size_t changed_index) {
+  PathNode& left = search_path_[depth];
   left.is_encoding_current = false;
   std::vector<Entry>& entries = left.page.entries;
-  const auto at = static_cast<std::ptrdiff_t>(choose_split_index(level, changed_index));
+  const auto split_index = static_cast<std::ptrdiff_t>(choose_split_index(depth, changed_index));
   PathNode right;
   right.page_number = page_rows_.allocate_page();
   right.page.level = left.page.level;
-  right.page.entries.assign(entries.begin() + at, entries.end());
-  entries.erase(entries.begin() + at, entries.end());
+  right.page.entries.assign(entries.begin() + split_index, entries.end());
+  entries.erase(entries.begin() + split_index, entries.end());
   const std::string_view separator =
       left.page.is_leaf() ? make_separator_key(entries.back(), right.page.entries.front())
                           : right.page.entries.front().key;
@@ -703,8 +707,8 @@ inline void Tree::split_page(std::size_t level, std::size_t changed_index) {
   const Entry right_child{separator, {}, right.page_number, right.page.element_count()};
   write_page(left);
   write_page(right);
-  if (level > 0) {
-    PathNode& parent = search_path_[level - 1];
+  if (depth > 0) {
+    PathNode& parent = search_path_[depth - 1];
     parent.page.entries[parent.entry_index].count = left_child.count;
     parent.page.entries.insert(
         parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.entry_index) + 1,
@@ -720,35 +724,35 @@ inline void Tree::split_page(std::size_t level, std::size_t changed_index) {
 
 // Returns the shortest prefix of the right key that is greater than the left key.
 inline std::string_view Tree::make_separator_key(const Entry& left, const Entry& right) {
-  const std::string_view low = load_element(left, compare_buffer_).key;
-  const std::string_view high = load_element(right, element_buffer_).key;
+  const std::string_view left_key = load_element(left, compare_buffer_).key;
+  const std::string_view right_key = load_element(right, element_buffer_).key;
   const auto first_difference =
-      std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
-  const auto common_prefix_bytes = static_cast<std::size_t>(first_difference - high.begin());
-  return new_separator_keys_.emplace_front(high.substr(0, common_prefix_bytes + 1));
+      std::mismatch(left_key.begin(), left_key.end(), right_key.begin(), right_key.end()).second;
+  const auto common_prefix_bytes = static_cast<std::size_t>(first_difference - right_key.begin());
+  return new_separator_keys_.emplace_front(right_key.substr(0, common_prefix_bytes + 1));
 }
 
 // Merges a small page with a sibling if both are small enough. Returns whether they were merged. To
 // avoid reading a large sibling, the sibling's size is first estimated from its element count.
-inline bool Tree::try_merge_with_sibling(std::size_t level) {
-  PathNode& node = search_path_[level];
-  PathNode& parent = search_path_[level - 1];
+inline bool Tree::try_merge_with_sibling(std::size_t depth) {
+  PathNode& node = search_path_[depth];
+  PathNode& parent = search_path_[depth - 1];
   std::vector<Entry>& siblings = parent.page.entries;
   if (siblings.size() < 2) return false;
-  const bool is_last = parent.entry_index + 1 == siblings.size();
+  const bool is_last_child = parent.entry_index + 1 == siblings.size();
   // The index of the left one of the two pages to merge.
-  const std::size_t left_index = is_last ? parent.entry_index - 1 : parent.entry_index;
-  const Entry& other = siblings[is_last ? left_index : left_index + 1];
+  const std::size_t left_index = is_last_child ? parent.entry_index - 1 : parent.entry_index;
+  const Entry& sibling_entry = siblings[is_last_child ? left_index : left_index + 1];
   const std::size_t size = node.page.size_bytes();
   const std::uint64_t scaled_free_bytes = (kMaxMergedPageBytes - size) * node.page.element_count();
-  if (other.count > scaled_free_bytes / size) return false;
+  if (sibling_entry.count > scaled_free_bytes / size) return false;
   PathNode sibling;
-  if (!read_page(other.row, sibling) || sibling.page.level != node.page.level) return false;
+  if (!read_page(sibling_entry.row, sibling) || sibling.page.level != node.page.level) return false;
   if (size + sibling.page.size_bytes() + siblings[left_index + 1].key.size() > kMaxMergedPageBytes)
     return false;
   node.is_encoding_current = false;
-  PathNode& left = is_last ? sibling : node;
-  PathNode& right = is_last ? node : sibling;
+  PathNode& left = is_last_child ? sibling : node;
+  PathNode& right = is_last_child ? node : sibling;
   if (!right.page.is_leaf()) right.page.entries.front().key = siblings[left_index + 1].key;
   left.page.entries.insert(left.page.entries.end(), right.page.entries.begin(),
                            right.page.entries.end());
@@ -773,12 +777,12 @@ inline void Tree::collapse_root() {
 
 // ---- Removing a range ---------------------------------------------------------------------------
 
-inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
-  if (first >= root_.count || count == 0) return;
+inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
+  if (first_rank >= root_.count || count == 0) return;
   can_reuse_search_path_ = false;
-  count = std::min(count, root_.count - first);
+  count = std::min(count, root_.count - first_rank);
   if (count == 1) {
-    if (descend_to_rank(first) && last_search_found_key_) erase_at_search_position();
+    if (descend_to_rank(first_rank) && last_search_found_key_) erase_at_search_position();
     return;
   }
   if (count == root_.count) {
@@ -786,41 +790,43 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
     root_ = {};
     return;
   }
-  if (!erase_in_subtree(root_.page, first, count)) return;
+  if (!erase_in_subtree(root_.page, first_rank, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
-  if (first > 0 && descend_to_rank(first - 1)) write_leaf_and_rebalance(0, true);
-  if (first < root_.count && descend_to_rank(first)) write_leaf_and_rebalance(0, true);
+  if (first_rank > 0 && descend_to_rank(first_rank - 1)) write_leaf_and_rebalance(0, true);
+  if (first_rank < root_.count && descend_to_rank(first_rank)) write_leaf_and_rebalance(0, true);
 }
 
-// Removes a range of elements from the subtree of page `number`. The subtree must not become empty.
-inline bool Tree::erase_in_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
+// Removes a range of elements from the subtree of page `page_number`. The subtree must not become empty.
+inline bool Tree::erase_in_subtree(std::uint64_t page_number, std::uint64_t first_rank,
+                                   std::uint64_t count) {
   PathNode node;
-  if (!read_page(number, node)) return false;
-  const std::uint64_t end = first + count;
-  std::uint64_t before = 0;
-  std::vector<Entry> kept;
-  std::vector<Entry> dropped;
+  if (!read_page(page_number, node)) return false;
+  const std::uint64_t end_rank = first_rank + count;
+  std::uint64_t preceding_count = 0;
+  std::vector<Entry> kept_entries;
+  std::vector<Entry> removed_entries;
   for (Entry entry : node.page.entries) {
-    const std::uint64_t from = std::max(first, before);
-    const std::uint64_t to = std::min(end, before + entry.count);
-    const std::uint64_t removed = from < to ? to - from : 0;
-    if (removed > 0 && removed < entry.count &&
-        !erase_in_subtree(entry.row, from - before, removed)) {
+    const std::uint64_t overlap_begin = std::max(first_rank, preceding_count);
+    const std::uint64_t overlap_end = std::min(end_rank, preceding_count + entry.count);
+    const std::uint64_t removed_count =
+        overlap_begin < overlap_end ? overlap_end - overlap_begin : 0;
+    if (removed_count > 0 && removed_count < entry.count &&
+        !erase_in_subtree(entry.row, overlap_begin - preceding_count, removed_count)) {
       return false;
     }
-    before += entry.count;
-    if (removed == entry.count) {
-      dropped.push_back(entry);
+    preceding_count += entry.count;
+    if (removed_count == entry.count) {
+      removed_entries.push_back(entry);
     } else {
-      entry.count -= removed;
-      kept.push_back(entry);
+      entry.count -= removed_count;
+      kept_entries.push_back(entry);
     }
   }
-  if (kept.empty()) return page_rows_.fail();
-  node.page.entries = std::move(kept);
+  if (kept_entries.empty()) return page_rows_.fail();
+  node.page.entries = std::move(kept_entries);
   write_page(node);
-  free_removed_entries(node.page.level, std::move(dropped));
+  free_removed_entries(node.page.level, std::move(removed_entries));
   return !page_rows_.failed();
 }
 
@@ -834,12 +840,12 @@ inline void Tree::free_removed_entries(std::uint8_t level, std::vector<Entry> re
   } else if (removed_entries.size() == 1) {
     page_rows_.mark_subtree_as_garbage(removed_entries.front().row);
   } else if (!removed_entries.empty()) {
-    PathNode garbage;
-    garbage.page_number = page_rows_.allocate_page();
-    garbage.page.level = level;
-    garbage.page.entries = std::move(removed_entries);
-    write_page(garbage);
-    page_rows_.mark_subtree_as_garbage(garbage.page_number);
+    PathNode garbage_parent;
+    garbage_parent.page_number = page_rows_.allocate_page();
+    garbage_parent.page.level = level;
+    garbage_parent.page.entries = std::move(removed_entries);
+    write_page(garbage_parent);
+    page_rows_.mark_subtree_as_garbage(garbage_parent.page_number);
   }
 }
 

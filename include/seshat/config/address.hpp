@@ -44,13 +44,13 @@ namespace config::detail {
 
 // Returns whether `text` is four numbers from 0 to 255, separated by dots.
 [[nodiscard]] inline bool is_ipv4(std::string_view text) {
-  int parts = 0;
+  int part_count = 0;
   while (true) {
-    const std::size_t dot = std::min(text.find('.'), text.size());
-    if (dot > 3 || !parse_number<std::uint8_t>(text.substr(0, dot))) return false;
-    ++parts;
-    if (dot == text.size()) return parts == 4;
-    text.remove_prefix(dot + 1);
+    const std::size_t dot_position = std::min(text.find('.'), text.size());
+    if (dot_position > 3 || !parse_number<std::uint8_t>(text.substr(0, dot_position))) return false;
+    ++part_count;
+    if (dot_position == text.size()) return part_count == 4;
+    text.remove_prefix(dot_position + 1);
   }
 }
 
@@ -65,9 +65,9 @@ namespace config::detail {
 // Returns whether `host` has the characters of an IPv6 address, with an optional zone such as
 // "%eth0" (RFC 4007). The resolver checks the exact syntax later.
 [[nodiscard]] inline bool looks_like_ipv6(std::string_view host) {
-  const std::size_t percent = std::min(host.find('%'), host.size());
-  const std::string_view address = host.substr(0, percent);
-  const std::string_view zone = host.substr(percent);
+  const std::size_t percent_position = std::min(host.find('%'), host.size());
+  const std::string_view address = host.substr(0, percent_position);
+  const std::string_view zone = host.substr(percent_position);
   if (!zone.empty() && !is_host_name_or_ipv4(zone.substr(1))) return false;
   return address.size() <= 45 && std::ranges::count(address, ':') >= 2 &&
          has_only_characters(address, "0123456789abcdefABCDEF:.");
@@ -76,23 +76,23 @@ namespace config::detail {
 }  // namespace config::detail
 
 inline std::optional<HostPort> split_host_port(std::string_view address) {
-  const std::size_t colon = address.rfind(':');
-  if (colon == std::string_view::npos) return std::nullopt;
-  std::string_view host = address.substr(0, colon);
+  const std::size_t colon_position = address.rfind(':');
+  if (colon_position == std::string_view::npos) return std::nullopt;
+  std::string_view host = address.substr(0, colon_position);
   if (host.starts_with('[') && host.ends_with(']')) {
     host = host.substr(1, host.size() - 2);
     if (!config::detail::looks_like_ipv6(host)) return std::nullopt;
   } else if (!config::detail::is_host_name_or_ipv4(host)) {
     return std::nullopt;
   }
-  const auto port = parse_number<std::uint16_t>(address.substr(colon + 1));
+  const auto port = parse_number<std::uint16_t>(address.substr(colon_position + 1));
   if (port.value_or(0) == 0) return std::nullopt;
   return HostPort{std::string(host), *port};
 }
 
 inline std::string join_host_port(std::string_view host, std::uint16_t port) {
-  const bool ipv6 = host.find(':') != std::string_view::npos;
-  return (ipv6 ? "[" + std::string(host) + "]" : std::string(host)) + ":" + std::to_string(port);
+  const bool is_ipv6 = host.find(':') != std::string_view::npos;
+  return (is_ipv6 ? "[" + std::string(host) + "]" : std::string(host)) + ":" + std::to_string(port);
 }
 
 inline bool is_wildcard_host(std::string_view host) {

@@ -45,9 +45,9 @@ struct OutputBufferLimits {
                                                                  std::uint64_t total_bytes);
 
 // Parses a value of client-output-buffer-limit: one or more "CLASS HARD SOFT SECONDS". If `text`
-// omits a client class, its limits are copied from `before`.
-[[nodiscard]] std::optional<OutputBufferLimits> parse_output_limits(std::string_view text,
-                                                                    OutputBufferLimits before = {});
+// omits a client class, its limits are copied from `current_limits`.
+[[nodiscard]] std::optional<OutputBufferLimits> parse_output_limits(
+    std::string_view text, OutputBufferLimits current_limits = {});
 
 // Formats the limits as Redis' CONFIG GET does, with sizes in bytes.
 [[nodiscard]] std::string format_output_limits(const OutputBufferLimits& limits);
@@ -59,9 +59,9 @@ struct OutputBufferLimits {
 namespace client_limits_detail {
 
 inline std::string to_lowercase(std::string_view text) {
-  std::string lowered(text);
-  for (char& c : lowered) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
-  return lowered;
+  std::string lowercase(text);
+  for (char& c : lowercase) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
+  return lowercase;
 }
 
 // Removes the number at the beginning of `text` and returns it.
@@ -111,39 +111,39 @@ inline std::string_view take_word(std::string_view& text) {
 
 // Parses "HARD SOFT SECONDS" and removes it from the front of `text`.
 inline std::optional<OutputBufferLimit> take_output_limit(std::string_view& text) {
-  const auto hard = parse_memory_size(take_word(text));
-  const auto soft = parse_memory_size(take_word(text));
-  std::string_view last = take_word(text);
-  const auto seconds = take_number(last);
-  if (!hard || !soft || !seconds || !last.empty()) return std::nullopt;
-  return OutputBufferLimit{*hard, *soft, *seconds};
+  const auto hard_bytes = parse_memory_size(take_word(text));
+  const auto soft_bytes = parse_memory_size(take_word(text));
+  std::string_view seconds_text = take_word(text);
+  const auto seconds = take_number(seconds_text);
+  if (!hard_bytes || !soft_bytes || !seconds || !seconds_text.empty()) return std::nullopt;
+  return OutputBufferLimit{*hard_bytes, *soft_bytes, *seconds};
 }
 
 }  // namespace client_limits_detail
 
 inline std::optional<OutputBufferLimits> parse_output_limits(std::string_view text,
-                                                             OutputBufferLimits before) {
-  OutputBufferLimits limits = before;
+                                                             OutputBufferLimits current_limits) {
+  OutputBufferLimits limits = current_limits;
   bool has_limit = false;
   for (;;) {
-    const std::string name =
+    const std::string client_class =
         client_limits_detail::to_lowercase(client_limits_detail::take_word(text));
-    if (name.empty()) break;
-    if (name != "normal" && name != "pubsub") return std::nullopt;
+    if (client_class.empty()) break;
+    if (client_class != "normal" && client_class != "pubsub") return std::nullopt;
     const auto limit = client_limits_detail::take_output_limit(text);
     if (!limit) return std::nullopt;
-    (name == "normal" ? limits.normal : limits.pubsub) = *limit;
+    (client_class == "normal" ? limits.normal : limits.pubsub) = *limit;
     has_limit = true;
   }
   return has_limit ? std::optional(limits) : std::nullopt;
 }
 
 inline std::string format_output_limits(const OutputBufferLimits& limits) {
-  const auto show = [](const OutputBufferLimit& limit) {
+  const auto format_limit = [](const OutputBufferLimit& limit) {
     return std::to_string(limit.hard_bytes) + " " + std::to_string(limit.soft_bytes) + " " +
            std::to_string(limit.soft_secs);
   };
-  return "normal " + show(limits.normal) + " pubsub " + show(limits.pubsub);
+  return "normal " + format_limit(limits.normal) + " pubsub " + format_limit(limits.pubsub);
 }
 
 }  // namespace seshat

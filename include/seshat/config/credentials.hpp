@@ -54,11 +54,11 @@ struct Settings {
   Credentials credentials;
 };
 // Validates the file at `path`, and returns an error that says what is wrong with it.
-using CheckFile = std::function<Result<void>(const std::string& path)>;
+using FileValidator = std::function<Result<void>(const std::string& path)>;
 // Parses the configuration, and loads the credential files that it names. Errors are returned in
 // `Settings::command_line.problems`.
 [[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
-                                     const CheckFile& check_acl_file = nullptr);
+                                     const FileValidator& check_acl_file = nullptr);
 using ReloadSettings = std::function<Settings()>;
 
 // =================================================================================================
@@ -79,15 +79,15 @@ class CredentialsLoader {
     if (config_.has_peer_tls()) load_peer_tls();
   }
   // Loads the certificates and the secret, and checks the peer port, data directory and ACL file.
-  void load_and_validate(const CheckFile& check_acl_file) {
+  void load_and_validate(const FileValidator& check_acl_file) {
     load_certificates();
     load_cluster_secrets();
     check_peer_port_protection();
     check_data_dir();
     const std::string& acl_file = config_.client.acl_file;
     if (acl_file.empty() || !check_acl_file) return;
-    if (const Result<void> valid = check_acl_file(acl_file); !valid) {
-      add_path_problem("client.acl_file", acl_file, valid.error().text);
+    if (const Result<void> check_result = check_acl_file(acl_file); !check_result) {
+      add_path_problem("client.acl_file", acl_file, check_result.error().text);
     }
   }
 
@@ -137,12 +137,12 @@ class CredentialsLoader {
                                  {"client.tls_key_file", client.tls_key_file},
                                  {"client.tls_ca_file", client.tls_ca_file}};
     const auto context = std::make_shared<tls::Context>();
-    const auto verify = static_cast<tls::PeerVerification>(client.tls_auth_clients);
-    if (!load_tls_context(*context, files, verify)) return;
+    const auto peer_verification = static_cast<tls::PeerVerification>(client.tls_auth_clients);
+    if (!load_tls_context(*context, files, peer_verification)) return;
     credentials_.client_tls_context = context;
     if (config_.has_sql_tls()) load_sql_tls(files);
     std::uint64_t& hash = credentials_.client_tls_hash;
-    hash = fnv1a(std::to_string(static_cast<int>(verify)));
+    hash = fnv1a(std::to_string(static_cast<int>(peer_verification)));
     for (const tls::PemFile& file : {files.certificate, files.private_key, files.ca_certificates}) {
       if (!file.path.empty())
         hash = fnv1a(read_credential_file(file.setting_name, file.path), hash);
@@ -152,7 +152,7 @@ class CredentialsLoader {
         read_credential_file(files.certificate.setting_name, files.certificate.path);
     credentials_.https_credentials.private_key =
         read_credential_file(files.private_key.setting_name, files.private_key.path);
-    if (verify == tls::PeerVerification::kRequired) {
+    if (peer_verification == tls::PeerVerification::kRequired) {
       credentials_.https_credentials.ca_certificate =
           read_credential_file(files.ca_certificates.setting_name, files.ca_certificates.path);
     }
@@ -162,8 +162,9 @@ class CredentialsLoader {
   // does not apply to them.
   void load_sql_tls(const tls::PemFiles& files) {
     const auto context = std::make_shared<tls::Context>();
-    if (const auto fault = context->load(files, tls::Role::kServer, tls::PeerVerification::kNone)) {
-      return add_path_problem(fault->setting_name, fault->path, fault->description);
+    if (const auto load_error =
+            context->load(files, tls::Role::kServer, tls::PeerVerification::kNone)) {
+      return add_path_problem(load_error->setting_name, load_error->path, load_error->description);
     }
     context->require_alpn_protocol("postgresql");
     credentials_.sql_tls_context = context;
@@ -180,19 +181,19 @@ class CredentialsLoader {
                                    {"peer_tls.key_file", tls.key_file},
                                    {"peer_tls.ca_file", tls.ca_file}};
       if (!load_tls_context(context, files, tls::PeerVerification::kRequired)) return;
-      if (const auto why = context.why_not_signed_by_authority()) {
+      if (const auto signature_error = context.why_not_signed_by_authority()) {
         return add_path_problem(
             "peer_tls.cert_file", tls.cert_file,
-            "it was not signed by the authority in " + tls.ca_file + ": " + *why);
+            "it was not signed by the authority in " + tls.ca_file + ": " + *signature_error);
       }
       expires_at_secs = context.certificate_expires_at_secs();
     }
     credentials_.peer_cert_expires_at_secs = expires_at_secs;
-    PeerSecurity& peers = credentials_.peer_security;
-    peers.certificate = read_credential_file("peer_tls.cert_file", tls.cert_file);
-    peers.private_key = read_credential_file("peer_tls.key_file", tls.key_file);
-    peers.ca_certificate = read_credential_file("peer_tls.ca_file", tls.ca_file);
-    peers.server_name = tls.server_name;
+    PeerSecurity& peer_security = credentials_.peer_security;
+    peer_security.certificate = read_credential_file("peer_tls.cert_file", tls.cert_file);
+    peer_security.private_key = read_credential_file("peer_tls.key_file", tls.key_file);
+    peer_security.ca_certificate = read_credential_file("peer_tls.ca_file", tls.ca_file);
+    peer_security.server_name = tls.server_name;
   }
 
   // Loads cluster.secret and cluster.secret_file. The file has one secret per line. An invalid
@@ -208,16 +209,17 @@ class CredentialsLoader {
     std::istringstream text(read_credential_file(key, path));
     if (command_line_.problems.size() > problems) return;
     std::string line;
-    for (int number = 1; std::getline(text, line); ++number) {
+    for (int line_number = 1; std::getline(text, line); ++line_number) {
       line.resize(std::min(line.find('\r'), line.size()));
-      const auto why = config::secret_validation_error(line);
-      if (why && number == 1) return add_path_problem(key, path, "its first line " + *why);
-      if (!why) {
+      const auto secret_error = config::secret_validation_error(line);
+      if (secret_error && line_number == 1)
+        return add_path_problem(key, path, "its first line " + *secret_error);
+      if (!secret_error) {
         secrets.push_back(line);
       } else if (!line.empty()) {
-        command_line_.warnings.push_back(
-            make_problem(key, config::format_value(path),
-                         "line " + std::to_string(number) + " is ignored: a secret " + *why));
+        command_line_.warnings.push_back(make_problem(
+            key, config::format_value(path),
+            "line " + std::to_string(line_number) + " is ignored: a secret " + *secret_error));
       }
     }
     warn_if_others_can_read(key, path);
@@ -226,22 +228,23 @@ class CredentialsLoader {
   // Returns a diagnostic for the setting `key`. The diagnostic names the file, variable or flag
   // that set the value.
   [[nodiscard]] ConfigDiagnostic make_problem(const std::string& key, std::string value,
-                                              std::string what) const {
+                                              std::string description) const {
     const auto location = command_line_.locations.find(key);
     if (location == command_line_.locations.end())
-      return {"", 0, key, std::move(value), std::move(what)};
-    return {location->second.source, location->second.line, key, std::move(value), std::move(what)};
+      return {"", 0, key, std::move(value), std::move(description)};
+    return {location->second.source, location->second.line, key, std::move(value),
+            std::move(description)};
   }
-  void add_path_problem(const std::string& key, const std::string& path, std::string what) {
+  void add_path_problem(const std::string& key, const std::string& path, std::string description) {
     command_line_.problems.push_back(
-        make_problem(key, config::format_value(path), std::move(what)));
+        make_problem(key, config::format_value(path), std::move(description)));
   }
 
   // Loads `files` into `context`, and reports errors and warnings. Returns false after an error.
   [[nodiscard]] bool load_tls_context(tls::Context& context, const tls::PemFiles& files,
-                                      tls::PeerVerification verify) {
-    if (const auto fault = context.load(files, tls::Role::kServer, verify)) {
-      add_path_problem(fault->setting_name, fault->path, fault->description);
+                                      tls::PeerVerification peer_verification) {
+    if (const auto load_error = context.load(files, tls::Role::kServer, peer_verification)) {
+      add_path_problem(load_error->setting_name, load_error->path, load_error->description);
       return false;
     }
     if (const auto warning = context.expiry_warning()) {
@@ -285,14 +288,14 @@ class CredentialsLoader {
 }  // namespace credentials_detail
 
 inline Settings load_settings(const Arguments& arguments, const Environment& environment,
-                              const CheckFile& check_acl_file) {
+                              const FileValidator& check_acl_file) {
   Settings settings{parse_command_line(arguments, environment), {}};
-  CommandLine& line = settings.command_line;
-  const bool needs_credentials =
-      line.action == CommandLine::Action::kRun || line.action == CommandLine::Action::kCheckConfig;
+  CommandLine& command_line = settings.command_line;
+  const bool needs_credentials = command_line.action == CommandLine::Action::kRun ||
+                                 command_line.action == CommandLine::Action::kCheckConfig;
   if (!needs_credentials) return settings;
   credentials_detail::CredentialsLoader(settings).load_and_validate(check_acl_file);
-  if (!line.problems.empty()) line.action = CommandLine::Action::kReportErrors;
+  if (!command_line.problems.empty()) command_line.action = CommandLine::Action::kReportErrors;
   return settings;
 }
 

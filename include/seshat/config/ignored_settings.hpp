@@ -37,10 +37,11 @@ namespace seshat {
 class IgnoredSettings {
  public:
   // Handles the arguments of CONFIG SET: stores the values of ignored settings, and appends all
-  // other names and values to `others`. If a value is invalid, stores nothing and returns an error
+  // other names and values to `other_arguments`. If a value is invalid, stores nothing and returns an error
   // text.
   [[nodiscard]] std::optional<std::string> handle_config_set(
-      std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others);
+      std::span<const std::string_view> names_and_values,
+      std::vector<std::string_view>& other_arguments);
   // Appends the name and value of every ignored setting to `settings`, for CONFIG GET.
   void append_to(std::vector<std::pair<std::string, std::string>>& settings) const;
 
@@ -58,7 +59,7 @@ inline constexpr std::int64_t kMaxInt = std::numeric_limits<std::int32_t>::max()
 inline constexpr std::int64_t kMaxLong = std::numeric_limits<std::int64_t>::max();
 inline constexpr std::size_t kMaxTextBytes = 1024;
 
-enum Type : std::uint8_t { kInteger, kMemory, kYesOrNo, kChoice, kText };
+enum Type : std::uint8_t { kInteger, kMemorySize, kYesOrNo, kChoice, kText };
 
 struct Setting {
   std::string_view name;
@@ -80,14 +81,14 @@ inline constexpr auto kIgnoredSettings = std::to_array<Setting>({
     {"aof-use-rdb-preamble", "", kYesOrNo, "yes"},
     {"appendfsync", "", kChoice, "always", 0, 0, "everysec, always, no"},
     {"appendonly", "", kYesOrNo, "yes"},
-    {"auto-aof-rewrite-min-size", "", kMemory, "67108864"},
+    {"auto-aof-rewrite-min-size", "", kMemorySize, "67108864"},
     {"auto-aof-rewrite-percentage", "", kInteger, "100", 0, kMaxInt},
     {"busy-reply-threshold", "lua-time-limit", kInteger, "5000"},
     {"cluster-node-timeout", "", kInteger, "15000"},
     {"dynamic-hz", "", kYesOrNo, "yes"},
     {"hash-max-listpack-entries", "hash-max-ziplist-entries", kInteger, "512"},
-    {"hash-max-listpack-value", "hash-max-ziplist-value", kMemory, "64"},
-    {"hll-sparse-max-bytes", "", kMemory, "3000"},
+    {"hash-max-listpack-value", "hash-max-ziplist-value", kMemorySize, "64"},
+    {"hll-sparse-max-bytes", "", kMemorySize, "3000"},
     {"hz", "", kInteger, "10", 0, kMaxInt},
     {"lazyfree-lazy-eviction", "", kYesOrNo, "no"},
     {"lazyfree-lazy-expire", "", kYesOrNo, "no"},
@@ -104,7 +105,7 @@ inline constexpr auto kIgnoredSettings = std::to_array<Setting>({
     {"no-appendfsync-on-rewrite", "", kYesOrNo, "no"},
     {"rdb-save-incremental-fsync", "", kYesOrNo, "yes"},
     {"rdbcompression", "", kYesOrNo, "yes"},
-    {"repl-backlog-size", "", kMemory, "1048576", 1, kMaxLong},
+    {"repl-backlog-size", "", kMemorySize, "1048576", 1, kMaxLong},
     {"repl-backlog-ttl", "", kInteger, "3600"},
     {"repl-disable-tcp-nodelay", "", kYesOrNo, "no"},
     {"repl-diskless-sync", "", kYesOrNo, "yes"},
@@ -117,12 +118,12 @@ inline constexpr auto kIgnoredSettings = std::to_array<Setting>({
     {"set-max-listpack-entries", "", kInteger, "128"},
     {"set-max-listpack-value", "", kInteger, "64"},
     {"stop-writes-on-bgsave-error", "", kYesOrNo, "yes"},
-    {"stream-node-max-bytes", "", kMemory, "4096"},
+    {"stream-node-max-bytes", "", kMemorySize, "4096"},
     {"stream-node-max-entries", "", kInteger, "100"},
     {"tcp-keepalive", "", kInteger, "300", 0, kMaxInt},
     {"tracking-table-max-keys", "", kInteger, "1000000"},
     {"zset-max-listpack-entries", "zset-max-ziplist-entries", kInteger, "128"},
-    {"zset-max-listpack-value", "zset-max-ziplist-value", kMemory, "64"},
+    {"zset-max-listpack-value", "zset-max-ziplist-value", kMemorySize, "64"},
 });
 
 // Returns the ignored setting with this name or alias, or null if there is none.
@@ -137,7 +138,7 @@ inline const Setting* find_ignored_setting(std::string_view name) {
 // Validates a numeric `value` and normalizes it for CONFIG GET. Returns an error text, or "".
 inline std::string check_and_normalize_number(const Setting& setting, std::string& value) {
   std::optional<std::int64_t> number = resp::parse_integer(value);
-  if (setting.type == kMemory) {
+  if (setting.type == kMemorySize) {
     const std::optional<std::uint64_t> bytes = parse_memory_size(value);
     if (!bytes) return "argument must be a memory value";
     number = static_cast<std::int64_t>(*bytes);
@@ -151,7 +152,7 @@ inline std::string check_and_normalize_number(const Setting& setting, std::strin
 
 // Validates `value` and normalizes it for CONFIG GET. Returns an error text, or "".
 inline std::string check_and_normalize_value(const Setting& setting, std::string& value) {
-  if (setting.type == kInteger || setting.type == kMemory)
+  if (setting.type == kInteger || setting.type == kMemorySize)
     return check_and_normalize_number(setting, value);
   if (setting.type == kText) return value.size() > kMaxTextBytes ? "argument is too long" : "";
   value = to_lower(value);
@@ -167,22 +168,23 @@ inline std::string check_and_normalize_value(const Setting& setting, std::string
 }  // namespace ignored_settings_detail
 
 inline std::optional<std::string> IgnoredSettings::handle_config_set(
-    std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others) {
+    std::span<const std::string_view> names_and_values,
+    std::vector<std::string_view>& other_arguments) {
   namespace detail = ignored_settings_detail;
-  std::map<std::string_view, std::string> changed;
+  std::map<std::string_view, std::string> new_values;
   for (std::size_t i = 0; i + 1 < names_and_values.size(); i += 2) {
     const std::string_view name = names_and_values[i];
     const detail::Setting* const setting = detail::find_ignored_setting(name);
     if (setting == nullptr) {
-      others.insert(others.end(), {name, names_and_values[i + 1]});
+      other_arguments.insert(other_arguments.end(), {name, names_and_values[i + 1]});
       continue;
     }
-    const auto [at, is_new] = changed.emplace(setting->name, names_and_values[i + 1]);
-    const std::string why =
-        is_new ? detail::check_and_normalize_value(*setting, at->second) : "duplicate parameter";
-    if (!why.empty()) return format_config_set_error(name, why);
+    const auto [entry, is_new] = new_values.emplace(setting->name, names_and_values[i + 1]);
+    const std::string error_text =
+        is_new ? detail::check_and_normalize_value(*setting, entry->second) : "duplicate parameter";
+    if (!error_text.empty()) return format_config_set_error(name, error_text);
   }
-  for (auto& [name, value] : changed) values_[name] = std::move(value);
+  for (auto& [name, value] : new_values) values_[name] = std::move(value);
   return std::nullopt;
 }
 
@@ -190,8 +192,9 @@ inline void IgnoredSettings::append_to(
     std::vector<std::pair<std::string, std::string>>& settings) const {
   for (const ignored_settings_detail::Setting& setting :
        ignored_settings_detail::kIgnoredSettings) {
-    const auto set = values_.find(setting.name);
-    const std::string_view value = set == values_.end() ? setting.default_value : set->second;
+    const auto stored_value = values_.find(setting.name);
+    const std::string_view value =
+        stored_value == values_.end() ? setting.default_value : stored_value->second;
     settings.emplace_back(setting.name, value);
     if (!setting.old_name.empty()) settings.emplace_back(setting.old_name, value);
   }

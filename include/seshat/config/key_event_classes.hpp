@@ -57,7 +57,7 @@ inline constexpr std::array<std::pair<char, KeyEventClass>, 14> kClassLetters = 
 }};
 
 // The event classes that the letter A stands for.
-inline constexpr KeyEventClasses kAllClasses =
+inline constexpr KeyEventClasses kClassesOfLetterA =
     kGenericEvents | kStringEvents | kListEvents | kSetEvents | kHashEvents | kSortedSetEvents |
     kExpiredEvents | kEvictedEvents | kStreamEvents | kModuleEvents;
 
@@ -68,12 +68,12 @@ inline constexpr KeyEventClasses kAllClasses =
     std::string_view letters) {
   KeyEventClasses classes = 0;
   for (const char letter : letters) {
-    KeyEventClasses found = letter == 'A' ? key_event_detail::kAllClasses : 0;
-    for (const auto& [known, value] : key_event_detail::kClassLetters) {
-      if (known == letter) found = value;
+    KeyEventClasses letter_classes = letter == 'A' ? key_event_detail::kClassesOfLetterA : 0;
+    for (const auto& [class_letter, event_class] : key_event_detail::kClassLetters) {
+      if (class_letter == letter) letter_classes = event_class;
     }
-    if (found == 0) return std::nullopt;
-    classes |= found;
+    if (letter_classes == 0) return std::nullopt;
+    classes |= letter_classes;
   }
   return classes;
 }
@@ -82,12 +82,12 @@ inline constexpr KeyEventClasses kAllClasses =
 // omitted if the result contains "A".
 [[nodiscard]] inline std::string format_key_event_classes(KeyEventClasses classes) {
   std::string letters;
-  if ((classes & key_event_detail::kAllClasses) == key_event_detail::kAllClasses) {
+  if ((classes & key_event_detail::kClassesOfLetterA) == key_event_detail::kClassesOfLetterA) {
     letters = "A";
-    classes &= ~(key_event_detail::kAllClasses | kNewKeyEvents);
+    classes &= ~(key_event_detail::kClassesOfLetterA | kNewKeyEvents);
   }
-  for (const auto& [letter, value] : key_event_detail::kClassLetters) {
-    if ((classes & value) != 0) letters += letter;
+  for (const auto& [letter, event_class] : key_event_detail::kClassLetters) {
+    if ((classes & event_class) != 0) letters += letter;
   }
   return letters;
 }

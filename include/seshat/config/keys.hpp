@@ -124,7 +124,7 @@ struct SettingDefinition {
 template <std::size_t kCount>
 using Choices = std::array<std::string_view, kCount>;
 inline constexpr Choices<0> kNoChoices = {};
-inline constexpr Choices<2> kProfiles = {"default", "applications"};
+inline constexpr Choices<2> kProfileNames = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
 inline constexpr Choices<2> kMovedReplyFormats = {"redis", "leader-id"};
 inline constexpr Choices<2> kClientModes = {"auto", "cluster"};
@@ -252,7 +252,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Node::threads>("node.threads", 1, kMaxThreads, "threads",
                                            "threads for client sockets; one also executes commands",
                                            "--threads"),
-    define_setting<&Config::Node::profile, kProfiles>(
+    define_setting<&Config::Node::profile, kProfileNames>(
         "node.profile", "larger keys and values, and any client on any node"),
     define_optional_text<&Config::Node::zone>("node.zone",
                                               "the replicas of a shard go to different zones"),
@@ -506,12 +506,12 @@ inline constexpr std::array<std::string_view, 11> kValidValueDescriptions = {
 
 // Lists the choices of a setting for a message, for example: "lease" or "read-index".
 [[nodiscard]] inline std::string format_choices(const SettingDefinition& setting) {
-  std::string list;
+  std::string choices_text;
   for (const std::string_view choice : setting.choices) {
-    if (!list.empty()) list += " or ";
-    append_json_string(list, choice);
+    if (!choices_text.empty()) choices_text += " or ";
+    append_json_string(choices_text, choice);
   }
-  return list;
+  return choices_text;
 }
 
 inline std::string describe_valid_values(const SettingDefinition& setting) {
@@ -567,12 +567,12 @@ inline std::optional<std::string> validation_error(const SettingDefinition& sett
 
 namespace detail {
 
-[[nodiscard]] inline std::string format_id_address_list(const auto& entries, const auto& id,
-                                                        const auto& address) {
+[[nodiscard]] inline std::string format_id_address_list(const auto& entries, const auto& get_id,
+                                                        const auto& get_address) {
   std::string text;
   for (const auto& entry : entries) {
     if (!text.empty()) text += ',';
-    text += std::to_string(id(entry)) + "=" + address(entry);
+    text += std::to_string(get_id(entry)) + "=" + get_address(entry);
   }
   return text;
 }
@@ -589,11 +589,12 @@ inline std::string format_value(const Value& value) {
   }
   if (const auto* members = std::get_if<Members>(&value)) {
     return detail::format_id_address_list(
-        *members, [](const auto& m) { return m.id; }, [](const auto& m) { return m.addr; });
+        *members, [](const auto& member) { return member.id; },
+        [](const auto& member) { return member.addr; });
   }
   return detail::format_id_address_list(
-      std::get<DialOverrides>(value), [](const auto& d) { return d.first; },
-      [](const auto& d) { return d.second; });
+      std::get<DialOverrides>(value), [](const auto& dial_override) { return dial_override.first; },
+      [](const auto& dial_override) { return dial_override.second; });
 }
 
 }  // namespace config

@@ -133,53 +133,53 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
   return std::to_string(std::get<std::int64_t>(value));
 }
 
-// Returns the names and values of all settings, for CONFIG GET. `at_start` is the configuration at
-// startup, and `live` is the current one.
-[[nodiscard]] inline std::vector<std::pair<std::string, std::string>> all_settings(
-    const Config& at_start, const Config& live) {
-  const auto address = split_host_port(at_start.node.client_addr);
+// Returns the names and values of all settings, for CONFIG GET. `startup_config` is the configuration at
+// startup, and `live_config` is the current one.
+[[nodiscard]] inline std::vector<std::pair<std::string, std::string>> all_setting_values(
+    const Config& startup_config, const Config& live_config) {
+  const auto address = split_host_port(startup_config.node.client_addr);
   std::vector<std::pair<std::string, std::string>> settings = {
       {"bind", address ? address->host : ""},
       {"cluster-enabled", "yes"},
-      {"databases", std::to_string(at_start.client.databases)},
-      {"dir", at_start.node.data_dir},
-      {"io-threads", std::to_string(at_start.node.threads)},
-      {"maxmemory", std::to_string(at_start.storage.memory_mb << 20)},
-      {"port", address && !at_start.client.tls_only ? std::to_string(address->port) : "0"},
+      {"databases", std::to_string(startup_config.client.databases)},
+      {"dir", startup_config.node.data_dir},
+      {"io-threads", std::to_string(startup_config.node.threads)},
+      {"maxmemory", std::to_string(startup_config.storage.memory_mb << 20)},
+      {"port", address && !startup_config.client.tls_only ? std::to_string(address->port) : "0"},
       {"tls-auth-clients",
-       std::get<std::string>(config::find_setting("client.tls_auth_clients")->get(live))},
-      {"tls-ca-cert-file", live.client.tls_ca_file},
-      {"tls-cert-file", live.client.tls_cert_file},
-      {"tls-key-file", live.client.tls_key_file},
-      {"tls-port", std::to_string(at_start.client.tls_port)},
+       std::get<std::string>(config::find_setting("client.tls_auth_clients")->get(live_config))},
+      {"tls-ca-cert-file", live_config.client.tls_ca_file},
+      {"tls-cert-file", live_config.client.tls_cert_file},
+      {"tls-key-file", live_config.client.tls_key_file},
+      {"tls-port", std::to_string(startup_config.client.tls_port)},
       {"tls-protocols", "TLSv1.2 TLSv1.3"},
   };
   for (const LiveSetting& setting : kLiveSettings) {
-    settings.emplace_back(std::string(setting.name), format_live_setting(setting, live));
+    settings.emplace_back(std::string(setting.name), format_live_setting(setting, live_config));
   }
   for (const config::SettingDefinition& definition : config::setting_definitions()) {
     if (!definition.is_secret)
       settings.emplace_back(std::string(definition.path),
-                            config::format_value(definition.get(live)));
+                            config::format_value(definition.get(live_config)));
   }
   return settings;
 }
 
 // Returns the effective log level of each component.
 [[nodiscard]] inline LogLevels log_levels(const Config& config) {
-  const auto level_of = [&](Config::ComponentLogLevel level) {
+  const auto effective_level = [&](Config::ComponentLogLevel level) {
     if (level == Config::ComponentLogLevel::kDefault) return config.log.level;
     return static_cast<LogLevel>(static_cast<int>(level) - 1);  // skips ComponentLogLevel::kDefault
   };
-  return {level_of(config.log.server_level), level_of(config.log.node_level),
-          level_of(config.log.cluster_level), level_of(config.log.peer_level)};
+  return {effective_level(config.log.server_level), effective_level(config.log.node_level),
+          effective_level(config.log.cluster_level), effective_level(config.log.peer_level)};
 }
 
 // Returns Redis' error message for a CONFIG SET that failed because of the setting `name`.
 [[nodiscard]] inline std::string format_config_set_error(std::string_view name,
-                                                         std::string_view why) {
+                                                         std::string_view reason) {
   return "ERR CONFIG SET failed (possibly related to argument '" +
-         std::string(name.substr(0, 128)) + "') - " + std::string(why);
+         std::string(name.substr(0, 128)) + "') - " + std::string(reason);
 }
 
 namespace live_settings_detail {
@@ -199,77 +199,81 @@ inline bool is_reloadable(std::string_view path, bool has_same_peer_tls_mode) {
   return std::ranges::find(kReloadablePaths, path) != kReloadablePaths.end();
 }
 
-// Parses a CONFIG SET value for the setting `definition`. On an error, returns nullopt and sets `why`.
+// Parses a CONFIG SET value for the setting `definition`. On an error, returns nullopt and sets `error_text`.
 inline std::optional<config::Value> parse_config_set_value(
-    const config::SettingDefinition& definition, std::string_view text, std::string& why) {
+    const config::SettingDefinition& definition, std::string_view text, std::string& error_text) {
   if (definition.type == config::SettingType::kText) return std::string(text);
   if (definition.type == config::SettingType::kBoolean) {
-    const bool yes = equals_ignoring_case(text, "yes");
-    if (yes || equals_ignoring_case(text, "no")) return yes;
-    why = "argument must be 'yes' or 'no'";
+    const bool is_yes = equals_ignoring_case(text, "yes");
+    if (is_yes || equals_ignoring_case(text, "no")) return is_yes;
+    error_text = "argument must be 'yes' or 'no'";
     return std::nullopt;
   }
   if (definition.type != config::SettingType::kInteger) {
     const auto problem = config::validation_error(definition, std::string(text));
     if (!problem) return std::string(text);
-    why = definition.type == config::SettingType::kKeyEvents
-              ? "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
-              : "argument " + *problem;
+    error_text = definition.type == config::SettingType::kKeyEvents
+                     ? "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
+                     : "argument " + *problem;
     return std::nullopt;
   }
   const auto number = resp::parse_integer(text);
   if (!number) {
-    why = "argument couldn't be parsed into an integer";
+    error_text = "argument couldn't be parsed into an integer";
     return std::nullopt;
   }
   if (*number >= definition.min && *number <= definition.max) return *number;
-  why = "argument must be between " + std::to_string(definition.min) + " and " +
-        std::to_string(definition.max) + " inclusive";
+  error_text = "argument must be between " + std::to_string(definition.min) + " and " +
+               std::to_string(definition.max) + " inclusive";
   return std::nullopt;
 }
 
 // Validates the size limits for keys, values and requests, if any limit has changed. Returns an
 // error text, or "".
-inline std::string check_size_limits(const Config& before, const Config& updated) {
-  const auto sizes_of = [](const Config::Limits& limits) {
+inline std::string check_size_limits(const Config& old_config, const Config& new_config) {
+  const auto size_limits_of = [](const Config::Limits& limits) {
     return std::array{limits.max_key_size_bytes, limits.max_value_size_bytes,
                       limits.max_request_size_bytes};
   };
-  if (sizes_of(before.limits) == sizes_of(updated.limits)) return {};
-  const auto [key_bytes, value_bytes, request_bytes] = sizes_of(updated.limits);
-  if (std::max(key_bytes, value_bytes) > request_bytes)
+  if (size_limits_of(old_config.limits) == size_limits_of(new_config.limits)) return {};
+  const auto [max_key_bytes, max_value_bytes, max_request_bytes] =
+      size_limits_of(new_config.limits);
+  if (std::max(max_key_bytes, max_value_bytes) > max_request_bytes)
     return "keys and values must fit in limits.max_request_size_bytes, " +
-           std::to_string(request_bytes);
-  const std::uint64_t max_bytes = (updated.storage.memory_mb << 20) / kRequestMemoryFactor;
-  if (request_bytes <= max_bytes) return {};
-  return "a request can take at most an eighth of storage.memory_mb, " + std::to_string(max_bytes) +
-         " bytes";
+           std::to_string(max_request_bytes);
+  const std::uint64_t allowed_request_bytes =
+      (new_config.storage.memory_mb << 20) / kRequestMemoryFactor;
+  if (max_request_bytes <= allowed_request_bytes) return {};
+  return "a request can take at most an eighth of storage.memory_mb, " +
+         std::to_string(allowed_request_bytes) + " bytes";
 }
 
 // Returns whether a setting with this name exists. Secret settings count too, although CONFIG GET
 // hides them.
 inline bool is_known_setting(std::string_view name, const Config& config) {
   if (config::find_setting(name) != nullptr) return true;
-  const auto settings = all_settings(config, config);
+  const auto settings = all_setting_values(config, config);
   return std::ranges::any_of(
       settings, [&](const auto& setting) { return equals_ignoring_case(setting.first, name); });
 }
 
 }  // namespace live_settings_detail
 
-// Finds the settings that differ between the previous load (`before`) and this load (`updated`),
-// and applies them to the running configuration (`live`). Settings that need a restart are only
+// Finds the settings that differ between the previous load (`old_config`) and this load (`new_config`),
+// and applies them to the running configuration (`live_config`). Settings that need a restart are only
 // listed.
-[[nodiscard]] inline ReloadResult merge_reloaded_config(const Config& at_start,
-                                                        const Config& before, const Config& updated,
-                                                        Config live) {
-  ReloadResult result{std::move(live), {}, {}};
-  const bool has_same_tls_mode = at_start.has_peer_tls() == updated.has_peer_tls();
+[[nodiscard]] inline ReloadResult merge_reloaded_config(const Config& startup_config,
+                                                        const Config& old_config,
+                                                        const Config& new_config,
+                                                        Config live_config) {
+  ReloadResult result{std::move(live_config), {}, {}};
+  const bool has_same_peer_tls_mode = startup_config.has_peer_tls() == new_config.has_peer_tls();
   for (const config::SettingDefinition& definition : config::setting_definitions()) {
-    const config::Value value = definition.get(updated);
-    if (!live_settings_detail::is_reloadable(definition.path, has_same_tls_mode)) {
-      if (value != definition.get(at_start)) result.settings_needing_restart.push_back(&definition);
-    } else if (value != definition.get(before)) {
+    const config::Value value = definition.get(new_config);
+    if (!live_settings_detail::is_reloadable(definition.path, has_same_peer_tls_mode)) {
+      if (value != definition.get(startup_config))
+        result.settings_needing_restart.push_back(&definition);
+    } else if (value != definition.get(old_config)) {
       definition.set(result.effective_config, value);
       result.changed_settings.push_back(&definition);
     }
@@ -297,26 +301,26 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
     }
     settings.push_back(setting);
   }
-  Config changed = config;
+  Config new_config = config;
   for (std::size_t i = 0; i < settings.size(); ++i) {
     const config::SettingDefinition& definition = *config::find_setting(settings[i]->path);
-    std::string why;
-    auto value =
-        live_settings_detail::parse_config_set_value(definition, names_and_values[2 * i + 1], why);
-    if (!value) return format_config_set_error(names_and_values[2 * i], why);
+    std::string error_text;
+    auto value = live_settings_detail::parse_config_set_value(
+        definition, names_and_values[2 * i + 1], error_text);
+    if (!value) return format_config_set_error(names_and_values[2 * i], error_text);
     // If the new value omits a client class, keep the current limits of that class.
     if (definition.type == config::SettingType::kOutputLimit) {
-      const auto before = parse_output_limits(std::get<std::string>(definition.get(config)));
-      const auto updated =
-          parse_output_limits(std::get<std::string>(*value), before.value_or(OutputBufferLimits{}));
-      value = format_output_limits(updated.value_or(OutputBufferLimits{}));
+      const auto old_limits = parse_output_limits(std::get<std::string>(definition.get(config)));
+      const auto new_limits = parse_output_limits(std::get<std::string>(*value),
+                                                  old_limits.value_or(OutputBufferLimits{}));
+      value = format_output_limits(new_limits.value_or(OutputBufferLimits{}));
     }
-    definition.set(changed, *value);
+    definition.set(new_config, *value);
   }
-  if (const std::string why = live_settings_detail::check_size_limits(config, changed);
-      !why.empty())
-    return format_config_set_error(names_and_values[0], why);
-  config = std::move(changed);
+  if (const std::string error_text = live_settings_detail::check_size_limits(config, new_config);
+      !error_text.empty())
+    return format_config_set_error(names_and_values[0], error_text);
+  config = std::move(new_config);
   return std::nullopt;
 }
 

@@ -46,16 +46,16 @@ struct MemoryBudget {
 
 // Divides the memory among the parts of a node. `memory_mb` must be at least kMinMemoryMb.
 [[nodiscard]] constexpr MemoryBudget memory_budget(std::uint64_t memory_mb) {
-  MemoryBudget shares;
-  shares.program_mb = 32;
-  const std::uint64_t sixteenth_mb = (memory_mb - shares.program_mb) / 16;
-  shares.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_mb, 65'536);
-  shares.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 49'152);
-  shares.write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 96);
-  shares.write_behind_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 192);
-  shares.raft_log_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 512);
-  shares.clients_mb = 2 * sixteenth_mb;
-  return shares;
+  MemoryBudget budget;
+  budget.program_mb = 32;
+  const std::uint64_t sixteenth_mb = (memory_mb - budget.program_mb) / 16;
+  budget.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_mb, 65'536);
+  budget.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 49'152);
+  budget.write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 96);
+  budget.write_behind_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 192);
+  budget.raft_log_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 512);
+  budget.clients_mb = 2 * sixteenth_mb;
+  return budget;
 }
 
 // Returns the memory limit for one write operation. The limit applies both to the written data and
@@ -77,9 +77,9 @@ struct MemoryBudget {
 // Returns the default of storage.memory_mb: half of the available memory. The other half is left to
 // other programs and to the file cache, from which RocksDB reads its tables.
 [[nodiscard]] inline std::uint64_t default_memory_mb() {
-  static const std::uint64_t kDefault =
+  static const std::uint64_t kDefaultMemoryMb =
       std::clamp(machine_memory_bytes() >> 21, kMinMemoryMb, kMaxMemoryMb);
-  return kDefault;
+  return kDefaultMemoryMb;
 }
 
 }  // namespace seshat

@@ -34,9 +34,9 @@ namespace seshat::config::detail {
   for (std::size_t i = 1; i <= a.size(); ++i) {
     std::size_t diagonal = std::exchange(row[0], i);
     for (std::size_t j = 1; j <= b.size(); ++j) {
-      const std::size_t replaced = diagonal + (a[i - 1] == b[j - 1] ? 0 : 1);
+      const std::size_t replacement_cost = diagonal + (a[i - 1] == b[j - 1] ? 0 : 1);
       diagonal = row[j];
-      row[j] = std::min({replaced, row[j] + 1, row[j - 1] + 1});
+      row[j] = std::min({replacement_cost, row[j] + 1, row[j - 1] + 1});
     }
   }
   return row[b.size()];
@@ -50,35 +50,36 @@ inline constexpr std::size_t kMaxSuggestionLength = 64;
 [[nodiscard]] inline std::optional<std::string> closest_match(
     std::string_view name, std::span<const std::string> candidates) {
   if (name.size() > kMaxSuggestionLength) return std::nullopt;
-  std::optional<std::string> best;
+  std::optional<std::string> best_match;
   std::size_t best_distance = std::max<std::size_t>(2, name.size() / 3) + 1;
   for (const std::string& candidate : candidates) {
     const bool is_prefix = name.size() > 2 && candidate.starts_with(name);
     const std::size_t distance = is_prefix ? 0 : edit_distance(name, candidate);
     if (distance >= best_distance) continue;
-    best = candidate;
+    best_match = candidate;
     best_distance = distance;
   }
-  return best;
+  return best_match;
 }
 
 // Returns "did you mean X?" if a candidate resembles `name`, or else a list of all candidates.
 [[nodiscard]] inline std::string suggest_name(std::string_view name,
                                               std::span<const std::string> candidates) {
-  if (const auto best = closest_match(name, candidates)) return "did you mean " + *best + "?";
+  if (const auto best_match = closest_match(name, candidates))
+    return "did you mean " + *best_match + "?";
   return "known are " + join_strings(candidates, ", ");
 }
 
 // Returns a suggestion for an unknown "section.name". Prefers the same name in another section,
 // then a similar name in this section. If neither exists, lists all names in this section.
 [[nodiscard]] inline std::string suggest_setting(std::string_view section, std::string_view name) {
-  std::vector<std::string> in_section;
+  std::vector<std::string> names_in_section;
   for (const SettingDefinition& setting : setting_definitions()) {
     if (setting.name() == name) return "did you mean " + std::string(setting.path) + "?";
-    if (setting.section() == section) in_section.emplace_back(setting.name());
+    if (setting.section() == section) names_in_section.emplace_back(setting.name());
   }
   if (section.empty()) return "no section has this key";
-  return suggest_name(name, in_section);
+  return suggest_name(name, names_in_section);
 }
 
 inline constexpr std::string_view kInlineWhitespace = " \t\r\v\f";
@@ -96,22 +97,22 @@ inline constexpr std::string_view kBareKeyCharacters =
   return std::nullopt;
 }
 
-// Suggests adding quotes if a line of TOML is invalid because a string is unquoted. `line` counts
+// Suggests adding quotes if a line of TOML is invalid because a string is unquoted. `line_number` counts
 // from 1. The advice never shows a secret.
 [[nodiscard]] inline std::optional<std::string> advice_for_missing_quotes(std::string_view text,
-                                                                          std::size_t line) {
-  for (; line > 1 && !text.empty(); --line) {
+                                                                          std::size_t line_number) {
+  for (; line_number > 1 && !text.empty(); --line_number) {
     text.remove_prefix(std::min(text.find('\n'), text.size() - 1) + 1);
   }
   text = text.substr(0, text.find_first_of("\n#"));
-  const auto trimmed = [](std::string_view part) {
+  const auto trim = [](std::string_view part) {
     part.remove_prefix(std::min(part.find_first_not_of(kInlineWhitespace), part.size()));
     return part.substr(0, part.find_last_not_of(kInlineWhitespace) + 1);
   };
-  const std::size_t equals = text.find('=');
-  if (equals == std::string_view::npos) return std::nullopt;
-  const std::string_view name = trimmed(text.substr(0, equals));
-  const std::string_view value = trimmed(text.substr(equals + 1));
+  const std::size_t equals_position = text.find('=');
+  if (equals_position == std::string_view::npos) return std::nullopt;
+  const std::string_view name = trim(text.substr(0, equals_position));
+  const std::string_view value = trim(text.substr(equals_position + 1));
   if (value.empty() || value.find_first_of("\"'") != std::string_view::npos) return std::nullopt;
   for (const SettingDefinition& setting : setting_definitions()) {
     if (setting.name() != name && setting.path != name) continue;
@@ -135,15 +136,17 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   const char quote = text[start];
   const std::string triple_quote(3, quote);
   const bool is_multiline = text.substr(start).starts_with(triple_quote);
-  const std::string_view closing = std::string_view(triple_quote).substr(0, is_multiline ? 3 : 1);
-  for (std::size_t i = start + closing.size(); i < text.size(); ++i) {
+  const std::string_view closing_quotes =
+      std::string_view(triple_quote).substr(0, is_multiline ? 3 : 1);
+  for (std::size_t i = start + closing_quotes.size(); i < text.size(); ++i) {
     if (quote == '"' && text[i] == '\\') {
-      const std::size_t next = text.find_first_not_of(kWhitespace, ++i);
-      if (is_multiline && next < text.size() && !is_ascii(text[next])) return next;
-    } else if (text.substr(i).starts_with(closing)) {
+      const std::size_t next_position = text.find_first_not_of(kWhitespace, ++i);
+      if (is_multiline && next_position < text.size() && !is_ascii(text[next_position]))
+        return next_position;
+    } else if (text.substr(i).starts_with(closing_quotes)) {
       // In TOML, up to two quotes just before the closing triple quote belong to the string.
-      const std::string_view last = text.substr(i, is_multiline ? 5 : 1);
-      return i + std::min(last.find_first_not_of(quote), last.size());
+      const std::string_view string_tail = text.substr(i, is_multiline ? 5 : 1);
+      return i + std::min(string_tail.find_first_not_of(quote), string_tail.size());
     } else if (!is_multiline && text[i] == '\n') {
       return i;
     }
@@ -161,10 +164,10 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 // Returns whether the text begins with a timestamp whose hour does not have two digits.
 [[nodiscard]] inline bool is_date_with_malformed_time(std::string_view text) {
-  std::string shape = to_lower(text.substr(0, 13));
-  std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');
-  return (shape.starts_with("0000-00-00t") || shape.starts_with("0000-00-00 0")) &&
-         !shape.ends_with("00");
+  std::string digit_pattern = to_lower(text.substr(0, 13));
+  std::ranges::replace_if(digit_pattern, [](char c) { return c >= '1' && c <= '9'; }, '0');
+  return (digit_pattern.starts_with("0000-00-00t") || digit_pattern.starts_with("0000-00-00 0")) &&
+         !digit_pattern.ends_with("00");
 }
 
 // Returns the position of the first mistake that would crash toml++, or npos.
@@ -175,36 +178,37 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 // Many non-ASCII letters cause undefined behavior in toml++, so only ASCII is accepted outside of
 // strings and comments.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
-  std::size_t depth = 0;
+  std::size_t bracket_depth = 0;
   // The last character that is neither blank nor in a comment. A newline counts only outside of
   // brackets.
   char previous_char = '\n';
   for (std::size_t i = text.starts_with("\xEF\xBB\xBF") ? 3 : 0; i < text.size(); ++i) {
     const char c = text[i];
     if (c == '#') i = std::min(text.find('\n', i), text.size()) - 1;
-    if (c == '\n' && depth == 0) previous_char = c;
+    if (c == '\n' && bracket_depth == 0) previous_char = c;
     if (c == '#' || c == '\n' || kInlineWhitespace.find(c) != std::string_view::npos) continue;
-    const bool opens_section = c == '[' && depth == 0 && previous_char == '\n';
+    const bool opens_section = c == '[' && bracket_depth == 0 && previous_char == '\n';
     if (opens_section && !is_followed_by_section_name(text, i)) return i;
     if (c == '}' && (previous_char == '[' || previous_char == ',')) return i;
     if (!is_ascii(c) || is_date_with_malformed_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = find_toml_string_end(text, i) - 1;
-    if ((c == '[' || c == '{') && !opens_section) ++depth;
-    if ((c == ']' || c == '}') && depth > 0) --depth;
+    if ((c == '[' || c == '{') && !opens_section) ++bracket_depth;
+    if ((c == ']' || c == '}') && bracket_depth > 0) --bracket_depth;
     previous_char = c;
   }
   return std::string_view::npos;
 }
 
-// Returns the error message for the mistake that find_misplaced_character() found at position `at`.
+// Returns the error message for the mistake that find_misplaced_character() found at position `position`.
 [[nodiscard]] inline std::string describe_misplaced_character(std::string_view text,
-                                                              std::size_t at) {
-  if (text[at] == '[') return "a section must be [name]";
-  if (text[at] == '}') return "misplaced '}'";
-  if (is_ascii(text[at])) return "a time must be HH:MM:SS";
-  const std::size_t before = text.substr(0, at).find_last_not_of(kWhitespace);
-  return before < at && text[before] == '\\' ? "only ASCII may follow a backslash"
-                                             : "text that is not ASCII needs quotes";
+                                                              std::size_t position) {
+  if (text[position] == '[') return "a section must be [name]";
+  if (text[position] == '}') return "misplaced '}'";
+  if (is_ascii(text[position])) return "a time must be HH:MM:SS";
+  const std::size_t previous_position = text.substr(0, position).find_last_not_of(kWhitespace);
+  return previous_position < position && text[previous_position] == '\\'
+             ? "only ASCII may follow a backslash"
+             : "text that is not ASCII needs quotes";
 }
 
 }  // namespace seshat::config::detail

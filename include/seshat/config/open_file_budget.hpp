@@ -33,23 +33,23 @@ struct OpenFileBudget {
   static constexpr std::size_t kRecommendedStoreFiles = 128;
 
   // The number of files that the RocksDB store may open.
-  std::size_t store = 0;
-  std::size_t peers = 0;            // connections from and to other nodes
-  std::size_t http = 0;             // HTTP connections
-  std::size_t closing_clients = 0;  // connections that are closing after a refusal or QUIT
-  std::size_t sql = 0;              // connections from SQL clients and to the PostgreSQL server
+  std::size_t store_files = 0;
+  std::size_t peer_files = 0;            // connections from and to other nodes
+  std::size_t http_files = 0;            // HTTP connections
+  std::size_t closing_client_files = 0;  // connections that are closing after a refusal or QUIT
+  std::size_t sql_files = 0;  // connections from SQL clients and to the PostgreSQL server
   // The file descriptors that remain for Redis client connections.
-  std::size_t clients = 0;
+  std::size_t client_files = 0;
 
   [[nodiscard]] std::size_t total_without_clients() const {
-    return store + peers + http + closing_clients + sql;
+    return store_files + peer_files + http_files + closing_client_files + sql_files;
   }
 };
 
 namespace open_file_budget_detail {
 
 inline constexpr OpenFileBudget kMaxOpenFileBudget{
-    .store = 1024, .peers = 256, .http = 256, .closing_clients = 512};
+    .store_files = 1024, .peer_files = 256, .http_files = 256, .closing_client_files = 512};
 
 // Returns how many files the process itself needs: standard streams, listening sockets, and the
 // descriptors of event loops and gRPC.
@@ -65,38 +65,44 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 
 }  // namespace open_file_budget_detail
 
-// Divides `limit` file descriptors among the parts of a node. Every part gets a small minimum, even
-// if the total then exceeds a very low `limit`.
-[[nodiscard]] inline OpenFileBudget open_file_budget(const Config& config,
-                                                     std::size_t limit = open_file_limit()) {
+// Divides `max_open_files` file descriptors among the parts of a node. Every part gets a small minimum, even
+// if the total then exceeds a very low `max_open_files`.
+[[nodiscard]] inline OpenFileBudget open_file_budget(
+    const Config& config, std::size_t max_open_files = open_file_limit()) {
   using open_file_budget_detail::kMaxOpenFileBudget;
   constexpr std::size_t kMinFilesPerComponent = 4;
-  const std::size_t available =
-      limit - std::min(limit, open_file_budget_detail::base_descriptor_count(config));
-  OpenFileBudget shares;
+  const std::size_t available_files =
+      max_open_files -
+      std::min(max_open_files, open_file_budget_detail::base_descriptor_count(config));
+  OpenFileBudget budget;
   const std::size_t min_store_files =
-      std::min(OpenFileBudget::kRecommendedStoreFiles, available / 5 * 3 + 2);
-  shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxOpenFileBudget.store);
+      std::min(OpenFileBudget::kRecommendedStoreFiles, available_files / 5 * 3 + 2);
+  budget.store_files =
+      std::clamp(available_files / 8 * 3, min_store_files, kMaxOpenFileBudget.store_files);
   if (config.listens_for_peers())
-    shares.peers = std::clamp(available / 8, 3 * kMinFilesPerComponent, kMaxOpenFileBudget.peers);
-  shares.http = std::clamp(available / 16, kMinFilesPerComponent, kMaxOpenFileBudget.http);
-  shares.closing_clients =
-      std::clamp(available / 16, kMinFilesPerComponent, kMaxOpenFileBudget.closing_clients);
-  shares.sql = std::min(open_file_budget_detail::sql_descriptor_count(config), available / 4);
-  shares.clients = std::max(available - std::min(available, shares.total_without_clients()),
-                            kMinFilesPerComponent);
-  return shares;
+    budget.peer_files =
+        std::clamp(available_files / 8, 3 * kMinFilesPerComponent, kMaxOpenFileBudget.peer_files);
+  budget.http_files =
+      std::clamp(available_files / 16, kMinFilesPerComponent, kMaxOpenFileBudget.http_files);
+  budget.closing_client_files = std::clamp(available_files / 16, kMinFilesPerComponent,
+                                           kMaxOpenFileBudget.closing_client_files);
+  budget.sql_files =
+      std::min(open_file_budget_detail::sql_descriptor_count(config), available_files / 4);
+  budget.client_files =
+      std::max(available_files - std::min(available_files, budget.total_without_clients()),
+               kMinFilesPerComponent);
+  return budget;
 }
 
-// Tries to raise the process's limit of open files to fit `clients` connections. The system may
+// Tries to raise the process's limit of open files to fit `client_files` connections. The system may
 // grant less. Returns how many of these connections fit.
 [[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
-                                                            std::size_t clients) {
+                                                            std::size_t client_files) {
   raise_open_file_limit(open_file_budget_detail::base_descriptor_count(config) +
                         open_file_budget_detail::sql_descriptor_count(config) +
                         open_file_budget_detail::kMaxOpenFileBudget.total_without_clients() +
-                        clients);
-  return std::min(clients, open_file_budget(config).clients);
+                        client_files);
+  return std::min(client_files, open_file_budget(config).client_files);
 }
 
 }  // namespace seshat

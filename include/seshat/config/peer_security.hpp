@@ -48,10 +48,12 @@ struct HttpsCredentials {
 // Holds the current credentials for new gRPC streams and calls.
 class ReloadablePeerSecurity {
  public:
-  explicit ReloadablePeerSecurity(PeerSecurity first) { set(std::move(first)); }
+  explicit ReloadablePeerSecurity(PeerSecurity initial_security) {
+    set(std::move(initial_security));
+  }
 
-  void set(PeerSecurity next) {
-    auto replacement = std::make_shared<const PeerSecurity>(std::move(next));
+  void set(PeerSecurity new_security) {
+    auto replacement = std::make_shared<const PeerSecurity>(std::move(new_security));
     const std::lock_guard lock(mutex_);
     current_.swap(replacement);
   }

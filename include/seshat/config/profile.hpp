@@ -56,9 +56,11 @@ inline constexpr auto kApplicationsProfile = std::to_array<ProfileSetting>({
 [[nodiscard]] inline std::string describe_exceeded_limit(std::string_view path,
                                                          std::uint64_t limit) {
   std::string text = std::string(path) + " is " + std::to_string(limit);
-  const auto raised = std::ranges::find(kApplicationsProfile, path, &ProfileSetting::path);
-  if (raised == kApplicationsProfile.end() || raised->number <= limit) return text;
-  return text + "; node.profile = \"applications\" raises it to " + std::to_string(raised->number);
+  const auto profile_setting = std::ranges::find(kApplicationsProfile, path, &ProfileSetting::path);
+  if (profile_setting == kApplicationsProfile.end() || profile_setting->number <= limit)
+    return text;
+  return text + "; node.profile = \"applications\" raises it to " +
+         std::to_string(profile_setting->number);
 }
 
 }  // namespace seshat::config

@@ -41,8 +41,8 @@ struct RuleViolation {
   // The other setting that the rule involves, if any. The rule is not reported if either setting
   // could not be parsed.
   std::string related_key;
-  std::string value;  // the setting's value, for the message; empty: no value is shown
-  std::string what;   // what is wrong, and what is valid
+  std::string value;        // the setting's value, for the message; empty: no value is shown
+  std::string description;  // what is wrong, and what is valid
 };
 
 // The paths of settings that were set explicitly.
@@ -107,8 +107,8 @@ namespace detail {
 
 // Returns how much of storage.memory_mb is assigned to uses other than the row cache.
 [[nodiscard]] inline std::uint64_t memory_without_row_cache_mb(const Config& config) {
-  const MemoryBudget shares = memory_budget(config.storage.memory_mb);
-  return shares.program_mb + shares.write_buffers_mb + shares.write_behind_mb + shares.clients_mb +
+  const MemoryBudget budget = memory_budget(config.storage.memory_mb);
+  return budget.program_mb + budget.write_buffers_mb + budget.write_behind_mb + budget.clients_mb +
          config.storage.block_cache_mb + config.limits.max_memory_per_raft_log_mb;
 }
 
@@ -142,25 +142,25 @@ class ConfigValidator {
 
  private:
   void add_violation(Severity severity, std::string key, std::string related_key, std::string value,
-                     std::string what) {
-    violations_.push_back(
-        {severity, std::move(key), std::move(related_key), std::move(value), std::move(what)});
+                     std::string description) {
+    violations_.push_back({severity, std::move(key), std::move(related_key), std::move(value),
+                           std::move(description)});
   }
-  void add_error(std::string_view key, std::string_view related_key, std::string what) {
+  void add_error(std::string_view key, std::string_view related_key, std::string description) {
     add_violation(Severity::kError, std::string(key), std::string(related_key),
-                  value_for_message(key), std::move(what));
+                  value_for_message(key), std::move(description));
   }
-  void add_warning(std::string_view key, std::string_view related_key, std::string what) {
+  void add_warning(std::string_view key, std::string_view related_key, std::string description) {
     add_violation(Severity::kWarning, std::string(key), std::string(related_key),
-                  value_for_message(key), std::move(what));
+                  value_for_message(key), std::move(description));
   }
   // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
   // which are too long.
   [[nodiscard]] std::string value_for_message(std::string_view path) const {
-    const SettingDefinition& key = *find_setting(path);
-    return key.is_hidden_in_messages() || key.type == SettingType::kMembers
+    const SettingDefinition& definition = *find_setting(path);
+    return definition.is_hidden_in_messages() || definition.type == SettingType::kMembers
                ? ""
-               : format_value(key.get(config_));
+               : format_value(definition.get(config_));
   }
 
   [[nodiscard]] std::int64_t integer_setting_value(std::string_view path) const {
@@ -183,11 +183,12 @@ class ConfigValidator {
     // This cannot overflow with the ranges of the settings in kRatioRules.
     const std::int64_t bound = integer_setting_value(rule.right) * rule.percent / 100;
     if (left < bound || (left == bound && !rule.is_strict)) return;
-    std::string what = rule.is_strict ? "must be less than " : "must be at most ";
-    if (rule.percent != 100) what += "0." + std::to_string(rule.percent) + " of ";
-    what += std::string(find_setting(rule.right)->name()) + " (" + std::to_string(bound) + " here)";
-    if (is_set_by_profile(rule.left)) what += "; node.profile has set this value";
-    add_error(rule.left, rule.right, std::move(what));
+    std::string description = rule.is_strict ? "must be less than " : "must be at most ";
+    if (rule.percent != 100) description += "0." + std::to_string(rule.percent) + " of ";
+    description +=
+        std::string(find_setting(rule.right)->name()) + " (" + std::to_string(bound) + " here)";
+    if (is_set_by_profile(rule.left)) description += "; node.profile has set this value";
+    add_error(rule.left, rule.right, std::move(description));
   }
 
   // Warns if an explicit setting cancels the effect of node.profile, for example by lowering a
@@ -197,12 +198,13 @@ class ConfigValidator {
     if (config_.node.profile != Config::Profile::kApplications) return;
     for (const ProfileSetting& setting : kApplicationsProfile) {
       if (!explicitly_set_keys_.contains(setting.path)) continue;
-      const SettingDefinition& key = *find_setting(setting.path);
+      const SettingDefinition& definition = *find_setting(setting.path);
       const bool cancels_profile =
-          setting.choice.empty() ? std::cmp_less(integer_setting_value(key.path), setting.number)
-                                 : key.get(config_) == key.get(Config{});
+          setting.choice.empty()
+              ? std::cmp_less(integer_setting_value(definition.path), setting.number)
+              : definition.get(config_) == definition.get(Config{});
       if (!cancels_profile) continue;
-      add_warning(key.path, "node.profile",
+      add_warning(definition.path, "node.profile",
                   "cancels node.profile = \"applications\", which sets " +
                       format_value(profile_setting_value(setting)) +
                       "; remove this setting to use the value of the profile");
@@ -211,30 +213,31 @@ class ConfigValidator {
 
   void check_memory_budget() {
     const Config::Storage& storage = config_.storage;
-    const std::string total_key = "storage.memory_mb";
+    const std::string memory_key = "storage.memory_mb";
     const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
-    if (explicitly_set_keys_.contains(total_key) && storage.memory_mb > machine_mb) {
-      add_warning(total_key, "",
+    if (explicitly_set_keys_.contains(memory_key) && storage.memory_mb > machine_mb) {
+      add_warning(memory_key, "",
                   "is more than the memory of this machine or control group, " +
                       std::to_string(machine_mb) + " MB");
     }
     const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
     if (needed_mb <= storage.memory_mb) return;
-    std::string parts;
+    std::string sizes_text;
     std::string related_key;
     for (const char* key :
          {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
-      parts += std::string(key) + " = " + format_value(find_setting(key)->get(config_)) + ", ";
+      sizes_text += std::string(key) + " = " + format_value(find_setting(key)->get(config_)) + ", ";
       if (explicitly_set_keys_.contains(key)) related_key = key;
     }
-    add_error(total_key, related_key,
-              "must be at least " + std::to_string(needed_mb) + " for everything in it: " + parts +
+    add_error(memory_key, related_key,
+              "must be at least " + std::to_string(needed_mb) +
+                  " for everything in it: " + sizes_text +
                   "and fixed parts of the node. Lower one of these, or raise this one");
   }
 
   void check_request_fits_memory() {
-    const std::uint64_t size_bytes = config_.limits.max_request_size_bytes;
-    const std::uint64_t needed_mb = (kRequestMemoryFactor * size_bytes) >> 20;
+    const std::uint64_t max_request_bytes = config_.limits.max_request_size_bytes;
+    const std::uint64_t needed_mb = (kRequestMemoryFactor * max_request_bytes) >> 20;
     if (needed_mb <= config_.storage.memory_mb) return;
     add_error(
         "limits.max_request_size_bytes", "storage.memory_mb",
@@ -330,11 +333,11 @@ class ConfigValidator {
           "has no effect, because this seshat was built without libmicrohttpd: install it "
           "(`make deps`) and build again, or set \"\"");
     }
-    for (const char* other : {"node.client_addr", "node.internal_addr"}) {
+    for (const char* other_key : {"node.client_addr", "node.internal_addr"}) {
       const auto other_address =
-          split_host_port(std::get<std::string>(find_setting(other)->get(config_)));
+          split_host_port(std::get<std::string>(find_setting(other_key)->get(config_)));
       if (!other_address || !addresses_conflict(*other_address, *http_address)) continue;
-      add_error(key, other, "must differ from the port of " + std::string(other));
+      add_error(key, other_key, "must differ from the port of " + std::string(other_key));
     }
     const bool requires_certificate =
         config_.admin.tls && config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
@@ -362,16 +365,17 @@ class ConfigValidator {
     const auto address_of = [&](std::string_view key) {
       return split_host_port(std::get<std::string>(find_setting(key)->get(config_)));
     };
-    std::vector<std::string> others = {"node.client_addr", "node.internal_addr", "admin.http_addr"};
+    std::vector<std::string> other_keys = {"node.client_addr", "node.internal_addr",
+                                           "admin.http_addr"};
     for (const char* key : {"sql.addr", "sql.replica_addr"}) {
       const auto sql_address = address_of(key);
-      for (const std::string& other : others) {
-        const auto other_address = address_of(other);
+      for (const std::string& other_key : other_keys) {
+        const auto other_address = address_of(other_key);
         if (sql_address && other_address && addresses_conflict(*sql_address, *other_address)) {
-          add_error(key, other, "must differ from the port of " + other);
+          add_error(key, other_key, "must differ from the port of " + other_key);
         }
       }
-      others.emplace_back(key);
+      other_keys.emplace_back(key);
     }
   }
 
@@ -391,14 +395,14 @@ class ConfigValidator {
     const std::string admin_or_sql_tls_key = config_.admin.tls ? "admin.tls" : "sql.tls";
     const std::string enabling_key = client.tls_port != 0 ? port_key : admin_or_sql_tls_key;
     if (client.tls_port != 0) check_tls_port();
-    const std::string why = ", because " + enabling_key + " is set";
+    const std::string reason_suffix = ", because " + enabling_key + " is set";
     if (client.tls_cert_file.empty()) {
       add_error("client.tls_cert_file", enabling_key,
-                "must name the certificate of this node" + why);
+                "must name the certificate of this node" + reason_suffix);
     }
     if (client.tls_key_file.empty()) {
       add_error("client.tls_key_file", enabling_key,
-                "must name the private key of this node's certificate" + why);
+                "must name the private key of this node's certificate" + reason_suffix);
     }
     if (!config_.has_redis_or_http_tls()) return;
     if (client.tls_auth_clients != Config::TlsClientAuthMode::kNo && client.tls_ca_file.empty()) {
@@ -451,27 +455,30 @@ class ConfigValidator {
       add_error("cluster.secret", "cluster.secret_file",
                 "must not be set together with cluster.secret_file");
     }
-    if (const auto why = secret_validation_error(secret)) add_error("cluster.secret", "", *why);
+    if (const auto secret_error = secret_validation_error(secret))
+      add_error("cluster.secret", "", *secret_error);
   }
 
   void check_member_count() {
     const std::string key = "cluster.initial_members";
-    const std::size_t count = config_.cluster.initial_members.size();
-    const std::string members = std::to_string(count) + (count == 1 ? " member" : " members");
+    const std::size_t member_count = config_.cluster.initial_members.size();
+    const std::string member_count_text =
+        std::to_string(member_count) + (member_count == 1 ? " member" : " members");
     if (config_.has_join_address()) return;  // check_join_settings() rejects any initial_members
-    if (count == 1) {
-      add_warning(
-          key, "",
-          members + " is for development only, because a failure stops the cluster; use 3 or 5");
-    } else if (count == 2) {
-      add_error(key, "",
-                members + " cannot tolerate a failure; use 3 or more, or 1 for development");
-    } else if (count > 0 && count % 2 == 0) {
+    if (member_count == 1) {
       add_warning(key, "",
-                  members + " tolerate no more failures than " + std::to_string(count - 1) +
-                      "; an odd number is better");
+                  member_count_text +
+                      " is for development only, because a failure stops the cluster; use 3 or 5");
+    } else if (member_count == 2) {
+      add_error(
+          key, "",
+          member_count_text + " cannot tolerate a failure; use 3 or more, or 1 for development");
+    } else if (member_count > 0 && member_count % 2 == 0) {
+      add_warning(key, "",
+                  member_count_text + " tolerate no more failures than " +
+                      std::to_string(member_count - 1) + "; an odd number is better");
     }
-    if (count > 1 && !config_.has_join_address() && !config_.listens_for_peers()) {
+    if (member_count > 1 && !config_.has_join_address() && !config_.listens_for_peers()) {
       add_error("node.internal_addr", key,
                 "must be set to the host:port that the other members connect to");
     }
@@ -480,13 +487,13 @@ class ConfigValidator {
   void check_replication_factor() {
     const std::string key = "cluster.replication_factor";
     const std::uint64_t factor = config_.cluster.replication_factor;
-    const std::size_t count = config_.cluster.initial_members.size();
+    const std::size_t member_count = config_.cluster.initial_members.size();
     if (factor % 2 == 0) {
       add_error(key, "",
                 "must be odd: " + std::to_string(factor - 1) + " or " + std::to_string(factor + 1));
-    } else if (count > 1 && factor > count && explicitly_set_keys_.contains(key)) {
+    } else if (member_count > 1 && factor > member_count && explicitly_set_keys_.contains(key)) {
       add_warning(key, "cluster.initial_members",
-                  "more than the number of initial_members (" + std::to_string(count) +
+                  "more than the number of initial_members (" + std::to_string(member_count) +
                       " here): there is only one copy per member");
     }
   }
@@ -494,12 +501,12 @@ class ConfigValidator {
   void check_members_are_unique() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     for (std::size_t i = 1; i < members.size(); ++i) {
-      const auto earlier = std::span(members).first(i);
-      if (std::ranges::count(earlier, members[i].id, &Config::Member::id) != 0) {
+      const auto earlier_members = std::span(members).first(i);
+      if (std::ranges::count(earlier_members, members[i].id, &Config::Member::id) != 0) {
         add_violation(Severity::kError, member_field_path(i, "id"), "",
                       std::to_string(members[i].id), "must be different for each member");
       }
-      if (std::ranges::count(earlier, members[i].addr, &Config::Member::addr) != 0) {
+      if (std::ranges::count(earlier_members, members[i].addr, &Config::Member::addr) != 0) {
         add_violation(Severity::kError, member_field_path(i, "addr"), "",
                       format_value(members[i].addr), "must be different for each member");
       }
@@ -510,13 +517,13 @@ class ConfigValidator {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     if (members.empty() || config_.has_join_address() || config_.cluster.auto_join) return;
     if (std::ranges::count(members, config_.node.id, &Config::Member::id) != 0) return;
-    std::string ids;
+    std::string ids_text;
     for (const Config::Member& member : members) {
-      if (!ids.empty()) ids += ", ";
-      ids += std::to_string(member.id);
+      if (!ids_text.empty()) ids_text += ", ";
+      ids_text += std::to_string(member.id);
     }
     add_error("node.id", "cluster.initial_members",
-              "must be the id of one of initial_members (" + ids + ")");
+              "must be the id of one of initial_members (" + ids_text + ")");
   }
 
   void check_dial_override_ids() {
@@ -546,18 +553,18 @@ class ConfigValidator {
 // set explicitly.
 inline std::vector<std::string_view> apply_profile(Config& config,
                                                    const ExplicitlySetKeys& explicitly_set_keys) {
-  std::vector<std::string_view> changed;
-  if (config.node.profile != Config::Profile::kApplications) return changed;
+  std::vector<std::string_view> changed_paths;
+  if (config.node.profile != Config::Profile::kApplications) return changed_paths;
   for (const ProfileSetting& setting : kApplicationsProfile) {
     if (explicitly_set_keys.contains(setting.path)) continue;
     find_setting(setting.path)->set(config, detail::profile_setting_value(setting));
-    changed.push_back(setting.path);
+    changed_paths.push_back(setting.path);
   }
   if (!explicitly_set_keys.contains("limits.max_request_size_bytes")) {
     config.limits.max_request_size_bytes = profile_request_limit_bytes(config.storage.memory_mb);
     config.limits.has_automatic_request_size = true;
   }
-  return changed;
+  return changed_paths;
 }
 
 // Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb. Explicitly
@@ -566,7 +573,7 @@ inline std::vector<std::string_view> apply_profile(Config& config,
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
     Config& config, const ExplicitlySetKeys& explicitly_set_keys) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
-  const MemoryBudget shares = memory_budget(memory_mb);
+  const MemoryBudget budget = memory_budget(memory_mb);
   // A memory setting that defaults to a share of storage.memory_mb.
   struct MemorySetting {
     std::string_view key;
@@ -574,13 +581,13 @@ inline std::vector<std::string_view> apply_profile(Config& config,
     std::uint64_t default_mb;
   };
   const MemorySetting block_cache{"storage.block_cache_mb", config.storage.block_cache_mb,
-                                  shares.block_cache_mb};
+                                  budget.block_cache_mb};
   const MemorySetting raft_log{"limits.max_memory_per_raft_log_mb",
-                               config.limits.max_memory_per_raft_log_mb, shares.raft_log_mb};
+                               config.limits.max_memory_per_raft_log_mb, budget.raft_log_mb};
   const MemorySetting row_cache{"storage.row_cache_mb", config.storage.row_cache_mb,
-                                shares.row_cache_mb};
-  for (const MemorySetting& share : {block_cache, raft_log}) {
-    if (!explicitly_set_keys.contains(share.key)) share.value_mb = share.default_mb;
+                                budget.row_cache_mb};
+  for (const MemorySetting& setting : {block_cache, raft_log}) {
+    if (!explicitly_set_keys.contains(setting.key)) setting.value_mb = setting.default_mb;
   }
   // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
   if (!explicitly_set_keys.contains(block_cache.key) &&
@@ -592,22 +599,24 @@ inline std::vector<std::string_view> apply_profile(Config& config,
     block_cache.value_mb -= std::min(excess_mb, spare_mb);
   }
   if (!explicitly_set_keys.contains(row_cache.key)) {
-    const std::uint64_t others_mb = detail::memory_without_row_cache_mb(config);
-    row_cache.value_mb = std::min(shares.row_cache_mb, memory_mb - std::min(memory_mb, others_mb));
+    const std::uint64_t other_uses_mb = detail::memory_without_row_cache_mb(config);
+    row_cache.value_mb =
+        std::min(budget.row_cache_mb, memory_mb - std::min(memory_mb, other_uses_mb));
   }
   std::vector<RuleViolation> warnings;
-  const bool fits = detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
-  if (fits || explicitly_set_keys.contains("storage.memory_mb")) return warnings;
-  for (const MemorySetting& share : {row_cache, block_cache, raft_log}) {
-    const std::uint64_t configured_mb = share.value_mb;
-    share.value_mb = explicitly_set_keys.contains(share.key)
-                         ? std::min(configured_mb, share.default_mb)
-                         : share.default_mb;
-    if (share.value_mb >= configured_mb) continue;
-    warnings.push_back({RuleViolation::Severity::kWarning, std::string(share.key), "",
+  const bool fits_in_memory =
+      detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
+  if (fits_in_memory || explicitly_set_keys.contains("storage.memory_mb")) return warnings;
+  for (const MemorySetting& setting : {row_cache, block_cache, raft_log}) {
+    const std::uint64_t configured_mb = setting.value_mb;
+    setting.value_mb = explicitly_set_keys.contains(setting.key)
+                           ? std::min(configured_mb, setting.default_mb)
+                           : setting.default_mb;
+    if (setting.value_mb >= configured_mb) continue;
+    warnings.push_back({RuleViolation::Severity::kWarning, std::string(setting.key), "",
                         std::to_string(configured_mb),
                         "does not fit into the memory of this node, " + std::to_string(memory_mb) +
-                            " MB: " + std::to_string(share.value_mb) +
+                            " MB: " + std::to_string(setting.value_mb) +
                             " MB are used. Set storage.memory_mb to give the node more"});
   }
   return warnings;
@@ -626,9 +635,9 @@ namespace detail {
 // "<host_name>:6379". An address without a wildcard host is returned unchanged.
 [[nodiscard]] inline std::string replace_wildcard_host(const std::string& address,
                                                        std::string_view host_name) {
-  const std::optional<HostPort> parts = split_host_port(address);
-  if (!parts || !is_wildcard_host(parts->host)) return address;
-  return join_host_port(host_name, parts->port);
+  const std::optional<HostPort> host_port = split_host_port(address);
+  if (!host_port || !is_wildcard_host(host_port->host)) return address;
+  return join_host_port(host_name, host_port->port);
 }
 
 }  // namespace detail
@@ -643,13 +652,13 @@ namespace detail {
 inline void fill_derived_settings(Config& config, std::string_view host_name) {
   Config::Node& node = config.node;
   std::vector<Config::Member>& members = config.cluster.initial_members;
-  const auto self = std::ranges::find(members, node.id, &Config::Member::id);
+  const auto local_member = std::ranges::find(members, node.id, &Config::Member::id);
   if (node.advertise_addr.empty()) {
-    node.advertise_addr = self != members.end() && !node.internal_addr.empty()
-                              ? self->addr
+    node.advertise_addr = local_member != members.end() && !node.internal_addr.empty()
+                              ? local_member->addr
                               : detail::replace_wildcard_host(node.internal_addr, host_name);
     node.is_advertise_addr_guessed =
-        self == members.end() && node.advertise_addr != node.internal_addr;
+        local_member == members.end() && node.advertise_addr != node.internal_addr;
   }
   if (config.client.tls_port == 0) {
     config.client.tls_advertise_port = 0;
@@ -658,10 +667,10 @@ inline void fill_derived_settings(Config& config, std::string_view host_name) {
   }
   if (node.advertise_client_addr.empty()) {
     node.advertise_client_addr = detail::replace_wildcard_host(node.client_addr, host_name);
-    if (const auto parts = split_host_port(node.advertise_client_addr);
-        parts && config.client.tls_only) {
-      node.advertise_client_addr =
-          join_host_port(parts->host, static_cast<std::uint16_t>(config.client.tls_advertise_port));
+    if (const auto host_port = split_host_port(node.advertise_client_addr);
+        host_port && config.client.tls_only) {
+      node.advertise_client_addr = join_host_port(
+          host_port->host, static_cast<std::uint16_t>(config.client.tls_advertise_port));
     }
   }
   Config::Admin& admin = config.admin;

@@ -81,18 +81,18 @@ inline constexpr auto kUnsupportedSettingPrefixes =
 // client sockets.
 [[nodiscard]] inline std::optional<int> parse_tcp_setting(std::string_view name,
                                                           std::string_view value) {
-  const std::size_t digits = std::min(value.find_first_not_of("0123456789"), value.size());
-  const auto number = parse_number<std::uint32_t>(value.substr(0, digits));
+  const std::size_t digit_count = std::min(value.find_first_not_of("0123456789"), value.size());
+  const auto number = parse_number<std::uint32_t>(value.substr(0, digit_count));
   const std::string_view unit =
-      value.substr(std::min(value.find_first_not_of(' ', digits), value.size()));
+      value.substr(std::min(value.find_first_not_of(' ', digit_count), value.size()));
   const std::uint64_t default_unit_ms = name == "tcp_user_timeout" ? 1 : 1000;
   const std::uint64_t max_value =
       name == "tcp_keepalives_count" ? 127 : 32'767'000 / default_unit_ms;  // the limits of Linux
   const std::array<std::pair<std::string_view, std::uint64_t>, 5> units = {
       {{"", default_unit_ms}, {"ms", 1}, {"s", 1000}, {"min", 60'000}, {"h", 3'600'000}}};
-  for (const auto& [text, ms] : units) {
-    if (number && unit == text && *number * ms / default_unit_ms <= max_value)
-      return static_cast<int>(*number * ms / default_unit_ms);
+  for (const auto& [unit_name, unit_ms] : units) {
+    if (number && unit == unit_name && *number * unit_ms / default_unit_ms <= max_value)
+      return static_cast<int>(*number * unit_ms / default_unit_ms);
   }
   return std::nullopt;
 }
@@ -100,18 +100,18 @@ inline constexpr auto kUnsupportedSettingPrefixes =
 // Parses "name = value" pairs that are separated by semicolons or line breaks. A value may be in
 // single quotes. Returns an error for a setting that users must not change.
 [[nodiscard]] inline Result<SqlSettings> parse_sql_settings(std::string_view text) {
-  const auto trimmed = [](std::string_view part, std::string_view blanks) {
+  const auto trim = [](std::string_view part, std::string_view blanks) {
     part.remove_prefix(std::min(part.find_first_not_of(blanks), part.size()));
     return part.substr(0, part.find_last_not_of(blanks) + 1);
   };
   SqlSettings settings;
   for (const std::string_view line : split(text, ";\r\n")) {
-    if (trimmed(line, " \t").empty()) continue;
-    const std::size_t equals = line.find('=');
-    const std::string name = to_lower(trimmed(line.substr(0, equals), " \t"));
-    const bool is_name =
+    if (trim(line, " \t").empty()) continue;
+    const std::size_t equals_position = line.find('=');
+    const std::string name = to_lower(trim(line.substr(0, equals_position), " \t"));
+    const bool has_valid_characters =
         name.find_first_not_of("abcdefghijklmnopqrstuvwxyz0123456789_.") == name.npos;
-    if (equals == line.npos || name.empty() || !is_name) {
+    if (equals_position == line.npos || name.empty() || !has_valid_characters) {
       return Error{
           "must be settings of PostgreSQL, such as \"shared_buffers = 1GB; work_mem = 8MB\""};
     }
@@ -122,7 +122,7 @@ inline constexpr auto kUnsupportedSettingPrefixes =
         name.starts_with("recovery_target") || name == "recovery_min_apply_delay") {
       return Error{"must not set " + name + ", because Seshat depends on its value"};
     }
-    settings.emplace_back(name, trimmed(line.substr(equals + 1), " \t'"));
+    settings.emplace_back(name, trim(line.substr(equals_position + 1), " \t'"));
     if (name.starts_with("tcp_") && !parse_tcp_setting(name, settings.back().second)) {
       return Error{"must give " + name + " a whole number: at most 9h, or a count of at most 127"};
     }

@@ -27,8 +27,8 @@ namespace seshat {
 // because a single thread executes all commands. With two cores the default is 1, which leaves room
 // for storage and replication (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_thread_count() {
-  const unsigned cores = std::thread::hardware_concurrency();
-  return cores <= 2 ? 1 : std::min(cores, 4U);
+  const unsigned core_count = std::thread::hardware_concurrency();
+  return core_count <= 2 ? 1 : std::min(core_count, 4U);
 }
 
 inline constexpr std::uint32_t kDefaultLeaderPriority = 50;

@@ -39,36 +39,36 @@ namespace database_detail {
 // command-line parser, so the same rules and error messages apply.
 inline Settings to_server_settings(const Database::Options& options) {
   Arguments arguments;
-  const auto set = [&](const std::string& key, const std::string& value) {
+  const auto add_flag = [&](const std::string& key, const std::string& value) {
     if (!value.empty()) arguments.push_back("--" + key + "=" + value);
   };
-  std::string members;
+  std::string members_text;
   for (const auto& [id, addr] : options.members) {
-    if (!members.empty()) members += ',';
-    members.append(std::to_string(id)).append("=").append(addr);
+    if (!members_text.empty()) members_text += ',';
+    members_text.append(std::to_string(id)).append("=").append(addr);
   }
-  set("node.data_dir", options.data_dir);
-  set("node.id", std::to_string(options.id));
-  set("node.client_addr", options.client_addr);
-  set("node.internal_addr", options.internal_addr);
-  set("cluster.initial_members", members);
-  set("cluster.join_addr", options.join_addr);
-  set("client.on_follower", "forward");
+  add_flag("node.data_dir", options.data_dir);
+  add_flag("node.id", std::to_string(options.id));
+  add_flag("node.client_addr", options.client_addr);
+  add_flag("node.internal_addr", options.internal_addr);
+  add_flag("cluster.initial_members", members_text);
+  add_flag("cluster.join_addr", options.join_addr);
+  add_flag("client.on_follower", "forward");
   arguments.emplace_back("--admin.http_addr=");  // no HTTP port, unless `options.settings` sets one
-  set("storage.memory_mb", std::to_string(options.memory_mb));
+  add_flag("storage.memory_mb", std::to_string(options.memory_mb));
   if (options.client_addr.empty()) {
-    set("node.client_addr", "localhost:1");  // a placeholder to pass validation; cleared below
-    set("node.threads", "1");
-    set("limits.max_concurrent_client_connections", "1");
+    add_flag("node.client_addr", "localhost:1");  // a placeholder to pass validation; cleared below
+    add_flag("node.threads", "1");
+    add_flag("limits.max_concurrent_client_connections", "1");
   }
   for (const auto& [key, value] : options.settings) arguments.push_back("--" + key + "=" + value);
   Settings settings = load_server_settings(arguments, {});
-  for (std::vector<ConfigDiagnostic>* problems :
+  for (std::vector<ConfigDiagnostic>* diagnostics :
        {&settings.command_line.problems, &settings.command_line.warnings}) {
-    for (ConfigDiagnostic& problem : *problems) {
+    for (ConfigDiagnostic& diagnostic : *diagnostics) {
       // The options were converted to command-line flags internally. Keep those flags out of the
       // error message, because the caller has never seen them.
-      if (!problem.key.empty()) problem.source.clear();
+      if (!diagnostic.key.empty()) diagnostic.source.clear();
     }
   }
   if (options.client_addr.empty()) {  // the node opens no client port
@@ -86,11 +86,11 @@ class EmbeddedNode final : public Database::Node {
   [[nodiscard]] static Result<std::unique_ptr<EmbeddedNode>> start(Database::Options options) {
     if (options.data_dir.empty()) return Error{"data_dir must name a directory for the data"};
     Settings settings = database_detail::to_server_settings(options);
-    std::string problems;
+    std::string error_text;
     for (const ConfigDiagnostic& problem : settings.command_line.problems) {
-      problems += (problems.empty() ? "" : "\n") + problem.text();
+      error_text += (error_text.empty() ? "" : "\n") + problem.text();
     }
-    if (!problems.empty()) return Error{problems};
+    if (!error_text.empty()) return Error{error_text};
     settings.command_line.config.log.level = options.log_level;
     const Logger logger(options.log_level, settings.command_line.config.log.format,
                         std::move(options.log));
@@ -123,9 +123,9 @@ class EmbeddedNode final : public Database::Node {
         operation->deliver_replies(replies);
       });
     }
-    std::string text = "the node has stopped: " + stop_reason_ + "; nothing was done";
+    std::string error_text = "the node has stopped: " + stop_reason_ + "; nothing was done";
     lock.unlock();
-    operation->fail({DatabaseError::Reason::kStopped, std::move(text)});
+    operation->fail({DatabaseError::Reason::kStopped, std::move(error_text)});
   }
 
   [[nodiscard]] bool is_in_callback() const override {
@@ -153,7 +153,7 @@ class EmbeddedNode final : public Database::Node {
   class Operation {
    public:
     Operation(EmbeddedNode& node, std::size_t request_bytes, Done done)
-        : node_(node), size_bytes_(request_bytes + kOverheadBytes), done_(std::move(done)) {
+        : node_(node), size_bytes_(request_bytes + kOverheadBytes), on_done_(std::move(done)) {
       node_.in_flight_bytes_ += size_bytes_;
     }
     ~Operation();
@@ -167,7 +167,7 @@ class EmbeddedNode final : public Database::Node {
     static constexpr std::size_t kOverheadBytes = 4096;  // estimated memory cost per operation
     EmbeddedNode& node_;
     const std::size_t size_bytes_;
-    Done done_;  // the callback; empty after it was called
+    Done on_done_;  // the callback; empty after it was called
   };
 
   EmbeddedNode(Settings settings, std::function<void(const std::string&)> on_failure)
@@ -213,14 +213,14 @@ class EmbeddedNode final : public Database::Node {
 
 inline EmbeddedNode::Operation::~Operation() {
   node_.in_flight_bytes_ -= size_bytes_;
-  if (done_) {
+  if (on_done_) {
     fail({DatabaseError::Reason::kUnknown,
           "the node stopped while the operation was in progress; it may or may not have happened"});
   }
 }
 
 inline void EmbeddedNode::Operation::fail(DatabaseError error) {
-  std::exchange(done_, nullptr)(std::move(error));
+  std::exchange(on_done_, nullptr)(std::move(error));
 }
 
 inline void EmbeddedNode::Operation::deliver_replies(std::string_view replies) {
@@ -232,7 +232,7 @@ inline void EmbeddedNode::Operation::deliver_replies(std::string_view replies) {
   }
   if (values.empty()) values.emplace_back();  // SHUTDOWN has no reply, so report a null
   node_.callback_thread_ = std::this_thread::get_id();
-  std::exchange(done_, nullptr)(std::move(values));
+  std::exchange(on_done_, nullptr)(std::move(values));
   node_.callback_thread_ = std::thread::id();
 }
 

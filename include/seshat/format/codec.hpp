@@ -51,21 +51,21 @@ inline constexpr std::size_t kMaxNodesInRaftConfiguration = 1024;
 inline constexpr std::size_t kRecordOverheadBytes = 64;
 
 // Passes each field of `configuration` to the visitor `field`, which is an encoder or a decoder.
-void describe(auto& field, Is<raft::Configuration> auto& configuration) {
+void describe(auto& field, SameIgnoringConst<raft::Configuration> auto& configuration) {
   proto::RaftConfiguration::describe(field, configuration, kMaxNodesInRaftConfiguration);
 }
 
-void describe(auto& field, Is<raft::HardState> auto& state) {
+void describe(auto& field, SameIgnoringConst<raft::HardState> auto& state) {
   field.version(1);
   proto::RaftHardState::describe(field, state);
 }
 
-void describe(auto& field, Is<StoredValue> auto& value) {
+void describe(auto& field, SameIgnoringConst<StoredValue> auto& value) {
   field.version(value.type == ValueType::kString ? 1 : kFirstReleaseRecordVersion);
   proto::StoredValue::describe(field, value);
 }
 
-void describe(auto& field, Is<Operation> auto& operation) {
+void describe(auto& field, SameIgnoringConst<Operation> auto& operation) {
   field.version(operation.cluster_version == ClusterVersion::k1_0
                     ? min_operation_version(operation.type)
                     : operation_format_version(operation.cluster_version));
@@ -87,21 +87,22 @@ void describe(auto& field, Is<Operation> auto& operation) {
 
 namespace detail {
 
-inline Error damaged_record_error(const char* record, const char* why) {
-  return Error{std::string(record) + " is damaged: " + why};
+inline Error damaged_record_error(const char* record_name, const char* why) {
+  return Error{std::string(record_name) + " is damaged: " + why};
 }
 
 // Returns an error if a record is too new or damaged. `ok` is true if parsing succeeded. The
 // version is checked first, so that a record in a newer format is not reported as damaged.
-inline std::optional<Error> check_decoded_record(const char* name, std::uint32_t version, bool ok,
-                                                 std::uint32_t newest = kNewestRecordVersion) {
-  if (version > newest) {
-    return Error{std::string(name) + " has version " + std::to_string(version) +
-                 ", but this version of seshat supports only up to " + std::to_string(newest) +
-                 ": use the newer version that wrote it"};
+inline std::optional<Error> check_decoded_record(
+    const char* record_name, std::uint32_t version, bool ok,
+    std::uint32_t newest_version = kNewestRecordVersion) {
+  if (version > newest_version) {
+    return Error{std::string(record_name) + " has version " + std::to_string(version) +
+                 ", but this version of seshat supports only up to " +
+                 std::to_string(newest_version) + ": use the newer version that wrote it"};
   }
-  if (!ok) return damaged_record_error(name, "it is incomplete or damaged");
-  if (version == 0) return damaged_record_error(name, "it has no version");
+  if (!ok) return damaged_record_error(record_name, "it is incomplete or damaged");
+  if (version == 0) return damaged_record_error(record_name, "it has no version");
   return std::nullopt;
 }
 
@@ -153,7 +154,7 @@ void describe(auto& field, const LogEntryRow& row) {
 
 // Wraps a log entry in a LogEntryRow, so that the entry can be encoded as a list element.
 template <class Out>
-LogEntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
+LogEntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*writer*/) {
   return {entry};
 }
 
@@ -210,7 +211,7 @@ inline Result<raft::Entry> decode_entry(std::string_view bytes) {
 
 // Decodes one log entry and appends it to `entries`. Returns false if it can't be decoded.
 inline bool decode_list_element(std::vector<raft::Entry>& entries, std::string_view bytes,
-                                const FieldReader& /*by*/) {
+                                const FieldReader& /*reader*/) {
   Result<raft::Entry> entry = decode_entry(bytes);
   if (!entry) return false;
   entries.push_back(*std::move(entry));
@@ -220,10 +221,10 @@ inline bool decode_list_element(std::vector<raft::Entry>& entries, std::string_v
 // Appends consecutive log entries to `out`, encoded as one VersionedLogEntry.
 inline void encode(std::span<const raft::Entry> entries, std::string& out) {
   if (entries.size() == 1) return encode(entries.front(), out);
-  std::size_t size_hint = 0;
-  for (const raft::Entry& entry : entries) size_hint += entry.size_bytes();
+  std::size_t size_hint_bytes = 0;
+  for (const raft::Entry& entry : entries) size_hint_bytes += entry.size_bytes();
   append_record(out, LogEntryRow{entries.front(), kFirstReleaseRecordVersion, entries.subspan(1)},
-                size_hint);
+                size_hint_bytes);
 }
 
 inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
@@ -233,8 +234,8 @@ inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   Result<raft::Entry> entry = detail::entry_from_fields(row, version, ok);
   if (!entry) return entry.error();
   std::vector<raft::Entry> entries{*std::move(entry)};
-  for (const std::string_view following : row.followed_by) {
-    entry = decode_entry(following);
+  for (const std::string_view encoded_entry : row.followed_by) {
+    entry = decode_entry(encoded_entry);
     if (!entry) return entry.error();
     if (entry->index != entries.back().index + 1) {
       return detail::damaged_record_error("VersionedLogEntry",
@@ -278,19 +279,19 @@ struct DatabaseStateWithIndex {
   DatabaseState state;
 };
 
-void describe(auto& field, Is<DatabaseStateWithIndex> auto& indexed) {
-  proto::DatabaseState::describe(field, indexed);
+void describe(auto& field, SameIgnoringConst<DatabaseStateWithIndex> auto& indexed_state) {
+  proto::DatabaseState::describe(field, indexed_state);
 }
 
 void describe(auto& field, const MachineState& state) {
-  const bool is_configured = state.configuration_index != Index{};
+  const bool has_configuration = state.configuration_index != Index{};
   field.version(record_format_version(state.cluster_version));
   field(2, state.applied_index);
   field(3, state.applied_term);
   field(4, state.key_count);
   field(5, state.time_ms);
   field(6, state.configuration_index);
-  if (is_configured) field(7, state.configuration);
+  if (has_configuration) field(7, state.configuration);
   field(8, state.expiring_count);
   field(10, state.removals_since);
   if (must_store_database_states(state)) {
@@ -324,9 +325,9 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   MachineStateFields fields;
   bool ok = read_record_and_version(bytes, fields, version);
   MachineState& state = fields;
-  for (const DatabaseStateWithIndex& indexed : fields.databases) {
-    ok = ok && indexed.database < kMaxDatabases;
-    if (ok) state.databases[indexed.database] = indexed.state;
+  for (const DatabaseStateWithIndex& indexed_state : fields.databases) {
+    ok = ok && indexed_state.database < kMaxDatabases;
+    if (ok) state.databases[indexed_state.database] = indexed_state.state;
   }
   if (auto error = detail::check_decoded_record("MachineState", version, ok)) return *error;
   if (state.next_database_number == 0) state.next_database_number = kStandardDatabaseCount;
@@ -372,12 +373,12 @@ inline Result<NodeIdentity> decode_node_identity(std::string_view bytes) {
 
 inline std::string encode(const Operation& operation) {
   constexpr std::size_t kArgumentOverheadBytes = 6;
-  std::size_t size_hint = kRecordOverheadBytes + operation.permissions.size();
+  std::size_t size_hint_bytes = kRecordOverheadBytes + operation.permissions.size();
   for (const std::string_view argument : operation.arguments) {
-    size_hint += kArgumentOverheadBytes + argument.size();
+    size_hint_bytes += kArgumentOverheadBytes + argument.size();
   }
   std::string out;
-  append_record(out, operation, size_hint);
+  append_record(out, operation, size_hint_bytes);
   return out;
 }
 
@@ -402,7 +403,8 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
 
 inline Result<Operation> decode_operation(std::string_view bytes) {
   Operation operation;
-  if (Result<void> read = decode_operation_into(operation, bytes); !read) return read.error();
+  if (Result<void> decode_result = decode_operation_into(operation, bytes); !decode_result)
+    return decode_result.error();
   return operation;
 }
 

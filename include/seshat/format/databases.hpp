@@ -67,20 +67,20 @@ class DatabaseStates {
   // Returns the index of the database with the given storage number. Returns nullopt if there is
   // none, as happens after a flush.
   [[nodiscard]] std::optional<std::uint32_t> find_by_storage_number(std::uint32_t number) const {
-    std::optional<std::uint32_t> found;
+    std::optional<std::uint32_t> found_database;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
-      if (state.number == number) found = database;
+      if (state.number == number) found_database = database;
     });
-    return found;
+    return found_database;
   }
   // Calls visit(index, state) for each database, in index order. Skips unused databases with an
   // index of 16 or more.
   template <class Visit>
   void for_each(Visit visit) const {
     for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i) visit(i, standard_databases_[i]);
-    for (const ExtraDatabase& each : extra_databases_) {
-      if (each.state != DatabaseState{initial_storage_number(each.database)})
-        visit(each.database, each.state);
+    for (const ExtraDatabase& extra_database : extra_databases_) {
+      if (extra_database.state != DatabaseState{initial_storage_number(extra_database.database)})
+        visit(extra_database.database, extra_database.state);
     }
   }
 

@@ -4,7 +4,7 @@
 // Encoding and decoding these records with nanopb would take 70 % of the time of a SET. All other
 // records use nanopb (format/protobuf.hpp).
 //
-//   void describe(auto& field, Is<Point> auto& point) {     in namespace seshat::codec
+//   void describe(auto& field, SameIgnoringConst<Point> auto& point) {     in namespace seshat::codec
 //     field(1, point.x);
 //     field(2, point.name);
 //   }
@@ -40,14 +40,14 @@ namespace seshat::codec {
 
 // Satisfied if T is Record or const Record.
 template <class T, class Record>
-concept Is = std::same_as<std::remove_const_t<T>, Record>;
+concept SameIgnoringConst = std::same_as<std::remove_const_t<T>, Record>;
 
 inline constexpr std::size_t kNoSizeLimit = std::numeric_limits<std::size_t>::max();
 
-// Appends the encoded `record` to `out`. `size_hint` estimates the total size of the record's
+// Appends the encoded `record` to `out`. `size_hint_bytes` estimates the total size of the record's
 // strings, so that `out` needs to grow only once.
 template <class Record>
-void append_record(std::string& out, const Record& record, std::size_t size_hint = 0);
+void append_record(std::string& out, const Record& record, std::size_t size_hint_bytes = 0);
 // Decodes `bytes` into `record`, and the record's version field into `version`. Returns false if
 // the bytes are incomplete or invalid. A field that is missing from the input keeps its value.
 template <class Record>
@@ -80,54 +80,58 @@ class FieldWriter {
  public:
   explicit FieldWriter(Out& out) : out_(out) {}
 
-  // Writes `value` as field number `field`: as a number, a string or a nested message.
+  // Writes `value` as field number `field_number`: as a number, a string or a nested message.
   template <class T>
-  void operator()(std::uint32_t field, const T& value) {
+  void operator()(std::uint32_t field_number, const T& value) {
     if constexpr (PlainNumber<T> || TypedNumber<T>) {
-      out_.number(field, to_uint64(value));
+      out_.number(field_number, to_uint64(value));
     } else if constexpr (Text<T>) {
-      out_.bytes(field, value);
+      out_.bytes(field_number, value);
     } else {
-      write_nested_record(field, value);
+      write_nested_record(field_number, value);
     }
   }
-  void operator()(std::uint32_t field, const std::optional<std::uint64_t>& value) {
-    out_.number(field, value);
+  void operator()(std::uint32_t field_number, const std::optional<std::uint64_t>& value) {
+    out_.number(field_number, value);
   }
   template <class T>
-  void operator()(std::uint32_t field, const std::vector<T>& list, std::size_t /*max_size*/ = 0) {
-    (*this)(field, std::span(list));
+  void operator()(std::uint32_t field_number, const std::vector<T>& list,
+                  std::size_t /*max_size*/ = 0) {
+    (*this)(field_number, std::span(list));
   }
   template <class T>
-  void operator()(std::uint32_t field, std::span<const T> list, std::size_t /*max_size*/ = 0) {
+  void operator()(std::uint32_t field_number, std::span<const T> list,
+                  std::size_t /*max_size*/ = 0) {
     for (const T& value : list) {
       if constexpr (TypedNumber<T>) {
-        out_.number(field, std::optional(value.value));
+        out_.number(field_number, std::optional(value.value));
       } else if constexpr (Text<T>) {
-        out_.element(field, value);
+        out_.bytes_element(field_number, value);
       } else {
-        write_nested_record(field, record_to_encode(value, *this));
+        write_nested_record(field_number, record_to_encode(value, *this));
       }
     }
   }
   template <class Record>
-  void operator()(std::uint32_t field, const Record* value) {
-    if (value != nullptr) write_nested_record(field, *value);
+  void operator()(std::uint32_t field_number, const Record* value) {
+    if (value != nullptr) write_nested_record(field_number, *value);
   }
   // Writes a field that holds an already encoded record.
-  void encoded(std::uint32_t field, std::string_view record) { out_.element(field, record); }
+  void encoded(std::uint32_t field_number, std::string_view record) {
+    out_.bytes_element(field_number, record);
+  }
   // Writes the record's version, which is always field 1.
   void version(std::uint32_t value) { out_.number(1, std::uint64_t{value}); }
 
  private:
   template <class Record>
-  void write_nested_record(std::uint32_t field, const Record& value) {
-    wire::SizeCounter size;
-    FieldWriter<wire::SizeCounter> counting_writer(size);
+  void write_nested_record(std::uint32_t field_number, const Record& value) {
+    wire::SizeCounter size_counter;
+    FieldWriter<wire::SizeCounter> counting_writer(size_counter);
     describe(counting_writer, value);
-    out_.head(field, size.size_bytes());
+    out_.bytes_header(field_number, size_counter.size_bytes());
     if constexpr (std::same_as<Out, wire::SizeCounter>) {
-      out_.add_bytes(size.size_bytes());
+      out_.add_bytes(size_counter.size_bytes());
     } else {
       describe(*this, value);
     }
@@ -142,22 +146,24 @@ class FieldReader {
  public:
   explicit FieldReader(std::string_view bytes) : wire_reader_(bytes) { advance_to_next_field(); }
 
-  // If the next field in the input has the number `field`, reads that field into `value`. If the
+  // If the next field in the input has the number `field_number`, reads that field into `value`. If the
   // input has its fields in ascending order, one call of describe() reads them all.
   template <class T>
-  void operator()(std::uint32_t field, T& value, std::size_t max_size = kNoSizeLimit) {
-    while (next_field_number_ == field) {
+  void operator()(std::uint32_t field_number, T& value, std::size_t max_size = kNoSizeLimit) {
+    while (next_field_number_ == field_number) {
       read_field_value(value, max_size);
       advance_to_next_field();
     }
   }
   // Calls take(field, bytes) with the raw bytes of each following field. Stops at a field whose
-  // number is not between `first` and `last`. `take` returns whether the bytes are valid.
-  void encoded(std::uint32_t first, std::uint32_t last, auto take) {
-    for (std::string_view bytes; next_field_number_ >= first && next_field_number_ <= last;
+  // number is not between `first_field` and `last_field`. `consume_field` returns whether the bytes are valid.
+  void encoded(std::uint32_t first_field, std::uint32_t last_field, auto consume_field) {
+    for (std::string_view bytes;
+         next_field_number_ >= first_field && next_field_number_ <= last_field;
          advance_to_next_field()) {
       wire_reader_.read_value(bytes);
-      if (wire_reader_.ok() && !take(next_field_number_, bytes)) wire_reader_.mark_invalid();
+      if (wire_reader_.ok() && !consume_field(next_field_number_, bytes))
+        wire_reader_.mark_invalid();
     }
   }
   // Reads the record's version from the input. The unused parameter gives this function the same
@@ -169,9 +175,9 @@ class FieldReader {
   template <class Record>
   [[nodiscard]] bool read_all_fields(Record& record) {
     while (next_field_number_ != 0) {
-      const std::size_t left_bytes = wire_reader_.remaining_bytes();
+      const std::size_t remaining_bytes_before = wire_reader_.remaining_bytes();
       describe(*this, record);
-      if (wire_reader_.remaining_bytes() == left_bytes)
+      if (wire_reader_.remaining_bytes() == remaining_bytes_before)
         advance_to_next_field();  // skip an unknown field
     }
     return wire_reader_.ok();
@@ -252,35 +258,35 @@ class FieldReader {
 // element and appends it to the list.
 template <class Record, class Out>
 [[nodiscard]] const Record& record_to_encode(const Record& element,
-                                             const FieldWriter<Out>& /*by*/) {
+                                             const FieldWriter<Out>& /*writer*/) {
   return element;  // NOLINT(bugprone-return-const-ref-from-parameter)
 }
 template <class Record>
 [[nodiscard]] bool decode_list_element(std::vector<Record>& list, std::string_view bytes,
-                                       const FieldReader& by);
+                                       const FieldReader& reader);
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
 template <class Record>
-void append_record(std::string& out, const Record& record, std::size_t size_hint) {
-  wire::Writer writer(out, size_hint);
-  FieldWriter<wire::Writer> fields(writer);
-  describe(fields, record);
+void append_record(std::string& out, const Record& record, std::size_t size_hint_bytes) {
+  wire::Writer writer(out, size_hint_bytes);
+  FieldWriter<wire::Writer> field_writer(writer);
+  describe(field_writer, record);
 }
 
 template <class Record>
 bool read_record_and_version(std::string_view bytes, Record&& record, std::uint32_t& version) {
-  FieldReader fields(bytes);
-  const bool ok = fields.read_all_fields(record);
-  version = fields.version();
+  FieldReader field_reader(bytes);
+  const bool ok = field_reader.read_all_fields(record);
+  version = field_reader.version();
   return ok;
 }
 
 template <class Record>
 bool decode_list_element(std::vector<Record>& list, std::string_view bytes,
-                         const FieldReader& /*by*/) {
+                         const FieldReader& /*reader*/) {
   Record record;
   if (!read_record(bytes, record)) return false;
   list.push_back(std::move(record));

@@ -45,7 +45,7 @@ struct KeySet {
   std::vector<std::uint32_t> databases = {};
 
   // Converts a bitmap of slots and databases to a KeySet.
-  [[nodiscard]] static KeySet of(const KeyUnitBitset& units) {
+  [[nodiscard]] static KeySet from_bitset(const KeyUnitBitset& units) {
     KeySet keys;
     for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
       if (units[unit]) keys.append(unit);
@@ -91,12 +91,13 @@ struct KeySet {
                                [](SlotRange range) {
                                  return range.first <= range.last && range.last < kSlotCount;
                                }) &&
-           std::ranges::all_of(databases,
-                               [](std::uint32_t i) { return i != 0 && i < kMaxDatabases; });
+           std::ranges::all_of(databases, [](std::uint32_t database) {
+             return database != 0 && database < kMaxDatabases;
+           });
   }
   // Returns a text such as "slots 0-99,200" or "databases 1,13,25,...". The set must contain either
   // slots or databases, not both.
-  [[nodiscard]] std::string to_string(std::size_t max_listed = 3) const {
+  [[nodiscard]] std::string to_string(std::size_t max_listed_count = 3) const {
     std::vector<std::string> names;
     names.reserve(slots.size() + databases.size());
     for (const auto [first, last] : slots)
@@ -104,16 +105,16 @@ struct KeySet {
     for (const std::uint32_t database : databases) names.push_back(std::to_string(database));
     std::string text = slots.empty() ? "database" : "slot";
     if (to_bitset().count() != 1) text += 's';
-    for (std::size_t i = 0; i < std::min(names.size(), max_listed); ++i)
+    for (std::size_t i = 0; i < std::min(names.size(), max_listed_count); ++i)
       text.append(i == 0 ? " " : ",") += names[i];
-    return names.size() > max_listed ? text + ",..." : text;
+    return names.size() > max_listed_count ? text + ",..." : text;
   }
 
   friend KeySet operator+(const KeySet& left, const KeySet& right) {
-    return of(left.to_bitset() | right.to_bitset());
+    return from_bitset(left.to_bitset() | right.to_bitset());
   }
   friend KeySet operator-(const KeySet& left, const KeySet& right) {
-    return of(left.to_bitset() & ~right.to_bitset());
+    return from_bitset(left.to_bitset() & ~right.to_bitset());
   }
   friend bool operator==(const KeySet&, const KeySet&) = default;
 };

@@ -49,10 +49,10 @@ struct MessageWriter {
   // Serializes `record` to `out` as a `Message`, with the nanopb function `encode`.
   template <class Message>
   static bool write_message(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
-    typename Message::Struct c{};
+    typename Message::Struct nanopb_struct{};
     const MessageWriter writer;
-    Message::bind(writer, c, record);
-    return encode(out, Message::kFields, &c);
+    Message::bind(writer, nanopb_struct, record);
+    return encode(out, Message::kFields, &nanopb_struct);
   }
   // Encodes one value of `field`, including its tag. Returns false if encoding fails.
   template <class Message, class T>
@@ -70,76 +70,76 @@ struct MessageWriter {
     }
   }
 
-  // Sets the nanopb field `c` so that it encodes `value`.
-  template <class Message, class C, class T>
-  void field(C& c, const T& value) const {
-    if constexpr (std::same_as<C, pb_callback_t>) {
+  // Sets the nanopb field `nanopb_field` so that it encodes `value`.
+  template <class Message, class NanopbField, class T>
+  void field(NanopbField& nanopb_field, const T& value) const {
+    if constexpr (std::same_as<NanopbField, pb_callback_t>) {
       if (value.empty()) return;
-      c.arg = const_cast<T*>(&value);
-      c.funcs.encode = [](pb_ostream_t* out, const pb_field_t* field, void* const* arg) {
-        const T& all = *static_cast<const T*>(*arg);
+      nanopb_field.arg = const_cast<T*>(&value);
+      nanopb_field.funcs.encode = [](pb_ostream_t* out, const pb_field_t* field, void* const* arg) {
+        const T& container = *static_cast<const T*>(*arg);
         if constexpr (codec::Text<T>) {
-          return write_element<Message>(out, field, all);
+          return write_element<Message>(out, field, container);
         } else {
-          return std::all_of(all.begin(), all.end(), [&](const auto& each) {
-            return write_element<Message>(out, field, each);
+          return std::all_of(container.begin(), container.end(), [&](const auto& element) {
+            return write_element<Message>(out, field, element);
           });
         }
       };
-    } else if constexpr (std::is_array_v<C>) {
-      value.copy(c, sizeof(c) - 1);
+    } else if constexpr (std::is_array_v<NanopbField>) {
+      value.copy(nanopb_field, sizeof(nanopb_field) - 1);
     } else if constexpr (std::is_void_v<Message>) {
-      c = static_cast<C>(codec::to_uint64(value));
+      nanopb_field = static_cast<NanopbField>(codec::to_uint64(value));
     } else {
-      Message::bind(*this, c, value);
+      Message::bind(*this, nanopb_field, value);
     }
   }
   template <class Message, class T>
-  void field(bool& has, auto& c, const T& value) const {
+  void field(bool& is_present, auto& nanopb_field, const T& value) const {
     if constexpr (Optional<T>) {
-      if (value) field<Message>(has, c, *value);
+      if (value) field<Message>(is_present, nanopb_field, *value);
     } else {
-      has = true;
-      field<Message>(c, value);
+      is_present = true;
+      field<Message>(nanopb_field, value);
     }
   }
 };
 
 // Copies the fields from nanopb's struct to the C++ record, after pb_decode().
 struct DecodedFieldCopier {
-  template <class Message, class C, class T>
-  void field(C& c, T& value) {
-    if constexpr (std::is_array_v<C>) {
-      value = c;
-    } else if constexpr (std::is_enum_v<C>) {
+  template <class Message, class NanopbField, class T>
+  void field(NanopbField& nanopb_field, T& value) {
+    if constexpr (std::is_array_v<NanopbField>) {
+      value = nanopb_field;
+    } else if constexpr (std::is_enum_v<NanopbField>) {
       std::uint32_t number = 0;  // the decoded number may be outside the enum's range
-      std::memcpy(&number, &c, sizeof(number));
+      std::memcpy(&number, &nanopb_field, sizeof(number));
       field<void>(number, value);
     } else if constexpr (codec::TypedNumber<T>) {
-      value.value = c;
-    } else if constexpr (std::is_arithmetic_v<C>) {
-      value = static_cast<T>(c);
-      ok = ok && codec::to_uint64(value) == c;
-    } else if constexpr (!std::same_as<C, pb_callback_t>) {
-      Message::bind(*this, c, value);
+      value.value = nanopb_field;
+    } else if constexpr (std::is_arithmetic_v<NanopbField>) {
+      value = static_cast<T>(nanopb_field);
+      ok = ok && codec::to_uint64(value) == nanopb_field;
+    } else if constexpr (!std::same_as<NanopbField, pb_callback_t>) {
+      Message::bind(*this, nanopb_field, value);
     }
   }
   template <class Message, class T>
-  void field(bool has, auto& c, T& value) {
+  void field(bool is_present, auto& nanopb_field, T& value) {
     if constexpr (Optional<T>) {
-      has ? field<Message>(c, *value) : value.reset();
+      is_present ? field<Message>(nanopb_field, *value) : value.reset();
     } else {
-      field<Message>(c, value);
+      field<Message>(nanopb_field, value);
     }
   }
 
   bool ok = true;  // false if decoding failed, or a number did not fit in its field
 };
 
-// Copies the next `count` input bytes to `out`. This is the read callback of nanopb's input stream.
-inline bool read_input_stream_bytes(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
-  std::memcpy(out, in->state, count);
-  in->state = static_cast<char*>(in->state) + count;
+// Copies the next `size_bytes` input bytes to `out`. This is the read callback of nanopb's input stream.
+inline bool read_input_stream_bytes(pb_istream_t* in, pb_byte_t* out, std::size_t size_bytes) {
+  std::memcpy(out, in->state, size_bytes);
+  in->state = static_cast<char*>(in->state) + size_bytes;
   return true;
 }
 
@@ -149,11 +149,11 @@ struct MessageReader {
   // Decodes one protobuf message from `in` into `record`. Returns false if the input is invalid.
   template <class Message>
   static bool read_message(pb_istream_t* in, auto& record) {
-    typename Message::Struct c{};
+    typename Message::Struct nanopb_struct{};
     const MessageReader reader;
-    Message::bind(reader, c, record);
-    DecodedFieldCopier copier{pb_decode_noinit(in, Message::kFields, &c)};
-    Message::bind(copier, c, record);
+    Message::bind(reader, nanopb_struct, record);
+    DecodedFieldCopier copier{pb_decode_noinit(in, Message::kFields, &nanopb_struct)};
+    Message::bind(copier, nanopb_struct, record);
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
@@ -176,37 +176,38 @@ struct MessageReader {
     }
   }
 
-  template <class Message, class C, class T>
-  void field(C& c, T& value) const {
-    if constexpr (std::same_as<C, pb_callback_t>) {
-      c.arg = &value;
-      c.funcs.decode = [](pb_istream_t* in, const pb_field_t* /*field*/, void** arg) {
-        T& all = *static_cast<T*>(*arg);
+  template <class Message, class NanopbField, class T>
+  void field(NanopbField& nanopb_field, T& value) const {
+    if constexpr (std::same_as<NanopbField, pb_callback_t>) {
+      nanopb_field.arg = &value;
+      nanopb_field.funcs.decode = [](pb_istream_t* in, const pb_field_t* /*field*/, void** arg) {
+        T& container = *static_cast<T*>(*arg);
         if constexpr (codec::Text<T>) {
-          return read_element<Message>(in, all);
+          return read_element<Message>(in, container);
         } else if constexpr (Map<T>) {
           MapEntry<typename T::key_type, typename T::mapped_type> entry{};
           const bool ok = read_element<Message>(in, entry);
-          all.insert_or_assign(entry.key, std::move(entry.value));
-          return ok && all.size() <= kMaxListElements;
+          container.insert_or_assign(entry.key, std::move(entry.value));
+          return ok && container.size() <= kMaxListElements;
         } else {
           if (std::is_void_v<Message> && !codec::Text<typename T::value_type> &&
               in->bytes_left == 0)
             return true;  // an empty packed list of numbers
-          const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxListElements;
-          return fits && read_element<Message>(in, all.emplace_back());
+          const bool has_room =
+              codec::Text<typename T::value_type> || container.size() < kMaxListElements;
+          return has_room && read_element<Message>(in, container.emplace_back());
         }
       };
     } else if constexpr (!std::is_void_v<Message>) {
-      Message::bind(*this, c, value);
+      Message::bind(*this, nanopb_field, value);
     }
   }
   template <class Message, class T>
-  void field(bool /*has*/, auto& c, T& value) const {
+  void field(bool /*is_present*/, auto& nanopb_field, T& value) const {
     if constexpr (Optional<T>) {
-      field<Message>(c, value.emplace());
+      field<Message>(nanopb_field, value.emplace());
     } else {
-      field<Message>(c, value);
+      field<Message>(nanopb_field, value);
     }
   }
 };
@@ -218,8 +219,9 @@ template <class Message>
   std::string bytes;
   pb_ostream_t out = pb_ostream_from_buffer(nullptr, SIZE_MAX);
   out.state = &bytes;
-  out.callback = [](pb_ostream_t* to, const pb_byte_t* data, std::size_t count) {
-    static_cast<std::string*>(to->state)->append(reinterpret_cast<const char*>(data), count);
+  out.callback = [](pb_ostream_t* stream, const pb_byte_t* data, std::size_t size_bytes) {
+    static_cast<std::string*>(stream->state)
+        ->append(reinterpret_cast<const char*>(data), size_bytes);
     return true;
   };
   raft::require(detail::MessageWriter::write_message<Message>(&out, record, pb_encode),

@@ -144,11 +144,11 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 // Returns whether `state.databases` must be stored. This is the case if a database other than 0 has
 // keys, and after any flush or swap. The code avoids branches, because it runs for every write.
 [[nodiscard]] inline bool must_store_database_states(const MachineState& state) {
-  std::uint64_t changes = state.next_database_number ^ kStandardDatabaseCount;
+  std::uint64_t changed_bits = state.next_database_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-    changes |= database.key_count | (database.number ^ i);
+    changed_bits |= database.key_count | (database.number ^ i);
   });
-  return changes != 0;
+  return changed_bits != 0;
 }
 
 // Returns the state of one database. The key counts of database 0 are not stored. They are the
@@ -156,13 +156,13 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 [[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
                                                      std::uint32_t database) {
   if (database != 0) return state.databases[database];
-  DatabaseState rest{state.databases[0].number, state.key_count, state.expiring_count};
-  state.databases.for_each([&](std::uint32_t i, const DatabaseState& other) {
+  DatabaseState database_0_state{state.databases[0].number, state.key_count, state.expiring_count};
+  state.databases.for_each([&](std::uint32_t i, const DatabaseState& other_state) {
     if (i == 0) return;
-    rest.key_count -= other.key_count;
-    rest.expiring_count -= other.expiring_count;
+    database_0_state.key_count -= other_state.key_count;
+    database_0_state.expiring_count -= other_state.expiring_count;
   });
-  return rest;
+  return database_0_state;
 }
 
 // ---- Operations: what a log entry does to the state machine -------------------------------------

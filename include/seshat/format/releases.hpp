@@ -46,18 +46,18 @@ static_assert(
 // release. A patch release has the formats of its minor release.
 [[nodiscard]] constexpr const Release* find_release(std::string_view version) {
   for (const Release& release : kReleases) {
-    const std::string_view minor = release.version.substr(0, release.version.rfind('.') + 1);
-    if (version.starts_with(minor)) return &release;
+    const std::string_view minor_prefix = release.version.substr(0, release.version.rfind('.') + 1);
+    if (version.starts_with(minor_prefix)) return &release;
   }
   return nullptr;
 }
 
-// Returns whether release `reader` can read a data directory that release `writer` has written.
+// Returns whether release `reader_version` can read a data directory that release `writer_version` has written.
 // Returns false if either release is unknown.
-[[nodiscard]] constexpr bool can_read_data_written_by(std::string_view reader,
-                                                      std::string_view writer) {
-  const Release* reader_release = find_release(reader);
-  const Release* writer_release = find_release(writer);
+[[nodiscard]] constexpr bool can_read_data_written_by(std::string_view reader_version,
+                                                      std::string_view writer_version) {
+  const Release* reader_release = find_release(reader_version);
+  const Release* writer_release = find_release(writer_version);
   return reader_release != nullptr && writer_release != nullptr &&
          reader_release->record_version >= writer_release->record_version &&
          reader_release->operation_version >= writer_release->operation_version;
@@ -68,11 +68,11 @@ static_assert(
 [[nodiscard]] inline bool is_older_version(std::string_view a, std::string_view b) {
   const auto parse_version = [](std::string_view version) {
     std::array<std::uint32_t, 3> parts{};
-    const char* at = version.data();
+    const char* cursor = version.data();
     const char* const end = version.data() + version.size();
     for (std::uint32_t& part : parts) {
-      at = std::from_chars(at, end, part).ptr;
-      if (at != end) ++at;  // skip the dot
+      cursor = std::from_chars(cursor, end, part).ptr;
+      if (cursor != end) ++cursor;  // skip the dot
     }
     return parts;
   };

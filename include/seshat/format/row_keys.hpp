@@ -84,9 +84,9 @@ inline void build_value_row_key(std::uint32_t storage_number, Slot slot, std::st
     return;
   }
   const std::uint64_t slot_and_hash = std::uint64_t{slot} << 48 | hash << 16 >> 16;
-  std::array<char, kValueRowKeyHeaderBytes> head{kValueRowPrefix};
-  std::ranges::copy(to_big_endian(slot_and_hash), head.begin() + 1);
-  out.assign(head.data(), head.size());
+  std::array<char, kValueRowKeyHeaderBytes> header{kValueRowPrefix};
+  std::ranges::copy(to_big_endian(slot_and_hash), header.begin() + 1);
+  out.assign(header.data(), header.size());
   out.append(key);
 }
 
@@ -96,22 +96,23 @@ struct ValueRowKeyParts {
   std::uint64_t slot_and_hash = 0;   // determines the order of a database's rows
   std::string_view key;
 };
-// Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
-[[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row) {
-  const bool has_storage_number = row.starts_with(kDatabaseValueRowPrefix);
-  const std::size_t head_bytes =
+// Splits the row key of a value into its parts. Returns nullopt if `row_key` is not the key of a value.
+[[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row_key) {
+  const bool has_storage_number = row_key.starts_with(kDatabaseValueRowPrefix);
+  const std::size_t header_bytes =
       kValueRowKeyHeaderBytes + (has_storage_number ? kDatabaseFieldsBytes : 0);
-  if (row.size() < head_bytes || !(has_storage_number || row.starts_with(kValueRowPrefix))) {
+  if (row_key.size() < header_bytes ||
+      !(has_storage_number || row_key.starts_with(kValueRowPrefix))) {
     return std::nullopt;
   }
   ValueRowKeyParts key_parts;
   if (has_storage_number) {
-    key_parts.slot_copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
-    key_parts.storage_number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
+    key_parts.slot_copy = static_cast<std::uint32_t>(read_big_endian(row_key.substr(3, 4)));
+    key_parts.storage_number = static_cast<std::uint32_t>(read_big_endian(row_key.substr(7, 4)));
   }
-  const std::uint64_t slot = read_big_endian(row.substr(1, 2));
-  key_parts.slot_and_hash = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
-  key_parts.key = row.substr(head_bytes);
+  const std::uint64_t slot = read_big_endian(row_key.substr(1, 2));
+  key_parts.slot_and_hash = slot << 48 | read_big_endian(row_key.substr(header_bytes - 6, 6));
+  key_parts.key = row_key.substr(header_bytes);
   return key_parts;
 }
 
@@ -119,12 +120,12 @@ struct ValueRowKeyParts {
 // storage number.
 [[nodiscard]] inline std::string value_row_key_lower_bound(std::uint32_t storage_number,
                                                            std::uint64_t slot_and_hash) {
-  std::string bytes;
-  append_big_endian(bytes, slot_and_hash, 8);
-  std::string row(1, storage_number == 0 ? kValueRowPrefix : kDatabaseValueRowPrefix);
-  row.append(bytes, 0, 2);
-  if (storage_number != 0) append_big_endian(row, storage_number, 8);
-  return row.append(bytes, 2);
+  std::string slot_and_hash_bytes;
+  append_big_endian(slot_and_hash_bytes, slot_and_hash, 8);
+  std::string row_key(1, storage_number == 0 ? kValueRowPrefix : kDatabaseValueRowPrefix);
+  row_key.append(slot_and_hash_bytes, 0, 2);
+  if (storage_number != 0) append_big_endian(row_key, storage_number, 8);
+  return row_key.append(slot_and_hash_bytes, 2);
 }
 
 // Builds the expiry index key for the value at `value_key`. The result is stored in `out`, and
@@ -154,10 +155,10 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t storage_number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
-  const std::size_t at =
+  const std::size_t hash_offset =
       (storage_number == 0 ? 0 : kDatabaseFieldsBytes) + kValueRowKeyHeaderBytes - 2;
-  const std::uint64_t hash =
-      read_big_endian(value_key.substr(at, 2)) + std::uint64_t{storage_number} * kHashMultiplier;
+  const std::uint64_t hash = read_big_endian(value_key.substr(hash_offset, 2)) +
+                             std::uint64_t{storage_number} * kHashMultiplier;
   return {kLastRemovalRowPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 

@@ -31,23 +31,26 @@
 
 namespace seshat {
 
-// Returns the initial shard map of a cluster with `shards` shards. The initial members use this map
+// Returns the initial shard map of a cluster with `shard_count` shards. The initial members use this map
 // until their first leader has assigned the replicas and committed a map.
-[[nodiscard]] inline ShardMap initial_shard_map(std::uint32_t shards) {
-  const bool are_placed = shards > 1;
-  const std::uint32_t count = std::max(shards, 1U);
+[[nodiscard]] inline ShardMap initial_shard_map(std::uint32_t shard_count) {
+  const bool has_multiple_shards = shard_count > 1;
+  const std::uint32_t effective_shard_count = std::max(shard_count, 1U);
   ShardMap map;
   map.other_groups = {{.id = kSystemGroup, .kind = GroupKind::kSystem}};
-  if (are_placed) map.other_groups.push_back({kFirstDataGroup});
-  const auto first_slot = [&](std::uint32_t i) { return (i * kSlotCount + count - 1) / count; };
-  for (std::uint32_t i = 0; i < count; ++i) {
-    const SlotRange slots{static_cast<Slot>(first_slot(i)),
-                          static_cast<Slot>(first_slot(i + 1) - 1)};
+  if (has_multiple_shards) map.other_groups.push_back({kFirstDataGroup});
+  const auto first_slot_of_shard = [&](std::uint32_t i) {
+    return (i * kSlotCount + effective_shard_count - 1) / effective_shard_count;
+  };
+  for (std::uint32_t i = 0; i < effective_shard_count; ++i) {
+    const SlotRange slots{static_cast<Slot>(first_slot_of_shard(i)),
+                          static_cast<Slot>(first_slot_of_shard(i + 1) - 1)};
     map.shards.push_back(
-        {.id = {map.other_groups.size() + i}, .slots = {slots}, .is_placed = are_placed});
+        {.id = {map.other_groups.size() + i}, .slots = {slots}, .is_placed = has_multiple_shards});
   }
-  for (std::uint32_t i = 1; i < (are_placed ? kMaxDatabases : kStandardDatabaseCount); ++i) {
-    map.shards[(i - 1) % count].databases.push_back(i);
+  for (std::uint32_t i = 1; i < (has_multiple_shards ? kMaxDatabases : kStandardDatabaseCount);
+       ++i) {
+    map.shards[(i - 1) % effective_shard_count].databases.push_back(i);
   }
   return map;
 }
@@ -57,10 +60,10 @@ namespace seshat {
 // returned unchanged.
 [[nodiscard]] inline ShardMap upgrade_legacy_shard_map(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
-  ShardMap complete = initial_shard_map(1);
-  complete.replication_factor = map.replication_factor;
-  if (!map.shards.empty()) complete.shards[0].replicas = map.shards[0].replicas;
-  return complete;
+  ShardMap upgraded_map = initial_shard_map(1);
+  upgraded_map.replication_factor = map.replication_factor;
+  if (!map.shards.empty()) upgraded_map.shards[0].replicas = map.shards[0].replicas;
+  return upgraded_map;
 }
 
 // Returns all groups of the map, sorted by id.
@@ -96,17 +99,17 @@ namespace seshat {
 
 // Returns the groups that have keys, or are about to gain or lose some.
 [[nodiscard]] inline std::set<GroupId> key_owning_groups(const ShardMap& map) {
-  std::set<GroupId> owners;
-  const auto add = [&](GroupId id, const auto& keys) {
-    if (!keys.slots.empty() || !keys.databases.empty()) owners.insert(id);
+  std::set<GroupId> owning_groups;
+  const auto add_if_has_keys = [&](GroupId id, const auto& keys) {
+    if (!keys.slots.empty() || !keys.databases.empty()) owning_groups.insert(id);
   };
-  for (const GroupInfo& shard : map.shards) add(shard.id, shard);
+  for (const GroupInfo& shard : map.shards) add_if_has_keys(shard.id, shard);
   if (map.plan) {
-    for (const MoveTarget& target : map.plan->targets) add(target.to, target.keys);
+    for (const MoveTarget& target : map.plan->targets) add_if_has_keys(target.to, target.keys);
   }
-  if (map.move) add(map.move->from, map.move->keys);
-  if (map.move) add(map.move->to, map.move->keys);
-  return owners;
+  if (map.move) add_if_has_keys(map.move->from, map.move->keys);
+  if (map.move) add_if_has_keys(map.move->to, map.move->keys);
+  return owning_groups;
 }
 
 // Returns which keys a script in database 0 may use. An unsharded cluster allows all keys. A
@@ -117,12 +120,12 @@ namespace seshat {
   const auto has_partial_slot_range = [](const auto& keys) {
     return !keys.slots.empty() && keys.slots[0] != SlotRange{0, kSlotCount - 1};
   };
-  const bool is_divided =
+  const bool is_database_0_split =
       std::ranges::any_of(map.shards, has_partial_slot_range) ||
       (map.move && has_partial_slot_range(map.move->keys)) ||
       (map.plan &&
        std::ranges::any_of(map.plan->targets, has_partial_slot_range, &MoveTarget::keys));
-  return is_divided ? KeyScope::Kind::kSlot : KeyScope::Kind::kDatabase;
+  return is_database_0_split ? KeyScope::Kind::kSlot : KeyScope::Kind::kDatabase;
 }
 
 // Returns "one shard" or "N shards", for messages.
@@ -133,10 +136,10 @@ namespace seshat {
 // A ShardMap with lookup tables from slots and databases to shards.
 class RoutingTable {
  public:
-  // Builds the lookup tables. `is_known` is false on a joining node, which has no map yet and must
+  // Builds the lookup tables. `is_map_known` is false on a joining node, which has no map yet and must
   // not route requests.
-  explicit RoutingTable(ShardMap map = initial_shard_map(1), bool is_known = true)
-      : shard_map_(std::move(map)), has_shard_map_(is_known) {
+  explicit RoutingTable(ShardMap map = initial_shard_map(1), bool is_map_known = true)
+      : shard_map_(std::move(map)), has_shard_map_(is_map_known) {
     for (const GroupInfo& shard : shard_map_.shards) {
       const auto id = static_cast<std::uint8_t>(shard.id.value);
       if (shard.owns_keys()) shards_.push_back(shard.id);

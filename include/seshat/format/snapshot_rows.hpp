@@ -84,12 +84,12 @@ inline bool take_snapshot_row(std::string_view& rows, std::string_view& key,
                               std::string_view& value) {
   constexpr std::size_t kRowHeaderBytes = 8;
   if (rows.size() < kRowHeaderBytes) return false;
-  const std::size_t key_size = read_little_endian(rows.substr(0, 4));
-  const std::size_t value_size = read_little_endian(rows.substr(4, 4));
-  if (rows.size() - kRowHeaderBytes < key_size + value_size) return false;
-  key = rows.substr(kRowHeaderBytes, key_size);
-  value = rows.substr(kRowHeaderBytes + key_size, value_size);
-  rows.remove_prefix(kRowHeaderBytes + key_size + value_size);
+  const std::size_t key_size_bytes = read_little_endian(rows.substr(0, 4));
+  const std::size_t value_size_bytes = read_little_endian(rows.substr(4, 4));
+  if (rows.size() - kRowHeaderBytes < key_size_bytes + value_size_bytes) return false;
+  key = rows.substr(kRowHeaderBytes, key_size_bytes);
+  value = rows.substr(kRowHeaderBytes + key_size_bytes, value_size_bytes);
+  rows.remove_prefix(kRowHeaderBytes + key_size_bytes + value_size_bytes);
   return true;
 }
 

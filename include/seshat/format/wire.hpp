@@ -46,34 +46,37 @@ inline constexpr std::size_t kMaxVarintSizeBytes = 10;
 }
 
 // Returns the protobuf tag for a field number and wire type.
-[[nodiscard]] constexpr std::uint32_t make_tag(std::uint32_t field, Type type) {
-  return field << 3 | static_cast<std::uint32_t>(type);
+[[nodiscard]] constexpr std::uint32_t make_tag(std::uint32_t field_number, Type type) {
+  return field_number << 3 | static_cast<std::uint32_t>(type);
 }
 
 // Counts the bytes that a Writer would write.
 class SizeCounter {
  public:
   // Adds the encoded size of an integer field. The value 0 is not encoded.
-  void number(std::uint32_t field, std::uint64_t value) {
+  void number(std::uint32_t field_number, std::uint64_t value) {
     if (value == 0) return;
-    size_bytes_ += varint_size_bytes(make_tag(field, Type::kVarint)) + varint_size_bytes(value);
+    size_bytes_ +=
+        varint_size_bytes(make_tag(field_number, Type::kVarint)) + varint_size_bytes(value);
   }
-  void number(std::uint32_t field, std::optional<std::uint64_t> value) {
+  void number(std::uint32_t field_number, std::optional<std::uint64_t> value) {
     if (!value) return;
-    size_bytes_ += varint_size_bytes(make_tag(field, Type::kVarint)) + varint_size_bytes(*value);
+    size_bytes_ +=
+        varint_size_bytes(make_tag(field_number, Type::kVarint)) + varint_size_bytes(*value);
   }
   // Adds the size of a bytes field. An empty value takes no space.
-  void bytes(std::uint32_t field, std::string_view value) {
-    if (!value.empty()) element(field, value);
+  void bytes(std::uint32_t field_number, std::string_view value) {
+    if (!value.empty()) bytes_element(field_number, value);
   }
   // Adds the size of one element of a repeated bytes field, even if `value` is empty.
-  void element(std::uint32_t field, std::string_view value) {
-    head(field, value.size());
+  void bytes_element(std::uint32_t field_number, std::string_view value) {
+    bytes_header(field_number, value.size());
     size_bytes_ += value.size();
   }
   // Counts the tag and length prefix of a bytes field, without its contents.
-  void head(std::uint32_t field, std::size_t size_bytes) {
-    size_bytes_ += varint_size_bytes(make_tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
+  void bytes_header(std::uint32_t field_number, std::size_t size_bytes) {
+    size_bytes_ +=
+        varint_size_bytes(make_tag(field_number, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
   // Adds `size_bytes` to the total, for content whose size the caller already knows.
   void add_bytes(std::size_t size_bytes) { size_bytes_ += size_bytes; }
@@ -91,34 +94,34 @@ class Writer {
   // Reserves room for `size_bytes` more bytes in `out`; writing more is allowed. The capacity grows
   // at least twofold, so that appending many small records does not copy the string each time.
   Writer(std::string& out, std::size_t size_bytes) : out_(out) {
-    const std::size_t needed = out.size() + size_bytes;
-    if (needed > out.capacity()) out.reserve(std::max(needed, 2 * out.capacity()));
+    const std::size_t needed_bytes = out.size() + size_bytes;
+    if (needed_bytes > out.capacity()) out.reserve(std::max(needed_bytes, 2 * out.capacity()));
   }
   Writer(const Writer&) = delete;
   Writer& operator=(const Writer&) = delete;
   ~Writer() { flush(); }
 
   // Writes a varint field, unless `value` is 0.
-  void number(std::uint32_t field, std::uint64_t value) {
-    if (value != 0) write_tag_and_varint(make_tag(field, Type::kVarint), value);
+  void number(std::uint32_t field_number, std::uint64_t value) {
+    if (value != 0) write_tag_and_varint(make_tag(field_number, Type::kVarint), value);
   }
   // Writes an optional varint field. A 0 is written too; only nullopt is omitted.
-  void number(std::uint32_t field, std::optional<std::uint64_t> value) {
-    if (value) write_tag_and_varint(make_tag(field, Type::kVarint), *value);
+  void number(std::uint32_t field_number, std::optional<std::uint64_t> value) {
+    if (value) write_tag_and_varint(make_tag(field_number, Type::kVarint), *value);
   }
   // Writes a length-delimited field, unless `value` is empty.
-  void bytes(std::uint32_t field, std::string_view value) {
-    if (!value.empty()) element(field, value);
+  void bytes(std::uint32_t field_number, std::string_view value) {
+    if (!value.empty()) bytes_element(field_number, value);
   }
   // Writes one element of a repeated bytes field. An empty value is written too.
-  void element(std::uint32_t field, std::string_view value) {
-    head(field, value.size());
+  void bytes_element(std::uint32_t field_number, std::string_view value) {
+    bytes_header(field_number, value.size());
     flush();
     out_.append(value);
   }
   // Begins a field of `size_bytes` bytes, which the caller writes next.
-  void head(std::uint32_t field, std::size_t size_bytes) {
-    write_tag_and_varint(make_tag(field, Type::kBytes), size_bytes);
+  void bytes_header(std::uint32_t field_number, std::size_t size_bytes) {
+    write_tag_and_varint(make_tag(field_number, Type::kBytes), size_bytes);
   }
   void flush();
 
@@ -130,10 +133,10 @@ class Writer {
   }
   // Appends `number` to the buffer as a varint. The buffer must have enough room.
   void write_varint(std::uint64_t number) {
-    char* at = buffer_.data() + buffered_bytes_;
-    for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
-    *at++ = static_cast<char>(number);
-    buffered_bytes_ = static_cast<std::size_t>(at - buffer_.data());
+    char* cursor = buffer_.data() + buffered_bytes_;
+    for (; number >= 0x80; number >>= 7) *cursor++ = static_cast<char>(number | 0x80);
+    *cursor++ = static_cast<char>(number);
+    buffered_bytes_ = static_cast<std::size_t>(cursor - buffer_.data());
   }
 
   // Varints are collected in a buffer of this size, because appending them to `out_` one by one
@@ -204,12 +207,12 @@ class Reader {
   [[nodiscard]] bool read_multibyte_varint(std::uint64_t& value) {
     constexpr unsigned kLastByteShiftBits = 7 * (kMaxVarintSizeBytes - 1);
     value = 0;
-    const char* at = cursor_;
-    for (unsigned shift = 0; shift <= kLastByteShiftBits && at != end_; shift += 7) {
-      const auto byte = static_cast<unsigned char>(*at++);
+    const char* position = cursor_;
+    for (unsigned shift = 0; shift <= kLastByteShiftBits && position != end_; shift += 7) {
+      const auto byte = static_cast<unsigned char>(*position++);
       value |= std::uint64_t{byte & 0x7FU} << shift;
       if (byte >= 0x80) continue;
-      cursor_ = at;
+      cursor_ = position;
       return shift < kLastByteShiftBits || byte <= 1;
     }
     return false;
@@ -271,10 +274,10 @@ template <class Visit>
 void Reader::for_each_number(Visit visit) {
   if (wire_type_ == Type::kVarint) return visit(varint_value_);
   if (wire_type_ != Type::kBytes) return mark_invalid();
-  Reader numbers(bytes_value_);
-  while (numbers.cursor_ != numbers.end_) {
+  Reader packed_reader(bytes_value_);
+  while (packed_reader.cursor_ != packed_reader.end_) {
     std::uint64_t number = 0;
-    if (!numbers.read_varint(number)) return mark_invalid();
+    if (!packed_reader.read_varint(number)) return mark_invalid();
     visit(number);
   }
 }

@@ -49,13 +49,13 @@ class ApplyReportQueue {
     is_reporting_enabled_ = true;
     return !has_unreported_batch_;
   }
-  // Removes the reports of log entries up to `applied`, and returns them merged into one. The
+  // Removes the reports of log entries up to `applied_index`, and returns them merged into one. The
   // caller must first notify the requests that are waiting for these entries.
-  [[nodiscard]] Report take_reports_up_to(Index applied) {
+  [[nodiscard]] Report take_reports_up_to(Index applied_index) {
     Report merged;
     if (!has_queued_reports_) return merged;
     const std::lock_guard lock(mutex_);
-    while (!queued_reports_.empty() && queued_reports_.front().first <= applied) {
+    while (!queued_reports_.empty() && queued_reports_.front().first <= applied_index) {
       merged.add(std::move(queued_reports_.front().second));
       queued_reports_.pop_front();
     }
@@ -88,15 +88,15 @@ class ApplyReportQueue {
   // Discards the current report. Call this function after rolling back the batch's changes.
   void discard_batch_report() { batch_report_ = {}; }
   // Passes the report about a batch of applied log entries to the event loop. The batch's writes
-  // must already be visible to readers. `last` is the index of the batch's last log entry.
-  void publish_batch_report(Index last) {
+  // must already be visible to readers. `last_index` is the index of the batch's last log entry.
+  void publish_batch_report(Index last_index) {
     has_unreported_batch_ = false;
     if (!should_report_batch_ || batch_report_.empty()) return;
     const std::lock_guard lock(mutex_);
     if (queued_reports_.size() < kMaxQueuedReports) {
-      queued_reports_.emplace_back(last, std::exchange(batch_report_, {}));
+      queued_reports_.emplace_back(last_index, std::exchange(batch_report_, {}));
     } else {
-      queued_reports_.back().first = last;
+      queued_reports_.back().first = last_index;
       queued_reports_.back().second.add(std::exchange(batch_report_, {}));
     }
     has_queued_reports_ = true;
@@ -132,9 +132,9 @@ class ChangedKeys {
   // kMaxTotalKeyBytes, all keys count as changed.
   void add(std::string_view key, Index index) {
     if (all_keys_changed_) return;
-    const auto known = keys_.find(key);
-    if (known != keys_.end()) {
-      if (known->second != index) known->second = {};
+    const auto found = keys_.find(key);
+    if (found != keys_.end()) {
+      if (found->second != index) found->second = {};
       return;
     }
     size_bytes_ += key.size() + kPerKeyOverheadBytes;
@@ -146,13 +146,13 @@ class ChangedKeys {
     size_bytes_ = 0;
     all_keys_changed_ = true;
   }
-  void add(ChangedKeys&& later) {
+  void add(ChangedKeys&& later_changes) {
     if (empty()) {
-      *this = std::move(later);
-    } else if (later.all_keys_changed_) {
+      *this = std::move(later_changes);
+    } else if (later_changes.all_keys_changed_) {
       mark_all_changed();
     } else {
-      for (const auto& [key, index] : later.keys_) add(key, index);
+      for (const auto& [key, index] : later_changes.keys_) add(key, index);
     }
   }
 
@@ -198,31 +198,32 @@ struct ReadyKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. A report that says to wake all clients is never
+  // Merges `update` into the report for `key`. A report that says to wake all clients is never
   // overwritten. For example, the clients blocked on a deleted stream must wake up even if the key
   // is then recreated.
-  void add(Key key, const KeyReadiness& gain) {
-    const auto [at, is_new] = keys.try_emplace(std::move(key));
-    KeyReadiness& readiness = at->second;
+  void add(Key key, const KeyReadiness& update) {
+    const auto [entry, is_new] = keys.try_emplace(std::move(key));
+    KeyReadiness& readiness = entry->second;
     if (readiness.elements == 0) readiness.fill_order = ++last_fill_order;
     if (readiness.elements == KeyReadiness::kWakeAllWaiters) return;
-    const std::uint64_t earlier_elements = gain.is_incremental ? readiness.elements : 0;
-    readiness.elements = earlier_elements +
-                         std::min(gain.elements, KeyReadiness::kWakeAllWaiters - earlier_elements);
-    readiness.is_incremental = gain.is_incremental && (is_new || readiness.is_incremental);
+    const std::uint64_t earlier_elements = update.is_incremental ? readiness.elements : 0;
+    readiness.elements =
+        earlier_elements +
+        std::min(update.elements, KeyReadiness::kWakeAllWaiters - earlier_elements);
+    readiness.is_incremental = update.is_incremental && (is_new || readiness.is_incremental);
   }
-  void add(ReadyKeys&& later) {
-    all_keys_changed = all_keys_changed || later.all_keys_changed;
-    for (const auto* entry : later.sorted_by_fill_order()) add(entry->first, entry->second);
+  void add(ReadyKeys&& later_report) {
+    all_keys_changed = all_keys_changed || later_report.all_keys_changed;
+    for (const auto* entry : later_report.sorted_by_fill_order()) add(entry->first, entry->second);
   }
 };
 
 // Collects the keys that have gained elements, so that blocked clients can be woken.
 class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
  public:
-  // Reports that `key` has gained elements. `gain` says how many blocked clients should be woken.
-  void add_ready_key(std::uint32_t database, std::string_view key, const KeyReadiness& gain) {
-    batch_report().add({database, std::string(key)}, gain);
+  // Reports that `key` has gained elements. `update` says how many blocked clients should be woken.
+  void add_ready_key(std::uint32_t database, std::string_view key, const KeyReadiness& update) {
+    batch_report().add({database, std::string(key)}, update);
   }
   void mark_all_changed() { batch_report().all_keys_changed = true; }
 };
@@ -249,10 +250,11 @@ class DatabaseStorageNumbers {
   }
 
   // ---- Applying
-  // If `next` changes the storage number of any database, begins a seqlock write to warn readers.
+  // If `next_databases` changes the storage number of any database, begins a seqlock write to warn readers.
   // Call this function before the writes of the applied log entries become visible.
-  void begin_renumbering(const DatabaseStates& next) {
-    if (seqlock_version_ % 2 == 0 && have_storage_numbers_changed(next)) ++seqlock_version_;
+  void begin_renumbering(const DatabaseStates& next_databases) {
+    if (seqlock_version_ % 2 == 0 && have_storage_numbers_changed(next_databases))
+      ++seqlock_version_;
   }
   // Publishes the databases' new storage numbers to other threads. The writes of the applied log
   // entries must already be visible to readers.
@@ -265,11 +267,11 @@ class DatabaseStorageNumbers {
 
  private:
   [[nodiscard]] bool have_storage_numbers_changed(const DatabaseStates& databases) const {
-    std::uint32_t changes = 0;
+    std::uint32_t changed_bits = 0;
     databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
-      changes |= storage_numbers_[i] ^ state.number;
+      changed_bits |= storage_numbers_[i] ^ state.number;
     });
-    return changes != 0;
+    return changed_bits != 0;
   }
   void set_storage_numbers(const DatabaseStates& databases) {
     databases.for_each(

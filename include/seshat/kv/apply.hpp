@@ -42,14 +42,14 @@ namespace kv {
 
 // Applies one command of the table in kv/commands.hpp, and appends its reply in RESP3. Returns
 // false if this node does not know the command.
-[[nodiscard]] bool apply_command(const CommandToApply& command);
+[[nodiscard]] bool apply_command(const CommandToApply& to_apply);
 // Returns the keys that a command names, or none if this node does not know the command.
 [[nodiscard]] std::vector<std::string_view> keys_of(std::span<const std::string_view> args);
 // Checks the key and value sizes of a command that a script calls. Returns an error text, or "".
 // The text is part of the script's result, so it must be the same on every replica.
-[[nodiscard]] std::string_view size_error(const Command& command,
-                                          std::span<const std::string_view> args,
-                                          const CommandToApply& to_apply);
+[[nodiscard]] std::string_view argument_size_error(const Command& command,
+                                                   std::span<const std::string_view> args,
+                                                   const CommandToApply& to_apply);
 // Rolls back the transaction or script if `reply` is an error about a limit that only Seshat has.
 // Programs written for Redis do not expect such errors, so without a rollback their work would stay
 // half done.

@@ -63,9 +63,9 @@ inline constexpr std::int64_t kMaxParsableDatabaseIndex = std::numeric_limits<st
 // if `text` is not a 32-bit integer.
 inline std::optional<std::int64_t> parse_database_index(std::string_view text) {
   const auto database = resp::parse_integer(text);
-  const bool fits =
+  const bool is_in_range =
       database && *database >= kMinParsableDatabaseIndex && *database <= kMaxParsableDatabaseIndex;
-  return fits ? database : std::nullopt;
+  return is_in_range ? database : std::nullopt;
 }
 
 // Returns Redis' error text for a `text` that parse_database_index() has refused.
@@ -84,15 +84,13 @@ inline std::string format_database_index_error(std::string_view text) {
   return number;
 }
 
-// Parses an integer of at least `minimum`. On failure, writes `problem` as an error reply and
+// Parses an integer of at least `minimum`. On failure, writes `error_text` as an error reply and
 // returns nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> parse_integer_at_least(resp::Writer& reply,
-                                                                        std::string_view text,
-                                                                        std::int64_t minimum,
-                                                                        std::string_view problem) {
+[[nodiscard]] inline std::optional<std::int64_t> parse_integer_at_least(
+    resp::Writer& reply, std::string_view text, std::int64_t minimum, std::string_view error_text) {
   const auto number = resp::parse_integer(text);
   if (number && *number >= minimum) return number;
-  reply.error(problem);
+  reply.error(error_text);
   return std::nullopt;
 }
 
@@ -110,8 +108,8 @@ inline std::string format_database_index_error(std::string_view text) {
 // Parses a double as strtod() does, but returns nullopt for leading spaces, NaN, overflow and
 // underflow.
 [[nodiscard]] inline std::optional<double> parse_double(std::string_view text) {
-  const bool negative = text.starts_with('-');
-  if (negative || text.starts_with('+')) text.remove_prefix(1);
+  const bool is_negative = text.starts_with('-');
+  if (is_negative || text.starts_with('+')) text.remove_prefix(1);
   const bool is_hex = text.starts_with("0x") || text.starts_with("0X");
   if (is_hex) text.remove_prefix(2);
   if (text.empty() || text.front() == '-' || text.front() == '+') return std::nullopt;
@@ -119,7 +117,7 @@ inline std::string format_database_index_error(std::string_view text) {
   const char* const end = text.data() + text.size();
   const auto [parsed_end, error] = read_double(text, number, is_hex);
   if (error != std::errc() || parsed_end != end || std::isnan(number)) return std::nullopt;
-  return negative ? -number : number;
+  return is_negative ? -number : number;
 }
 
 // A range of positions in a collection.
@@ -132,10 +130,10 @@ struct IndexRange {
 // indexes count from the end.
 [[nodiscard]] inline IndexRange resolve_index_range(std::int64_t first, std::int64_t last,
                                                     std::uint64_t size) {
-  const auto count = static_cast<std::int64_t>(size);
-  if (first < 0) first = std::max<std::int64_t>(0, first + count);
-  if (last < 0) last += count;
-  last = std::min(last, count - 1);
+  const auto signed_size = static_cast<std::int64_t>(size);
+  if (first < 0) first = std::max<std::int64_t>(0, first + signed_size);
+  if (last < 0) last += signed_size;
+  last = std::min(last, signed_size - 1);
   if (first > last) return {};
   return {static_cast<std::uint64_t>(first), static_cast<std::uint64_t>(last - first + 1)};
 }
@@ -170,8 +168,8 @@ struct ElementScanOptions {
 [[nodiscard]] inline bool parse_scan_options(resp::Writer& reply, Args options,
                                              ElementScanOptions& scan, bool is_hash) {
   for (std::size_t i = 0; i < options.size(); i += 2) {
-    const bool has_next = i + 1 < options.size();
-    if (has_next && equals_ignoring_case(options[i], "count")) {
+    const bool has_next_argument = i + 1 < options.size();
+    if (has_next_argument && equals_ignoring_case(options[i], "count")) {
       const auto count = parse_integer_or_reply(reply, options[i + 1]);
       if (!count) return false;
       if (*count < 1) {
@@ -179,7 +177,7 @@ struct ElementScanOptions {
         return false;
       }
       scan.count = static_cast<std::uint64_t>(*count);
-    } else if (has_next && equals_ignoring_case(options[i], "match")) {
+    } else if (has_next_argument && equals_ignoring_case(options[i], "match")) {
       scan.pattern = options[i + 1];
     } else if (is_hash && equals_ignoring_case(options[i], "novalues")) {
       scan.with_values = false;
@@ -194,12 +192,12 @@ struct ElementScanOptions {
 
 // Returns the keys without duplicates, in order of first appearance: SUNION k k k reads k once.
 [[nodiscard]] inline std::vector<std::string_view> distinct_keys(Args keys) {
-  std::vector<std::string_view> found;
-  HashSet<std::string_view> seen;  // never iterated, so the result is deterministic
+  std::vector<std::string_view> unique_keys;
+  HashSet<std::string_view> seen_keys;  // never iterated, so the result is deterministic
   for (const std::string_view key : keys) {
-    if (seen.insert(key).second) found.push_back(key);
+    if (seen_keys.insert(key).second) unique_keys.push_back(key);
   }
-  return found;
+  return unique_keys;
 }
 
 }  // namespace arguments
@@ -211,21 +209,20 @@ struct KeysAndOptions {
   Args options;
 };
 
-// Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `numkeys_at` is the position
+// Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `numkeys_position` is the position
 // of numkeys. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<KeysAndOptions> parse_numkeys_arguments(Args args,
-                                                                           std::size_t numkeys_at,
-                                                                           resp::Writer& reply) {
-  const auto count = arguments::parse_integer_at_least(reply, args[numkeys_at], 1,
-                                                       "ERR numkeys should be greater than 0");
-  if (!count) return std::nullopt;
-  const Args rest = args.subspan(numkeys_at + 1);
-  if (static_cast<std::uint64_t>(*count) > rest.size()) {
+[[nodiscard]] inline std::optional<KeysAndOptions> parse_numkeys_arguments(
+    Args args, std::size_t numkeys_position, resp::Writer& reply) {
+  const auto numkeys = arguments::parse_integer_at_least(reply, args[numkeys_position], 1,
+                                                         "ERR numkeys should be greater than 0");
+  if (!numkeys) return std::nullopt;
+  const Args remaining_args = args.subspan(numkeys_position + 1);
+  if (static_cast<std::uint64_t>(*numkeys) > remaining_args.size()) {
     reply.error("ERR Number of keys can't be greater than number of args");
     return std::nullopt;
   }
-  const auto keys = static_cast<std::size_t>(*count);
-  return KeysAndOptions{rest.first(keys), rest.subspan(keys)};
+  const auto key_count = static_cast<std::size_t>(*numkeys);
+  return KeysAndOptions{remaining_args.first(key_count), remaining_args.subspan(key_count)};
 }
 
 // The arguments of LMPOP and ZMPOP: the keys, the end to pop from, and the COUNT option.
@@ -239,25 +236,27 @@ struct MultiPopArguments {
 // such as LEFT and RIGHT. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<MultiPopArguments> parse_multi_pop_arguments(
     Args args, std::string_view first, std::string_view last, resp::Writer& reply) {
-  const auto count =
+  const auto numkeys =
       arguments::parse_integer_at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
-  if (!count) return std::nullopt;
-  const Args rest = args.subspan(2);
-  const auto refuse = [&reply]() -> std::optional<MultiPopArguments> {
+  if (!numkeys) return std::nullopt;
+  const Args remaining_args = args.subspan(2);
+  const auto reply_syntax_error = [&reply]() -> std::optional<MultiPopArguments> {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   };
-  if (static_cast<std::uint64_t>(*count) >= rest.size()) return refuse();
-  const auto keys = static_cast<std::size_t>(*count);
-  MultiPopArguments parsed{rest.first(keys), equals_ignoring_case(rest[keys], first)};
-  if (!parsed.pops_from_front && !equals_ignoring_case(rest[keys], last)) return refuse();
-  const Args options = rest.subspan(keys + 1);
+  if (static_cast<std::uint64_t>(*numkeys) >= remaining_args.size()) return reply_syntax_error();
+  const auto key_count = static_cast<std::size_t>(*numkeys);
+  MultiPopArguments parsed{remaining_args.first(key_count),
+                           equals_ignoring_case(remaining_args[key_count], first)};
+  if (!parsed.pops_from_front && !equals_ignoring_case(remaining_args[key_count], last))
+    return reply_syntax_error();
+  const Args options = remaining_args.subspan(key_count + 1);
   if (options.empty()) return parsed;
-  if (options.size() < 2 || !equals_ignoring_case(options[0], "count")) return refuse();
+  if (options.size() < 2 || !equals_ignoring_case(options[0], "count")) return reply_syntax_error();
   const auto max_count =
       arguments::parse_integer_at_least(reply, options[1], 1, "ERR count should be greater than 0");
   if (!max_count) return std::nullopt;
-  if (options.size() > 2) return refuse();
+  if (options.size() > 2) return reply_syntax_error();
   parsed.count = static_cast<std::uint64_t>(*max_count);
   return parsed;
 }
@@ -272,10 +271,10 @@ struct MultiPopArguments {
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
     }
-    const auto given =
+    const auto parsed_limit =
         arguments::parse_integer_at_least(reply, options[i + 1], 0, "ERR LIMIT can't be negative");
-    if (!given) return std::nullopt;
-    limit = *given;
+    if (!parsed_limit) return std::nullopt;
+    limit = *parsed_limit;
   }
   return static_cast<std::size_t>(limit == 0 ? arguments::kMaxInteger : limit);
 }

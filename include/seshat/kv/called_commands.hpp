@@ -33,10 +33,10 @@ namespace seshat {
 class ScriptCallRecorder {
  public:
   // How often scripts called one command, and how many of those calls failed.
-  struct CallCount {
+  struct CommandCallStats {
     std::string_view command;
-    std::uint64_t calls = 0;
-    std::uint64_t failed = 0;
+    std::uint64_t call_count = 0;
+    std::uint64_t failure_count = 0;
   };
 
   explicit ScriptCallRecorder(bool is_monitored, bool tracks_keys = false)
@@ -46,10 +46,10 @@ class ScriptCallRecorder {
   // command table.
   void record_call(std::string_view command, std::uint32_t database,
                    std::span<const std::string_view> args, bool has_failed) {
-    auto count = std::ranges::find(call_counts_, command, &CallCount::command);
-    if (count == call_counts_.end()) count = call_counts_.insert(count, {command});
-    ++count->calls;
-    count->failed += has_failed ? 1 : 0;
+    auto stats = std::ranges::find(call_counts_, command, &CommandCallStats::command);
+    if (stats == call_counts_.end()) stats = call_counts_.insert(stats, {command});
+    ++stats->call_count;
+    stats->failure_count += has_failed ? 1 : 0;
     if (!is_monitored_ || monitor_lines_.size() >= kMaxMonitorOutputBytes) return;
     monitor_lines_ += std::to_string(database);
     for (const std::string_view word : args.first(std::min(args.size(), kMaxMonitorArguments))) {
@@ -75,7 +75,7 @@ class ScriptCallRecorder {
   }
   // Returns the keys that a script has read, according to its `report`. Returns nullopt if keys
   // were not tracked, or if there were too many.
-  [[nodiscard]] static std::optional<std::vector<std::string>> read_keys_in_report(
+  [[nodiscard]] static std::optional<std::vector<std::string>> tracked_keys_in_report(
       std::string_view report) {
     if (!report.starts_with(kTrackedKeysHeaderLine)) return std::nullopt;
     std::vector<std::string> keys;
@@ -99,7 +99,7 @@ class ScriptCallRecorder {
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the marker `name`, unless it is already recorded.
   void record_cross_shard_marker(std::string_view name) {
-    if (std::ranges::count(call_counts_, name, &CallCount::command) == 0)
+    if (std::ranges::count(call_counts_, name, &CommandCallStats::command) == 0)
       call_counts_.push_back({name, 1});
   }
 
@@ -108,17 +108,17 @@ class ScriptCallRecorder {
   [[nodiscard]] std::string encode_report() const {
     std::string text =
         is_tracking_keys_ ? std::string(kTrackedKeysHeaderLine) + tracked_key_lines_ : "";
-    for (const auto& [command, calls, failed] : call_counts_) {
+    for (const auto& [command, call_count, failure_count] : call_counts_) {
       text.append(command)
           .append(" ")
-          .append(std::to_string(calls))
+          .append(std::to_string(call_count))
           .append(" ")
-          .append(std::to_string(failed)) += '\n';
+          .append(std::to_string(failure_count)) += '\n';
     }
     return text + monitor_lines_;
   }
 
-  // Parses a result of encode_report(). Calls on_count(CallCount) for each command's call counts,
+  // Parses a result of encode_report(). Calls on_count(CommandCallStats) for each command's call counts,
   // and on_call(database, quoted arguments) for each call recorded for MONITOR.
   template <class OnCount, class OnCall>
   static void parse_report(std::string_view report, OnCount on_count, OnCall on_call) {
@@ -128,9 +128,11 @@ class ScriptCallRecorder {
         on_call(*database, line.substr(first_word.size()));
       } else if (const std::size_t last_space = line.rfind(' ');
                  last_space != line.npos && last_space > first_word.size()) {
-        const std::string_view calls = line.substr(0, last_space).substr(first_word.size() + 1);
-        on_count(CallCount{first_word, parse_number<std::uint64_t>(calls).value_or(0),
-                           parse_number<std::uint64_t>(line.substr(last_space + 1)).value_or(0)});
+        const std::string_view call_count =
+            line.substr(0, last_space).substr(first_word.size() + 1);
+        on_count(
+            CommandCallStats{first_word, parse_number<std::uint64_t>(call_count).value_or(0),
+                             parse_number<std::uint64_t>(line.substr(last_space + 1)).value_or(0)});
       }
     }
   }
@@ -148,7 +150,7 @@ class ScriptCallRecorder {
   bool is_tracking_keys_;
   std::set<std::string> tracked_keys_;
   std::string tracked_key_lines_;  // the report's lines for the keys in `tracked_keys_`
-  std::vector<CallCount> call_counts_;
+  std::vector<CommandCallStats> call_counts_;
   std::string monitor_lines_;
 };
 

@@ -55,7 +55,7 @@ inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
-  bool read_only;  // whether the client has sent READONLY
+  bool is_read_only_client;  // whether the client has sent READONLY
   bool is_applied_time_fresh =
       false;  // whether a log entry has advanced the clock since the request arrived
 };
@@ -106,7 +106,7 @@ struct ReadCall {
   bool is_in_transaction_or_script = false;
 
   // Returns the clock values by which this read decides whether a key has expired.
-  [[nodiscard]] ExpiryCheckTimes times() const;
+  [[nodiscard]] ExpiryCheckTimes expiry_check_times() const;
 
   // Looks up `key`. Any result other than kFound or kAbsent says why the lookup did not finish.
   // `value.data` points into `scratch`.
@@ -126,7 +126,7 @@ struct ReadCall {
 // arguments before the request is proposed. The second call executes the command when the log entry
 // is applied.
 struct WriteCall {
-  Keyspace* keys;         // the data to change; null while the arguments are only validated
+  Keyspace* keyspace;     // the data to change; null while the arguments are only validated
   std::string_view name;  // the command's name
   Args args;
   std::uint64_t max_value_size_bytes;
@@ -134,24 +134,25 @@ struct WriteCall {
   std::uint32_t database = 0;  // the database that the client has selected
   std::uint32_t database_count = kStandardDatabaseCount;  // the number of databases in the cluster
   // The log entry's context; null before the request is proposed.
-  const CommandToApply* entry = nullptr;
+  const CommandToApply* command_to_apply = nullptr;
   bool has_waited = false;  // this is a retry of a blocking command
   // Whether the calling thread must return quickly. If so, the command may postpone slow argument
   // checks until its log entry is applied.
   bool may_defer_slow_checks = false;
 
-  [[nodiscard]] bool is_validation_only() const { return keys == nullptr; }
+  [[nodiscard]] bool is_validation_only() const { return keyspace == nullptr; }
   // Counts `work_units` against the work limit of the current log entry, and returns false if the limit
   // is exceeded. Counts nothing if the cluster is older than `version`.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
                                                    std::uint64_t work_units) const {
-    return entry == nullptr || entry->keys.try_charge_work_since_version(version, work_units);
+    return command_to_apply == nullptr ||
+           command_to_apply->keys.try_charge_work_since_version(version, work_units);
   }
   // Returns true if a blocking command is being retried and `key` now has the wrong type. The
   // command must then skip the key. As in Redis, the client keeps waiting instead of getting
   // WRONGTYPE.
   [[nodiscard]] bool should_skip_wrong_type(std::string_view key, ValueType type) const {
-    const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
+    const StoredValue* const value = has_waited ? keyspace->get(key) : nullptr;
     return value != nullptr && value->type != type;
   }
 };
@@ -181,37 +182,38 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 // failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_expiry_ms(
     const WriteCall& call, const ExpireTimeArgument& time) {
-  const auto given = resp::parse_integer(time.text);
-  if (!given) {
+  const auto parsed_time = resp::parse_integer(time.text);
+  if (!parsed_time) {
     call.reply.error("ERR value is not an integer or out of range");
     return std::nullopt;
   }
   using Kind = ExpireTimeArgument::Kind;
-  const bool in_seconds = time.kind == Kind::kSeconds || time.kind == Kind::kAtSeconds;
-  const bool from_now = time.kind == Kind::kSeconds || time.kind == Kind::kMilliseconds;
-  const std::int64_t base_ms =
-      from_now && !call.is_validation_only() ? static_cast<std::int64_t>(call.keys->now_ms()) : 0;
-  std::int64_t at_ms = 0;
-  if (__builtin_mul_overflow(*given, in_seconds ? 1000 : 1, &at_ms) ||
-      __builtin_add_overflow(at_ms, base_ms, &at_ms)) {
+  const bool is_in_seconds = time.kind == Kind::kSeconds || time.kind == Kind::kAtSeconds;
+  const bool is_relative = time.kind == Kind::kSeconds || time.kind == Kind::kMilliseconds;
+  const std::int64_t base_ms = is_relative && !call.is_validation_only()
+                                   ? static_cast<std::int64_t>(call.keyspace->now_ms())
+                                   : 0;
+  std::int64_t expires_at_ms = 0;
+  if (__builtin_mul_overflow(*parsed_time, is_in_seconds ? 1000 : 1, &expires_at_ms) ||
+      __builtin_add_overflow(expires_at_ms, base_ms, &expires_at_ms)) {
     reply_invalid_expire_time(call);
     return std::nullopt;
   }
-  return at_ms;
+  return expires_at_ms;
 }
 
 // Converts `time` to milliseconds since 1970. An argument of 0 or less is invalid, as in most Redis
 // commands. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_expiry_ms(const WriteCall& call,
                                                                   const ExpireTimeArgument& time) {
-  const auto given = resp::parse_integer(time.text);
-  if (given && *given <= 0) {
+  const auto parsed_time = resp::parse_integer(time.text);
+  if (parsed_time && *parsed_time <= 0) {
     reply_invalid_expire_time(call);
     return std::nullopt;
   }
-  const auto at_ms = parse_signed_expiry_ms(call, time);
-  if (!at_ms) return std::nullopt;
-  return static_cast<std::uint64_t>(*at_ms);
+  const auto expires_at_ms = parse_signed_expiry_ms(call, time);
+  if (!expires_at_ms) return std::nullopt;
+  return static_cast<std::uint64_t>(*expires_at_ms);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
@@ -318,7 +320,7 @@ enum CommandFlag : std::uint32_t {
   kReturnsValues = 1U << 16,        // the reply may contain a stored value for each key
   kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
   kNoTouch = 1U << 18,              // does not update its keys' idle time (kv/key_access_times.hpp)
-  kChecksSizes = 1U << 19,          // the command checks the sizes of its arguments itself
+  kChecksOwnSizes = 1U << 19,       // the command checks the sizes of its arguments itself
   kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
   kNoMulti = 1U << 21,             // not allowed inside a transaction
   kNotQueuedInMulti = 1U << 22,    // runs immediately inside MULTI, and is not queued
@@ -373,18 +375,18 @@ enum class Resp2Conversion : std::uint8_t {
 //   first, last, step  Keys are at first, first + step, ... last. A negative `last` counts from
 //                      the end.
 //   access             The flags of Redis' key specifications, such as "RW access update".
-//   numkeys_at         The position of the argument that says how many keys follow. If `first` is
+//   numkeys_position         The position of the argument that says how many keys follow. If `first` is
 //                      0, these keys are `step` apart.
-//   streams_at         The earliest position of STREAMS. The keys follow, then one id per key.
-//   store_at           The earliest position of STORE or STOREDIST. One key follows that word.
+//   streams_position         The earliest position of STREAMS. The keys follow, then one id per key.
+//   store_position           The earliest position of STORE or STOREDIST. One key follows that word.
 struct KeyPositions {
   int first = 0;
   int last = 0;
   int step = 0;
   std::string_view access = {};
-  int numkeys_at = 0;
-  int streams_at = 0;
-  int store_at = 0;
+  int numkeys_position = 0;
+  int streams_position = 0;
+  int store_position = 0;
 
   // Returns the distance between the keys that follow the `numkeys` argument.
   [[nodiscard]] std::size_t key_step_after_numkeys() const {
@@ -398,12 +400,13 @@ constexpr std::string_view strip_parent_command(std::string_view name) {
 }
 
 // Derives a command's kind from its flags and from which of its handler functions are set.
-constexpr CommandKind derive_command_kind(std::uint32_t flags, bool reads, bool writes,
-                                          bool is_local, bool is_admin) {
-  if (writes && (flags & kReadOnly) == 0) return CommandKind::kWrite;
-  if (reads || writes) return CommandKind::kRead;
-  if (is_local) return CommandKind::kLocal;
-  return is_admin ? CommandKind::kAdmin : CommandKind::kContainer;
+constexpr CommandKind derive_command_kind(std::uint32_t flags, bool has_read_handler,
+                                          bool has_write_handler, bool has_local_handler,
+                                          bool has_admin_handler) {
+  if (has_write_handler && (flags & kReadOnly) == 0) return CommandKind::kWrite;
+  if (has_read_handler || has_write_handler) return CommandKind::kRead;
+  if (has_local_handler) return CommandKind::kLocal;
+  return has_admin_handler ? CommandKind::kAdmin : CommandKind::kContainer;
 }
 
 // An optional function pointer whose presence can be tested at compile time. A plain pointer would
@@ -505,10 +508,10 @@ using CommandTable = std::span<const Command>;
 // if the name is unknown.
 [[nodiscard]] inline const Command* find_command_by_full_name(CommandTable table,
                                                               std::string_view name) {
-  const std::size_t bar = name.find('|');
-  const Command* command = find_command(table, name.substr(0, bar));
-  if (command == nullptr || bar == std::string_view::npos) return command;
-  return find_command(command->subcommands, name.substr(bar + 1));
+  const std::size_t separator_position = name.find('|');
+  const Command* command = find_command(table, name.substr(0, separator_position));
+  if (command == nullptr || separator_position == std::string_view::npos) return command;
+  return find_command(command->subcommands, name.substr(separator_position + 1));
 }
 
 // Returns the request's subcommand. If there is none, returns `command` itself. Returns nullptr if
@@ -547,10 +550,11 @@ class CommandIndex {
 
   // Returns the hash bucket of `name`, ignoring case. `name` must not be empty.
   [[nodiscard]] static std::size_t bucket_of(std::string_view name) {
-    const auto folded = [](char c) -> std::size_t {
+    const auto lowercase_code = [](char c) -> std::size_t {
       return static_cast<unsigned char>(to_lower(c));
     };
-    return (name.size() + 5 * folded(name.front()) + 11 * folded(name.back())) % kBucketCount;
+    return (name.size() + 5 * lowercase_code(name.front()) + 11 * lowercase_code(name.back())) %
+           kBucketCount;
   }
 
   std::vector<Command> commands_;
@@ -570,9 +574,9 @@ namespace kv {
 
 }  // namespace kv
 
-[[nodiscard]] inline bool has_valid_arity(const Command& command, std::size_t arguments) {
-  const auto count = static_cast<std::int64_t>(arguments);
-  return command.arity >= 0 ? count == command.arity : count >= -command.arity;
+[[nodiscard]] inline bool has_valid_arity(const Command& command, std::size_t argument_count) {
+  const auto signed_count = static_cast<std::int64_t>(argument_count);
+  return command.arity >= 0 ? signed_count == command.arity : signed_count >= -command.arity;
 }
 
 // Returns whether the argument at `index` is a key. The command's name is argument 0.
@@ -631,16 +635,16 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
   for (const CommandTable table : tables) {
     commands_.insert(commands_.end(), table.begin(), table.end());
   }
-  const auto is_newer = [&](const Command& command) {
+  const auto is_too_new = [&](const Command& command) {
     return command.min_cluster_version > version;
   };
-  std::erase_if(commands_, is_newer);
+  std::erase_if(commands_, is_too_new);
   for (Command& command : commands_) {
     if (!command.is_allowed_in_transaction(version)) command.flags |= kNoMulti;
-    if (std::ranges::none_of(command.subcommands, is_newer)) continue;
+    if (std::ranges::none_of(command.subcommands, is_too_new)) continue;
     std::erase_if(
         filtered_subcommands_.emplace_back(command.subcommands.begin(), command.subcommands.end()),
-        is_newer);
+        is_too_new);
     command.subcommands = filtered_subcommands_.back();
   }
   std::ranges::sort(commands_, {}, &Command::name);
@@ -656,14 +660,14 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
 // Returns the positions [first, end) of the keys of XREAD or XREADGROUP. The range is empty if an
 // odd number of arguments follows STREAMS.
 inline std::pair<std::size_t, std::size_t> xread_key_positions(Args args) {
-  for (std::size_t at = 1; at < args.size(); ++at) {
-    if (equals_ignoring_case(args[at], "streams")) {
-      const std::size_t left = args.size() - at - 1;
-      return {at + 1, at + 1 + (left % 2 == 0 ? left / 2 : 0)};
+  for (std::size_t position = 1; position < args.size(); ++position) {
+    if (equals_ignoring_case(args[position], "streams")) {
+      const std::size_t remaining_count = args.size() - position - 1;
+      return {position + 1, position + 1 + (remaining_count % 2 == 0 ? remaining_count / 2 : 0)};
     }
-    const bool has_value =
-        equals_ignoring_case(args[at], "count") || equals_ignoring_case(args[at], "block");
-    at += equals_ignoring_case(args[at], "group") ? 2 : has_value ? 1 : 0;
+    const bool has_value = equals_ignoring_case(args[position], "count") ||
+                           equals_ignoring_case(args[position], "block");
+    position += equals_ignoring_case(args[position], "group") ? 2 : has_value ? 1 : 0;
   }
   return {0, 0};
 }
@@ -672,54 +676,57 @@ inline std::pair<std::size_t, std::size_t> xread_key_positions(Args args) {
 // if numkeys is invalid; the command will then reply with an error.
 inline std::pair<std::size_t, std::size_t> movable_key_positions(const KeyPositions& keys,
                                                                  Args args) {
-  if (keys.streams_at != 0) return xread_key_positions(args);
-  const auto at = static_cast<std::size_t>(keys.numkeys_at);
-  if (at == 0 || at >= args.size()) return {0, 0};
-  const auto count = resp::parse_integer(args[at]);
-  const std::size_t left = args.size() - at - 1;
-  if (!count || *count < 1 ||
-      static_cast<std::uint64_t>(*count) > left / keys.key_step_after_numkeys())
+  if (keys.streams_position != 0) return xread_key_positions(args);
+  const auto position = static_cast<std::size_t>(keys.numkeys_position);
+  if (position == 0 || position >= args.size()) return {0, 0};
+  const auto numkeys = resp::parse_integer(args[position]);
+  const std::size_t remaining_count = args.size() - position - 1;
+  if (!numkeys || *numkeys < 1 ||
+      static_cast<std::uint64_t>(*numkeys) > remaining_count / keys.key_step_after_numkeys())
     return {0, 0};
-  return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.key_step_after_numkeys()};
+  return {position + 1,
+          position + 1 + static_cast<std::size_t>(*numkeys) * keys.key_step_after_numkeys()};
 }
 
 // Returns the position of the key in which SORT or GEORADIUS stores its result, or 0 if there is
 // none.
 inline std::size_t store_option_key_position(const KeyPositions& keys, Args args) {
-  if (keys.store_at == 0) return 0;
-  const auto is = [&](std::size_t at, std::string_view name) {
-    return equals_ignoring_case(args[at], name);
+  if (keys.store_position == 0) return 0;
+  const auto is_keyword_at = [&](std::size_t position, std::string_view name) {
+    return equals_ignoring_case(args[position], name);
   };
-  std::size_t found = 0;  // the last STORE option wins
-  for (auto at = static_cast<std::size_t>(keys.store_at); at + 1 < args.size(); ++at) {
-    if (is(at, "store") || is(at, "storedist")) {
-      found = ++at;
-    } else if (is(at, "by") || is(at, "get") || is(at, "count")) {
-      ++at;
-    } else if (is(at, "limit")) {
-      at += 2;
+  std::size_t key_position = 0;  // the last STORE option wins
+  for (auto position = static_cast<std::size_t>(keys.store_position); position + 1 < args.size();
+       ++position) {
+    if (is_keyword_at(position, "store") || is_keyword_at(position, "storedist")) {
+      key_position = ++position;
+    } else if (is_keyword_at(position, "by") || is_keyword_at(position, "get") ||
+               is_keyword_at(position, "count")) {
+      ++position;
+    } else if (is_keyword_at(position, "limit")) {
+      position += 2;
     }
   }
-  return found;
+  return key_position;
 }
 
 inline bool is_key_argument(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
-  if (keys.store_at != 0 && index != 0 && index == store_option_key_position(keys, args))
+  if (keys.store_position != 0 && index != 0 && index == store_option_key_position(keys, args))
     return true;
   const auto [first, end] = movable_key_positions(keys, args);
   if (index >= first && index < end) return (index - first) % keys.key_step_after_numkeys() == 0;
-  const auto at = static_cast<std::int64_t>(index);
+  const auto position = static_cast<std::int64_t>(index);
   const auto size = static_cast<std::int64_t>(args.size());
   const std::int64_t last = keys.last < 0 ? size + keys.last : keys.last;
-  if (keys.first == 0 || at < keys.first || at > last || at >= size) return false;
-  return (at - keys.first) % keys.step == 0;
+  if (keys.first == 0 || position < keys.first || position > last || position >= size) return false;
+  return (position - keys.first) % keys.step == 0;
 }
 
 template <class Visit>
 void for_each_key_position(const Command& command, Args args, Visit visit) {
   const KeyPositions& keys = command.keys;
-  if (keys.numkeys_at != 0 || keys.streams_at != 0) {
+  if (keys.numkeys_position != 0 || keys.streams_position != 0) {
     const auto [first, end] = movable_key_positions(keys, args);
     for (std::size_t i = first; i < end; i += keys.key_step_after_numkeys()) visit(i);
   }
@@ -729,23 +736,23 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
   for (std::int64_t i = keys.first; i <= last && i < size; i += keys.step) {
     visit(static_cast<std::size_t>(i));
   }
-  if (keys.store_at == 0) return;  // fast path: most commands have no STORE option
+  if (keys.store_position == 0) return;  // fast path: most commands have no STORE option
   if (const std::size_t destination = store_option_key_position(keys, args); destination != 0)
     visit(destination);
 }
 
 inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
-  const auto first = static_cast<std::size_t>(first_key_position);
-  const bool knows_slot =
-      first < args.size() && key.data() == args[first].data() && key.size() == args[first].size();
+  const auto key_position = static_cast<std::size_t>(first_key_position);
+  const bool knows_slot = key_position < args.size() && key.data() == args[key_position].data() &&
+                          key.size() == args[key_position].size();
   const Lookup lookup = read_value(map, database_storage_number, knows_slot ? slot : slot_of(key),
                                    key, scratch, value);
   const bool may_be_expired = lookup == Lookup::kFound && has_expiry(value);
-  const Lookup found = may_be_expired ? check_expiry(value, times()) : lookup;
-  scratch.hits += found == Lookup::kFound ? 1 : 0;
-  scratch.misses += found == Lookup::kAbsent ? 1 : 0;
-  if (found == Lookup::kFound) scratch.read_bytes += value.data.size();
-  return found;
+  const Lookup final_lookup = may_be_expired ? check_expiry(value, expiry_check_times()) : lookup;
+  scratch.hits += final_lookup == Lookup::kFound ? 1 : 0;
+  scratch.misses += final_lookup == Lookup::kAbsent ? 1 : 0;
+  if (final_lookup == Lookup::kFound) scratch.read_bytes += value.data.size();
+  return final_lookup;
 }
 
 template <class Visit>
@@ -758,41 +765,42 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     }
     return treat_absent_as_found(lookup);
   }
-  std::vector<std::string> rows(keys.size());
+  std::vector<std::string> row_keys(keys.size());
   for (std::size_t i = 0; i < keys.size(); ++i) {
-    build_value_row_key(database_storage_number, slot_of(keys[i]), keys[i], rows[i]);
+    build_value_row_key(database_storage_number, slot_of(keys[i]), keys[i], row_keys[i]);
   }
-  std::optional<ExpiryCheckTimes> now;
-  Lookup failure = Lookup::kFound;
-  const Lookup lookup = map.get_many(rows, [&](Lookup found, std::string_view record) {
-    if (found == Lookup::kFound) {
-      found = decode_value_row(record, value);
-      if (found == Lookup::kFound && has_expiry(value)) {
-        if (!now) now = times();
-        found = check_expiry(value, *now);
+  std::optional<ExpiryCheckTimes> check_times;
+  Lookup first_failure = Lookup::kFound;
+  const Lookup lookup = map.get_many(row_keys, [&](Lookup key_lookup, std::string_view record) {
+    if (key_lookup == Lookup::kFound) {
+      key_lookup = decode_value_row(record, value);
+      if (key_lookup == Lookup::kFound && has_expiry(value)) {
+        if (!check_times) check_times = expiry_check_times();
+        key_lookup = check_expiry(value, *check_times);
       }
     }
-    scratch.hits += found == Lookup::kFound ? 1 : 0;
-    scratch.misses += found == Lookup::kAbsent ? 1 : 0;
-    if (found == Lookup::kFound) scratch.read_bytes += value.data.size();
+    scratch.hits += key_lookup == Lookup::kFound ? 1 : 0;
+    scratch.misses += key_lookup == Lookup::kAbsent ? 1 : 0;
+    if (key_lookup == Lookup::kFound) scratch.read_bytes += value.data.size();
     if (scratch.read_bytes > budget.max_work_units) {
       scratch.is_budget_exceeded = true;
       return false;
     }
-    if (found == Lookup::kFound || found == Lookup::kAbsent) {
-      return visit(found == Lookup::kFound ? &value : nullptr);
+    if (key_lookup == Lookup::kFound || key_lookup == Lookup::kAbsent) {
+      return visit(key_lookup == Lookup::kFound ? &value : nullptr);
     }
-    failure = found;
+    first_failure = key_lookup;
     return false;
   });
-  return lookup == Lookup::kFound ? failure : lookup;
+  return lookup == Lookup::kFound ? first_failure : lookup;
 }
 
-inline ExpiryCheckTimes ReadCall::times() const {
-  const auto* lazy = std::get_if<LazyReadTimes>(&clock);
-  if (lazy == nullptr) return std::get<ExpiryCheckTimes>(clock);
-  ExpiryCheckTimes times = lazy->store.expiry_check_times(lazy->group, lazy->read_only);
-  times.is_applied_time_fresh = lazy->is_applied_time_fresh;
+inline ExpiryCheckTimes ReadCall::expiry_check_times() const {
+  const auto* lazy_times = std::get_if<LazyReadTimes>(&clock);
+  if (lazy_times == nullptr) return std::get<ExpiryCheckTimes>(clock);
+  ExpiryCheckTimes times =
+      lazy_times->store.expiry_check_times(lazy_times->group, lazy_times->is_read_only_client);
+  times.is_applied_time_fresh = lazy_times->is_applied_time_fresh;
   return times;
 }
 

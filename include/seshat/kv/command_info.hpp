@@ -47,7 +47,8 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
     if ((command.flags & flag) != 0) names.push_back(name);
     if (flag == kNoScript && command.block_timeout != nullptr) names.emplace_back("blocking");
   }
-  if (command.keys.numkeys_at != 0 || command.keys.streams_at != 0 || command.keys.store_at != 0) {
+  if (command.keys.numkeys_position != 0 || command.keys.streams_position != 0 ||
+      command.keys.store_position != 0) {
     names.emplace_back("movablekeys");
   }
   return names;
@@ -83,7 +84,7 @@ void write_string_set(const Names& names, resp::Writer& reply) {
 // Begins a key specification, which tells clients where a command's keys are. Clients look for keys
 // from argument `index` onward, or after `keyword` if one is given. The caller must write the
 // remaining three fields of "find_keys".
-inline void begin_key_spec(std::string_view access, int index, std::string_view type,
+inline void begin_key_spec(std::string_view access, int index, std::string_view find_keys_type,
                            resp::Writer& reply, std::string_view keyword = {}) {
   reply.map(3);
   reply.bulk("flags");
@@ -100,22 +101,23 @@ inline void begin_key_spec(std::string_view access, int index, std::string_view 
   reply.integer(index);
   reply.bulk("find_keys");
   reply.map(2);
-  reply.field("type", type);
+  reply.field("type", find_keys_type);
   reply.bulk("spec");
   reply.map(3);
 }
 
-// Completes a key specification of the type "range". `last` counts from the first key. A negative
-// `last` counts from the end of the request.
-inline void end_range_key_spec(int last, int step, int limit, resp::Writer& reply) {
-  reply.field("lastkey", last);
+// Completes a key specification of the type "range". `last_key` counts from the first key. A negative
+// `last_key` counts from the end of the request.
+inline void end_range_key_spec(int last_key, int step, int limit, resp::Writer& reply) {
+  reply.field("lastkey", last_key);
   reply.field("keystep", step);
   reply.field("limit", limit);
 }
 
 // Writes the specification of the keys that follow a numkeys argument.
 inline void write_numkeys_key_spec(const KeyPositions& keys, resp::Writer& reply) {
-  begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.numkeys_at, "keynum", reply);
+  begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.numkeys_position, "keynum",
+                 reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
   reply.field("keystep", keys.key_step_after_numkeys());
@@ -123,37 +125,37 @@ inline void write_numkeys_key_spec(const KeyPositions& keys, resp::Writer& reply
 
 // Writes the specification of stream keys: the first half of the arguments after STREAMS.
 inline void write_streams_key_spec(const KeyPositions& keys, resp::Writer& reply) {
-  begin_key_spec(keys.access, keys.streams_at, "range", reply, "STREAMS");
+  begin_key_spec(keys.access, keys.streams_position, "range", reply, "STREAMS");
   end_range_key_spec(-1, 1, 2, reply);
 }
 
 // Writes the specification of the key that follows STORE or STOREDIST.
 inline void write_store_option_key_spec(const KeyPositions& keys, std::string_view keyword,
                                         resp::Writer& reply) {
-  begin_key_spec("OW update", keys.store_at, "range", reply, keyword);
+  begin_key_spec("OW update", keys.store_position, "range", reply, keyword);
   end_range_key_spec(0, 1, 0, reply);
 }
 
 // Writes the command's key specifications, as COMMAND INFO shows them.
 inline void write_key_specs(const Command& command, resp::Writer& reply) {
   const KeyPositions& keys = command.keys;
-  if (keys.streams_at != 0) {
+  if (keys.streams_position != 0) {
     reply.set(1);
     return write_streams_key_spec(keys, reply);
   }
-  const bool stores = keys.store_at != 0;
-  const bool stores_distances = stores && command.group == "geo";
-  reply.set((keys.first != 0 ? 1U : 0U) + (keys.numkeys_at != 0 ? 1U : 0U) + (stores ? 1U : 0U) +
-            (stores_distances ? 1U : 0U));
+  const bool has_store_option = keys.store_position != 0;
+  const bool has_storedist_option = has_store_option && command.group == "geo";
+  reply.set((keys.first != 0 ? 1U : 0U) + (keys.numkeys_position != 0 ? 1U : 0U) +
+            (has_store_option ? 1U : 0U) + (has_storedist_option ? 1U : 0U));
   if (keys.first == 0) {
-    if (keys.numkeys_at != 0) write_numkeys_key_spec(keys, reply);
+    if (keys.numkeys_position != 0) write_numkeys_key_spec(keys, reply);
     return;
   }
   begin_key_spec(keys.access, keys.first, "range", reply);
   end_range_key_spec(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
-  if (keys.numkeys_at != 0) write_numkeys_key_spec(keys, reply);
-  if (stores) write_store_option_key_spec(keys, "STORE", reply);
-  if (stores_distances) write_store_option_key_spec(keys, "STOREDIST", reply);
+  if (keys.numkeys_position != 0) write_numkeys_key_spec(keys, reply);
+  if (has_store_option) write_store_option_key_spec(keys, "STORE", reply);
+  if (has_storedist_option) write_store_option_key_spec(keys, "STOREDIST", reply);
 }
 
 }  // namespace detail
@@ -205,17 +207,17 @@ inline void info(CommandTable commands, Args request, resp::Writer& reply) {
 
 namespace detail {
 
-// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `kind` is MODULE, ACLCAT or
+// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `filter_type` is MODULE, ACLCAT or
 // PATTERN. MODULE never matches, because Seshat has no modules.
-inline bool matches_filter(const Command& command, std::string_view kind, std::string_view value,
-                           GlobMatcher& glob) {
-  if (equals_ignoring_case(kind, "module")) return false;
-  if (equals_ignoring_case(kind, "pattern")) {
-    return glob.matches(value, command.name, CaseSensitivity::kInsensitive);
+inline bool matches_filter(const Command& command, std::string_view filter_type,
+                           std::string_view filter_value, GlobMatcher& glob) {
+  if (equals_ignoring_case(filter_type, "module")) return false;
+  if (equals_ignoring_case(filter_type, "pattern")) {
+    return glob.matches(filter_value, command.name, CaseSensitivity::kInsensitive);
   }
-  const std::vector<std::string_view> names = acl_categories_of(command);
-  return std::any_of(names.begin(), names.end(), [&](std::string_view category) {
-    return equals_ignoring_case(category.substr(1), value);
+  const std::vector<std::string_view> categories = acl_categories_of(command);
+  return std::any_of(categories.begin(), categories.end(), [&](std::string_view category) {
+    return equals_ignoring_case(category.substr(1), filter_value);
   });
 }
 
@@ -235,13 +237,13 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
          equals_ignoring_case(filters[1], "pattern"));
     if (!is_valid_filter) return reply.error("ERR syntax error");
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
-    const auto add_if_passes = [&](const Command& command) {
+    const auto add_if_matches = [&](const Command& command) {
       if (detail::matches_filter(command, filters[1], filters[2], glob))
         names.push_back(command.name);
     };
     for (const Command& command : commands) {
-      add_if_passes(command);
-      for (const Command& subcommand : command.subcommands) add_if_passes(subcommand);
+      add_if_matches(command);
+      for (const Command& subcommand : command.subcommands) add_if_matches(subcommand);
     }
     if (glob.is_over_step_limit()) return reply.error(kPatternTooSlowError);
   }
@@ -262,8 +264,9 @@ inline std::vector<std::string_view> extract_keys_or_reply(CommandTable commands
   } else if (!has_valid_arity(*command, args.size())) {
     reply.error("ERR Invalid number of arguments specified for command");
   } else {
-    const bool are_keys = command->keys.access != "not_key";  // "not_key" marks shard channels
-    if (are_keys) for_each_key(*command, args, [&](std::string_view key) { keys.push_back(key); });
+    const bool has_real_keys = command->keys.access != "not_key";  // "not_key" marks shard channels
+    if (has_real_keys)
+      for_each_key(*command, args, [&](std::string_view key) { keys.push_back(key); });
     if (keys.empty()) reply.error("ERR The command has no key arguments");
   }
   return keys;

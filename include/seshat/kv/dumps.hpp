@@ -57,10 +57,10 @@ using collections::StreamId;
 using backup::StreamPart;
 
 // Encodes one stream entry for a backup.
-inline std::string encode_entry(const StreamId& id, std::string_view value) {
-  const std::string text = format_stream_id(id);
-  StreamPart part = backup::make_stream_entry_part(text);
-  collections::StreamEntryFields fields(value);
+inline std::string encode_entry(const StreamId& id, std::string_view encoded_fields) {
+  const std::string id_text = format_stream_id(id);
+  StreamPart part = backup::make_stream_entry_part(id_text);
+  collections::StreamEntryFields fields(encoded_fields);
   for (std::size_t i = 0; i < fields.field_and_value_count(); ++i) part.push_back(fields.next());
   return serialize_stream_part(part);
 }
@@ -131,8 +131,8 @@ template <class Visit>
     groups.emplace(group.group_number(), group);
     return true;
   });
-  const std::uint64_t first = position - length - 1;
-  stream.visit_consumer_group_records(first, [&](const collections::Element& element) {
+  const std::uint64_t first_record_index = position - length - 1;
+  stream.visit_consumer_group_records(first_record_index, [&](const collections::Element& element) {
     ++position;
     std::string part;
     if (element.key.starts_with(Stream::kConsumerGroupKeyPrefix)) {
@@ -164,12 +164,13 @@ inline bool restore_entry(Stream& stream, const StreamPart& part) {
 inline bool restore_stream_metadata(Stream& stream, const StreamPart& part) {
   if (part.size() != 6) return false;
   const auto last_id = parse_id(part[1]);
-  const auto added = parse_number<std::uint64_t>(part[3]);
-  const auto deleted_id = parse_id(part[5]);
-  if (!last_id || !added || !deleted_id || *last_id < stream.metadata().last_id) return false;
+  const auto entries_added = parse_number<std::uint64_t>(part[3]);
+  const auto max_deleted_id = parse_id(part[5]);
+  if (!last_id || !entries_added || !max_deleted_id || *last_id < stream.metadata().last_id)
+    return false;
   stream.metadata().last_id = *last_id;
-  stream.metadata().entries_added = *added;
-  stream.metadata().max_deleted_id = *deleted_id;
+  stream.metadata().entries_added = *entries_added;
+  stream.metadata().max_deleted_id = *max_deleted_id;
   return true;
 }
 
@@ -178,13 +179,13 @@ inline bool restore_pending_entry(Stream& stream, const StreamPart& part, std::u
   if (part.size() != 11) return false;
   ConsumerGroup group(stream, part[1]);
   const auto id = parse_id(part[4]);
-  const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
-  const auto deliveries = parse_number<std::uint64_t>(part[8]);
-  if (!group.exists() || !id || !delivered_ms || !deliveries) return false;
-  const auto existing = group.find_consumer(part[2]);
-  const std::uint32_t consumer =
-      existing ? existing->number : group.add_or_touch_consumer(part[2], now_ms);
-  group.put_pending_entry(*id, {consumer, *delivered_ms, *deliveries},
+  const auto delivered_at_ms = parse_number<std::uint64_t>(part[6]);
+  const auto delivery_count = parse_number<std::uint64_t>(part[8]);
+  if (!group.exists() || !id || !delivered_at_ms || !delivery_count) return false;
+  const auto existing_consumer = group.find_consumer(part[2]);
+  const std::uint32_t consumer_number =
+      existing_consumer ? existing_consumer->number : group.add_or_touch_consumer(part[2], now_ms);
+  group.put_pending_entry(*id, {consumer_number, *delivered_at_ms, *delivery_count},
                           group.find_pending_entry(*id));
   return true;
 }
@@ -197,8 +198,9 @@ inline bool restore_backup_part(Stream& stream, std::string_view bytes, std::uin
   if (part->front() == "XCLAIM") return restore_pending_entry(stream, *part, now_ms);
   ConsumerGroup group(stream, (*part)[2]);
   if ((*part)[1] == "CREATECONSUMER") {
-    const auto time_ms_at = [&](std::size_t at) {
-      return at < part->size() ? parse_number<std::uint64_t>((*part)[at]).value_or(0) : now_ms;
+    const auto time_ms_at = [&](std::size_t arg_index) {
+      return arg_index < part->size() ? parse_number<std::uint64_t>((*part)[arg_index]).value_or(0)
+                                      : now_ms;
     };
     if (group.exists()) group.add_or_touch_consumer((*part)[3], time_ms_at(4), time_ms_at(5));
     return group.exists();
@@ -277,30 +279,30 @@ inline void append_footer(std::string& payload) {
 [[nodiscard]] inline std::optional<std::string_view> verify_and_strip_footer(
     std::string_view payload) {
   if (payload.size() < kFooterBytes) return std::nullopt;
-  const std::string_view value = payload.substr(0, payload.size() - kFooterBytes);
-  const std::string_view footer = payload.substr(value.size());
+  const std::string_view rdb_value = payload.substr(0, payload.size() - kFooterBytes);
+  const std::string_view footer = payload.substr(rdb_value.size());
   const std::uint64_t checksum = crc64(payload.substr(0, payload.size() - 8));
   if (read_little_endian(footer.substr(2)) != checksum) return std::nullopt;
-  return value;
+  return rdb_value;
 }
 
 // Reads a DUMP payload without its footer. A string in the payload may exceed the value size limit,
 // because RDB can pack a whole collection into one string.
 class PayloadReader {
  public:
-  PayloadReader(std::string_view value, std::uint64_t max_value_size_bytes)
-      : input_(backup::RdbInput::make_memory_reader(value),
-               std::max<std::uint64_t>(max_value_size_bytes, max_listpack_bytes(value))) {}
+  PayloadReader(std::string_view rdb_value, std::uint64_t max_value_size_bytes)
+      : input_(backup::RdbInput::make_memory_reader(rdb_value),
+               std::max<std::uint64_t>(max_value_size_bytes, max_listpack_bytes(rdb_value))) {}
   [[nodiscard]] backup::RdbInput& operator*() { return input_; }
   [[nodiscard]] backup::RdbInput* operator->() { return &input_; }
 
  private:
   // Returns how many bytes to allow for a packed string, such as a listpack.
-  [[nodiscard]] static std::uint64_t max_listpack_bytes(std::string_view value) {
+  [[nodiscard]] static std::uint64_t max_listpack_bytes(std::string_view rdb_value) {
     constexpr std::uint64_t kDefaultLimitBytes = 1 << 20;
-    const bool is_stream =
-        !value.empty() && backup::is_rdb_stream_type(static_cast<std::uint8_t>(value.front()));
-    return is_stream ? std::max<std::uint64_t>(value.size(), kDefaultLimitBytes)
+    const bool is_stream = !rdb_value.empty() &&
+                           backup::is_rdb_stream_type(static_cast<std::uint8_t>(rdb_value.front()));
+    return is_stream ? std::max<std::uint64_t>(rdb_value.size(), kDefaultLimitBytes)
                      : kDefaultLimitBytes;
   }
 
@@ -311,32 +313,32 @@ class PayloadReader {
 //
 // Also limits the total size after decompression, to about the memory limit of a log entry.
 // Otherwise an 8 MB payload could expand to 700 MB on every node.
-inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::uint64_t version,
-                             std::uint64_t max_value_size_bytes) {
+inline bool is_valid_payload(PayloadReader& input, std::size_t payload_bytes,
+                             std::uint64_t rdb_version, std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
   constexpr std::size_t kOverheadPerElementBytes = 4;
   const std::uint64_t max_total_bytes =
-      kBaseSizeLimitBytes + 4 * (size_bytes + max_value_size_bytes);
+      kBaseSizeLimitBytes + 4 * (payload_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
-  const std::uint8_t type = input->read_byte();
-  std::uint64_t count = 1;
-  std::size_t longest_bytes = 0;
-  if (backup::RdbElementReader::collection_type_of(type, version)) {
-    backup::RdbElementReader elements(*input, type, version);
-    count = 0;
-    for (backup::Element element; elements.next(element); ++count) {
-      longest_bytes = std::max(longest_bytes, element.longest_argument_bytes());
+  const std::uint8_t rdb_type = input->read_byte();
+  std::uint64_t element_count = 1;
+  std::size_t longest_element_bytes = 0;
+  if (backup::RdbElementReader::collection_type_of(rdb_type, rdb_version)) {
+    backup::RdbElementReader elements(*input, rdb_type, rdb_version);
+    element_count = 0;
+    for (backup::Element element; elements.next(element); ++element_count) {
+      longest_element_bytes = std::max(longest_element_bytes, element.longest_argument_bytes());
       total_bytes += element.name.size() + element.value.size() + kOverheadPerElementBytes;
       if (total_bytes > max_total_bytes) return false;
     }
   } else {
     std::string text;
     input->read_string(text);
-    longest_bytes = text.size();
-    if (type != 0) return false;
+    longest_element_bytes = text.size();
+    if (rdb_type != 0) return false;
   }
-  return input->is_valid() && input->reached_end() && count > 0 &&
-         longest_bytes <= max_value_size_bytes;
+  return input->is_valid() && input->reached_end() && element_count > 0 &&
+         longest_element_bytes <= max_value_size_bytes;
 }
 
 // Returns the work limit for validating a RESTORE payload. The check that runs before the command
@@ -344,10 +346,11 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
 // again when it is applied, within the log entry's work limit.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
-  if (call.entry == nullptr)
+  if (call.command_to_apply == nullptr)
     return call.may_defer_slow_checks ? kMaxEventLoopWorkUnits : Budget::kUnlimited;
-  if (call.entry->keys.cluster_version() < ClusterVersion::k1_1) return Budget::kUnlimited;
-  return call.is_validation_only() ? 0 : call.keys->rows().remaining_work_units();
+  if (call.command_to_apply->keys.cluster_version() < ClusterVersion::k1_1)
+    return Budget::kUnlimited;
+  return call.is_validation_only() ? 0 : call.keyspace->rows().remaining_work_units();
 }
 
 }  // namespace dump_payloads
@@ -357,8 +360,8 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
 namespace key_commands {
 
 template <ValueType kType>
-void dump_elements(const ReadCall& call, CollectionReader& in, std::string& payload) {
-  auto* contents = in.open<kType>(call.args[1]);
+void dump_elements(const ReadCall& call, CollectionReader& reader, std::string& payload) {
+  auto* contents = reader.open<kType>(call.args[1]);
   if (contents == nullptr) return;
   Collection& collection = collection_calls_detail::underlying_collection(*contents);
   const backup::RecordType type = *backup_record_type_of(kType);
@@ -370,8 +373,8 @@ void dump_elements(const ReadCall& call, CollectionReader& in, std::string& payl
   });
 }
 
-inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& payload) {
-  Hash* hash = in.open<ValueType::kHash>(call.args[1]);
+inline void dump_hash(const ReadCall& call, CollectionReader& reader, std::string& payload) {
+  Hash* hash = reader.open<ValueType::kHash>(call.args[1]);
   if (hash == nullptr || hash->empty()) return;
   const auto type = hash->expiry_collection() != nullptr ? backup::RecordType::kExpiringHash
                                                          : backup::RecordType::kHash;
@@ -385,12 +388,12 @@ inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& p
 
 // Writes the stream at args[1] to `payload` in RDB format. Returns false if the stream's contents
 // can't be encoded.
-inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string& payload) {
-  collections::Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+inline bool dump_stream(const ReadCall& call, CollectionReader& reader, std::string& payload) {
+  collections::Stream* stream = reader.open<ValueType::kStream>(call.args[1]);
   if (stream == nullptr) return true;
   payload.assign(1, static_cast<char>(backup::kRdbTypeStreamRedis7));
   backup::RdbStreamWriter writer(backup::kRdbTypeStreamRedis7, stream->length(),
-                                 call.times().latest_time_ms(), payload);
+                                 call.expiry_check_times().latest_time_ms(), payload);
   bool is_valid = true;
   (void)stream_parts::visit_backup_parts(*stream, 0, [&](std::string_view part) {
     is_valid = writer.add(part, payload);
@@ -400,39 +403,39 @@ inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string&
 }
 
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    const std::optional<ValueType> type = in.type_of(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    const std::optional<ValueType> type = reader.type_of(call.args[1]);
     if (!type) return reply.null();
     std::string payload;
     switch (*type) {
       case ValueType::kString:
       case ValueType::kPagedString:
-        if (const auto text = in.read_string(call.args[1])) {
+        if (const auto text = reader.read_string(call.args[1])) {
           payload.assign(1, '\0');
           backup::append_rdb_string(*text, payload);
         }
         break;
       case ValueType::kHash:
-        dump_hash(call, in, payload);
+        dump_hash(call, reader, payload);
         break;
       case ValueType::kList:
-        dump_elements<ValueType::kList>(call, in, payload);
+        dump_elements<ValueType::kList>(call, reader, payload);
         break;
       case ValueType::kSet:
-        dump_elements<ValueType::kSet>(call, in, payload);
+        dump_elements<ValueType::kSet>(call, reader, payload);
         break;
       case ValueType::kSortedSet:
-        dump_elements<ValueType::kSortedSet>(call, in, payload);
+        dump_elements<ValueType::kSortedSet>(call, reader, payload);
         break;
       case ValueType::kStream:
-        if (!dump_stream(call, in, payload)) return reply.error("ERR storage failure");
+        if (!dump_stream(call, reader, payload)) return reply.error("ERR storage failure");
         break;
     }
     // The payload is empty if the key can't be read, or was deleted after the type_of() call.
     if (payload.empty()) return reply.null();
     dump_payloads::append_footer(payload);
     reply.bulk(payload);
-    (void)in.is_within_memory_limit();
+    (void)reader.is_within_memory_limit();
   });
 }
 
@@ -445,94 +448,96 @@ struct RestoreOptions {
 // Parses the TTL and options of RESTORE. If they are invalid, writes an error and returns nullopt.
 inline std::optional<RestoreOptions> parse_restore_options(const WriteCall& call) {
   RestoreOptions options;
-  const auto refuse = [&](std::string_view problem) -> std::optional<RestoreOptions> {
-    call.reply.error(problem);
+  const auto fail_with_error = [&](std::string_view error) -> std::optional<RestoreOptions> {
+    call.reply.error(error);
     return std::nullopt;
   };
   for (std::size_t i = 4; i < call.args.size(); ++i) {
     const std::string_view option = call.args[i];
-    const bool has_next = i + 1 < call.args.size();
+    const bool has_option_value = i + 1 < call.args.size();
     if (equals_ignoring_case(option, "replace")) {
       options.replaces_existing_key = true;
     } else if (equals_ignoring_case(option, "absttl")) {
       options.is_ttl_absolute = true;
-    } else if (has_next && equals_ignoring_case(option, "idletime")) {
-      const auto idle = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
-      if (!idle) return std::nullopt;
-      if (*idle < 0) return refuse("ERR Invalid IDLETIME value, must be >= 0");
-    } else if (has_next && equals_ignoring_case(option, "freq")) {
+    } else if (has_option_value && equals_ignoring_case(option, "idletime")) {
+      const auto idle_seconds = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
+      if (!idle_seconds) return std::nullopt;
+      if (*idle_seconds < 0) return fail_with_error("ERR Invalid IDLETIME value, must be >= 0");
+    } else if (has_option_value && equals_ignoring_case(option, "freq")) {
       const auto frequency = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
       if (!frequency) return std::nullopt;
       if (*frequency < 0 || *frequency > 255) {
-        return refuse("ERR Invalid FREQ value, must be >= 0 and <= 255");
+        return fail_with_error("ERR Invalid FREQ value, must be >= 0 and <= 255");
       }
     } else {
-      return refuse(arguments::kSyntaxError);
+      return fail_with_error(arguments::kSyntaxError);
     }
   }
   const auto ttl_ms = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!ttl_ms) return std::nullopt;
-  if (*ttl_ms < 0) return refuse("ERR Invalid TTL value, must be >= 0");
+  if (*ttl_ms < 0) return fail_with_error("ERR Invalid TTL value, must be >= 0");
   options.ttl_ms = *ttl_ms;
   return options;
 }
 
 // Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
-inline bool restore_element_batch(Collection& value, ValueType type,
+inline bool restore_element_batch(Collection& collection, ValueType type,
                                   backup::RdbElementReader& elements) {
   constexpr std::size_t kMaxBatchElements = 4096;
   constexpr std::size_t kMaxBatchBytes = 1 << 20;
-  std::size_t size_bytes = 0;
-  std::deque<std::string> texts;
+  std::size_t batch_bytes = 0;
+  std::deque<std::string> owned_strings;
   std::vector<std::string_view> names;
   std::vector<Element> fields;
   bool has_more = true;
   for (backup::Element element;
-       texts.size() < 2 * kMaxBatchElements && size_bytes < kMaxBatchBytes;) {
+       owned_strings.size() < 2 * kMaxBatchElements && batch_bytes < kMaxBatchBytes;) {
     has_more = elements.next(element);
     if (!has_more) break;
-    size_bytes += element.name.size() + element.value.size();
-    names.push_back(texts.emplace_back(element.name));
-    fields.push_back({names.back(), texts.emplace_back(element.value)});
+    batch_bytes += element.name.size() + element.value.size();
+    names.push_back(owned_strings.emplace_back(element.name));
+    fields.push_back({names.back(), owned_strings.emplace_back(element.value)});
   }
-  type == ValueType::kList ? value.insert_all_at(value.size(), names) : (void)value.put_all(fields);
+  type == ValueType::kList ? collection.insert_all_at(collection.size(), names)
+                           : (void)collection.put_all(fields);
   return has_more;
 }
 
 template <ValueType kType>
 void restore_elements(WriteCall& call, backup::RdbElementReader& elements,
                       std::optional<std::uint64_t> expires_at_ms) {
-  WritableCollection<kType> value(call, call.args[1],
-                                  typename WritableCollection<kType>::DiscardOldValueTag{});
+  WritableCollection<kType> collection(call, call.args[1],
+                                       typename WritableCollection<kType>::DiscardOldValueTag{});
   if constexpr (kType == ValueType::kSortedSet) {
-    for (backup::Element element; !value->failed() && elements.next(element);) {
-      value->put(element.name, element.score, value->score(element.name));
+    for (backup::Element element; !collection->failed() && elements.next(element);) {
+      collection->put(element.name, element.score, collection->score(element.name));
     }
   } else {
-    while (!value->failed() &&
-           restore_element_batch(collection_calls_detail::underlying_collection(*value), kType,
+    while (!collection->failed() &&
+           restore_element_batch(collection_calls_detail::underlying_collection(*collection), kType,
                                  elements)) {
     }
   }
-  value.set_expiry_time_ms(expires_at_ms);
-  value.save();
+  collection.set_expiry_time_ms(expires_at_ms);
+  collection.save();
 }
 
 inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementReader& fields,
                                          std::optional<std::uint64_t> expires_at_ms) {
   WritableCollection<ValueType::kHash> hash(
       call, call.args[1], WritableCollection<ValueType::kHash>::DiscardOldValueTag{});
-  std::map<std::string, std::pair<std::string, std::uint64_t>> by_name;
+  std::map<std::string, std::pair<std::string, std::uint64_t>> fields_by_name;
   for (backup::Element field; fields.next(field);) {
-    if (!call.keys->rows().try_charge_work(collections::kWorkPerElementSort)) return;
-    if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expiry_cutoff_ms()) continue;
-    by_name[std::string(field.name)] = {
+    if (!call.keyspace->rows().try_charge_work(collections::kWorkPerElementSort)) return;
+    if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keyspace->expiry_cutoff_ms())
+      continue;
+    fields_by_name[std::string(field.name)] = {
         std::string(field.value),
         std::min(field.expires_at_ms, collections::kLatestFieldExpiryTimeMs)};
   }
   std::vector<Element> values;
   std::vector<SortedSet::ScoredMember> field_expiries;
-  for (const auto& [name, field] : by_name) {
+  for (const auto& [name, field] : fields_by_name) {
     values.push_back({name, field.first});
     if (field.second != 0) field_expiries.push_back({name, static_cast<double>(field.second)});
   }
@@ -550,9 +555,10 @@ inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;
   for (const std::string_view part : call.args.subspan(2)) {
-    const auto words = backup::parse_stream_part(part);
-    if (!words) return call.reply.error("ERR Bad data format");
-    if (!call.try_charge_work_since_version(ClusterVersion::k1_1, kWorkPerArgument * words->size()))
+    const auto part_args = backup::parse_stream_part(part);
+    if (!part_args) return call.reply.error("ERR Bad data format");
+    if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
+                                            kWorkPerArgument * part_args->size()))
       return;
     if (!arguments::check_value_size_or_reply(
             call, backup::Element{.name = part, .is_stream_part = true}.longest_argument_bytes()))
@@ -562,7 +568,7 @@ inline void xrestore(WriteCall& call) {
   WritableCollection<ValueType::kStream> stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
   for (const std::string_view part : call.args.subspan(2))
-    (void)stream_parts::restore_backup_part(*stream, part, call.keys->now_ms());
+    (void)stream_parts::restore_backup_part(*stream, part, call.keyspace->now_ms());
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -573,26 +579,26 @@ inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
       call, call.args[1], WritableCollection<ValueType::kStream>::DiscardOldValueTag{});
   for (backup::Element element; elements.next(element);) {
     // The result can be ignored, because restore() has already validated the payload.
-    (void)stream_parts::restore_backup_part(*stream, element.name, call.keys->now_ms());
+    (void)stream_parts::restore_backup_part(*stream, element.name, call.keyspace->now_ms());
   }
   stream.set_expiry_time_ms(expires_at_ms);
   stream.save();
 }
 
 // Decodes the value of a DUMP payload, and stores it under the key that RESTORE names.
-inline void restore_value(WriteCall& call, std::string_view value,
+inline void restore_value(WriteCall& call, std::string_view rdb_value,
                           std::optional<std::uint64_t> expires_at_ms) {
-  dump_payloads::PayloadReader input(value, call.max_value_size_bytes);
-  const std::uint8_t type = input->read_byte();
-  const std::uint64_t version = backup::dump_payload_version(call.args[3]);
-  const auto collection = backup::RdbElementReader::collection_type_of(type, version);
-  if (!collection) {
+  dump_payloads::PayloadReader input(rdb_value, call.max_value_size_bytes);
+  const std::uint8_t rdb_type = input->read_byte();
+  const std::uint64_t rdb_version = backup::dump_payload_version(call.args[3]);
+  const auto collection_type = backup::RdbElementReader::collection_type_of(rdb_type, rdb_version);
+  if (!collection_type) {
     std::string text;
     input->read_string(text);
-    return call.keys->put(call.args[1], text, expires_at_ms);
+    return call.keyspace->put(call.args[1], text, expires_at_ms);
   }
-  backup::RdbElementReader elements(*input, type, version);
-  switch (*collection) {
+  backup::RdbElementReader elements(*input, rdb_type, rdb_version);
+  switch (*collection_type) {
     case backup::RecordType::kHash:
       return restore_elements<ValueType::kHash>(call, elements, expires_at_ms);
     case backup::RecordType::kExpiringHash:
@@ -612,18 +618,19 @@ inline void restore_value(WriteCall& call, std::string_view value,
   }
 }
 
-inline void restore_key(WriteCall& call, const RestoreOptions& options, std::string_view value) {
-  if (!options.replaces_existing_key && call.keys->get(call.args[1]) != nullptr) {
+inline void restore_key(WriteCall& call, const RestoreOptions& options,
+                        std::string_view rdb_value) {
+  if (!options.replaces_existing_key && call.keyspace->get(call.args[1]) != nullptr) {
     return call.reply.error("BUSYKEY Target key name already exists.");
   }
   std::optional<std::uint64_t> expires_at_ms;
   if (options.ttl_ms != 0) {
-    const std::uint64_t since_ms = options.is_ttl_absolute ? 0 : call.keys->now_ms();
-    expires_at_ms = since_ms + static_cast<std::uint64_t>(options.ttl_ms);
+    const std::uint64_t base_time_ms = options.is_ttl_absolute ? 0 : call.keyspace->now_ms();
+    expires_at_ms = base_time_ms + static_cast<std::uint64_t>(options.ttl_ms);
   }
-  (void)call.keys->erase(call.args[1]);
-  if (!expires_at_ms || *expires_at_ms > call.keys->expiry_cutoff_ms()) {
-    restore_value(call, value, expires_at_ms);
+  (void)call.keyspace->erase(call.args[1]);
+  if (!expires_at_ms || *expires_at_ms > call.keyspace->expiry_cutoff_ms()) {
+    restore_value(call, rdb_value, expires_at_ms);
   }
   call.reply.simple_string("OK");
 }
@@ -635,21 +642,22 @@ inline void restore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerPayload = 5000;
   const auto options = parse_restore_options(call);
   if (!options) return;
-  const auto value = dump_payloads::verify_and_strip_footer(call.args[3]);
-  if (!value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
+  const auto rdb_value = dump_payloads::verify_and_strip_footer(call.args[3]);
+  if (!rdb_value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
   const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
-  dump_payloads::PayloadReader input(*value, call.max_value_size_bytes);
+  dump_payloads::PayloadReader input(*rdb_value, call.max_value_size_bytes);
   input->set_work_limit(max_work_units);
-  input->charge_work(kWorkPerPayload + value->size());
-  const bool is_valid = dump_payloads::is_valid_payload(
-      input, value->size(), backup::dump_payload_version(call.args[3]), call.max_value_size_bytes);
+  input->charge_work(kWorkPerPayload + rdb_value->size());
+  const bool is_valid = dump_payloads::is_valid_payload(input, rdb_value->size(),
+                                                        backup::dump_payload_version(call.args[3]),
+                                                        call.max_value_size_bytes);
   if (!is_valid && input->used_work_units() <= max_work_units)
     call.reply.error("ERR Bad data format");
   if (call.is_validation_only()) return;
-  const BudgetedBatch& rows = call.keys->rows();
+  const BudgetedBatch& rows = call.keyspace->rows();
   const std::uint64_t min_work_units = rows.used_work_units() + input->used_work_units();
-  if (is_valid) restore_key(call, *options, *value);
-  (void)call.keys->try_charge_work_since_version(
+  if (is_valid) restore_key(call, *options, *rdb_value);
+  (void)call.keyspace->try_charge_work_since_version(
       ClusterVersion::k1_1, min_work_units - std::min(min_work_units, rows.used_work_units()));
 }
 
@@ -662,13 +670,13 @@ inline constexpr auto kDumpRestoreCommands = with_default_docs_group("generic", 
      .complexity = "O(N) where N is the size of the value",
      .summary = "Returns a value as bytes for RESTORE, in the format of Redis", .arguments = "key"},
     {.name = "restore", .write = &restore, .arity = -4,
-     .flags = kWrite | kDangerous | kDenyOom | kChecksSizes, .keys = {1, 1, 1, "OW update"},
+     .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "OW update"},
      .since = "2.6.0", .complexity = "O(N) where N is the size of the value",
      .summary = "Creates a key from the bytes that DUMP has returned",
      .arguments = "key ttl serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME@5.0.0 "
          "seconds] [FREQ@5.0.0 frequency=integer]"},
     {.name = "seshat.xrestore", .write = &xrestore, .arity = -3,
-     .flags = kWrite | kDangerous | kDenyOom | kChecksSizes, .keys = {1, 1, 1, "RW update"},
+     .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "RW update"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of parts",
      .summary = "Adds entries, groups and consumers from a backup to a stream",
      .arguments = "key part ..."},

@@ -62,8 +62,8 @@ struct ExpiredKeys {
   std::uint64_t next_expiry_at_ms = 0;
   // For each of `keys`, the storage number of its database (DatabaseState::number).
   std::vector<std::uint32_t> storage_numbers = {};
-  ExpiryCursor begin = {};  // index position of the first key found
-  ExpiryCursor end = {};    // index position after the last key found
+  ExpiryCursor begin_cursor = {};  // index position of the first key found
+  ExpiryCursor end_cursor = {};    // index position after the last key found
 
   // Returns how many log entries are needed to remove `keys`; see make_removal_operation().
   [[nodiscard]] std::size_t removal_entry_count() const {
@@ -89,32 +89,32 @@ struct ExpiredKeys {
 // keys to remove.
 class ExpiryScheduler final : public Waiter {
  public:
-  // Records that log entries have added rows to the expiry index. `rows` is their number, and
-  // `earliest_ms` is their earliest expiry time.
-  void on_index_rows_added(std::uint64_t earliest_ms, std::uint64_t rows) {
-    earliest_added_expiry_ms_ = std::min(earliest_added_expiry_ms_, earliest_ms);
-    index_rows_added_since_scan_ += rows;
+  // Records that log entries have added rows to the expiry index. `row_count` is their number, and
+  // `earliest_expiry_ms` is their earliest expiry time.
+  void on_index_rows_added(std::uint64_t earliest_expiry_ms, std::uint64_t row_count) {
+    earliest_added_expiry_ms_ = std::min(earliest_added_expiry_ms_, earliest_expiry_ms);
+    index_rows_added_since_scan_ += row_count;
   }
   // Makes the next round of scans read the expiry index from its beginning.
   void request_full_rescan() { earliest_added_expiry_ms_ = 0; }
 
-  // Returns the scan to run now, or nullopt if no scan is due. `time_ms` is the leader's clock.
+  // Returns the scan to run now, or nullopt if no scan is due. `leader_time_ms` is the leader's clock.
   [[nodiscard]] std::optional<ExpiryScanRequest> begin_scan_if_due(std::uint64_t now_ms,
-                                                                   std::uint64_t time_ms) {
+                                                                   std::uint64_t leader_time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
-    const std::uint64_t added_rows = std::exchange(index_rows_added_since_scan_, 0);
+    const std::uint64_t added_row_count = std::exchange(index_rows_added_since_scan_, 0);
     if (state_ == State::kHasMore) {
       scan_request_.disk_read_kind = DiskReadKind::kManyLookups;
-      scan_request_.max_keys = ExpiryScanRequest::kKeysPerLogEntry + 2 * added_rows;
+      scan_request_.max_keys = ExpiryScanRequest::kKeysPerLogEntry + 2 * added_row_count;
     } else {
       if (now_ms < next_round_at_ms_ ||
-          std::min(next_expiry_at_ms_, earliest_added_expiry_ms_) > time_ms)
+          std::min(next_expiry_at_ms_, earliest_added_expiry_ms_) > leader_time_ms)
         return std::nullopt;
-      const std::string earliest_added =
+      const std::string earliest_added_position =
           expiry_index_position(std::exchange(earliest_added_expiry_ms_, Keyspace::kNeverExpires));
-      scan_request_ = {{std::min(scan_request_.start_cursor[0], earliest_added),
-                        std::min(scan_request_.start_cursor[1], earliest_added)},
-                       time_ms};
+      scan_request_ = {{std::min(scan_request_.start_cursor[0], earliest_added_position),
+                        std::min(scan_request_.start_cursor[1], earliest_added_position)},
+                       leader_time_ms};
       next_round_at_ms_ = now_ms + kMinRoundIntervalMs;
     }
     state_ = State::kScanning;
@@ -122,13 +122,13 @@ class ExpiryScheduler final : public Waiter {
   }
   // Accepts the result of a scan. The caller must then propose the log entries that remove the
   // found keys, with this object as their Waiter.
-  void on_scan_result(const ExpiredKeys& found) {
+  void on_scan_result(const ExpiredKeys& expired_keys) {
     state_ = State::kRemoving;
-    next_expiry_at_ms_ = found.next_expiry_at_ms;
-    if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = found.begin;
-    scan_end_cursor_ = found.end;
-    removal_entries_in_flight_ = found.removal_entry_count();
-    keys_left_to_remove_ = found.keys.size();
+    next_expiry_at_ms_ = expired_keys.next_expiry_at_ms;
+    if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = expired_keys.begin_cursor;
+    scan_end_cursor_ = expired_keys.end_cursor;
+    removal_entries_in_flight_ = expired_keys.removal_entry_count();
+    remaining_key_count_ = expired_keys.keys.size();
     was_removal_slow_ = false;
     if (removal_entries_in_flight_ == 0) end_scan();
   }
@@ -140,7 +140,7 @@ class ExpiryScheduler final : public Waiter {
   // Records the outcome of a log entry that removed expired keys.
   void on_done(const Outcome& outcome) override {
     removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
-    keys_left_to_remove_ -= static_cast<std::size_t>(outcome.integer);
+    remaining_key_count_ -= static_cast<std::size_t>(outcome.integer);
     was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
     if (--removal_entries_in_flight_ == 0) end_scan();
   }
@@ -164,7 +164,7 @@ class ExpiryScheduler final : public Waiter {
   // entry failed or ran out of time, the cursor does not advance, so that a later scan finds the
   // remaining keys again.
   void end_scan() {
-    if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
+    if (was_removal_slow_ && remaining_key_count_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
     const bool has_more_keys =
         next_expiry_at_ms_ != 0 && next_expiry_at_ms_ <= scan_request_.until_ms;
@@ -182,7 +182,7 @@ class ExpiryScheduler final : public Waiter {
   std::uint64_t next_expiry_at_ms_ = 0;
   ExpiryCursor scan_end_cursor_;
   std::size_t removal_entries_in_flight_ = 0;
-  std::size_t keys_left_to_remove_ = 0;
+  std::size_t remaining_key_count_ = 0;
   bool was_removal_slow_ = false;
 };
 
@@ -193,47 +193,49 @@ namespace expiry_detail {
 // expiry time. No live key expires before that time, so at worst the next scan runs too early.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
-// Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
+// Adds the expired keys in one part of the expiry index to `expired_keys`. Part 0 covers the database with
 // the storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
 inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map,
                                          const ExpiryScanRequest& scan, const MachineState& state,
-                                         const KeySet& unowned_keys, ExpiredKeys& found) {
+                                         const KeySet& unowned_keys, ExpiredKeys& expired_keys) {
   const char prefix = part == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
-  const std::size_t keys_before = found.keys.size();
-  std::size_t obsolete_rows = 0;
-  std::size_t size_bytes = 0;
-  found.end[part] = expiry_index_position(scan.until_ms + 1);
-  const auto stop_scan_at = [&](std::string_view row) {
-    found.next_expiry_at_ms =
-        std::min(found.next_expiry_at_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row), 1));
-    if (parse_expiry_time_ms(row) <= scan.until_ms) found.end[part] = row.substr(1);
+  const std::size_t initial_key_count = expired_keys.keys.size();
+  std::size_t obsolete_row_count = 0;
+  std::size_t key_bytes = 0;
+  expired_keys.end_cursor[part] = expiry_index_position(scan.until_ms + 1);
+  const auto stop_scan_at = [&](std::string_view row_key) {
+    expired_keys.next_expiry_at_ms = std::min(
+        expired_keys.next_expiry_at_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row_key), 1));
+    if (parse_expiry_time_ms(row_key) <= scan.until_ms)
+      expired_keys.end_cursor[part] = row_key.substr(1);
     return false;
   };
-  const auto visit = [&](std::string_view row, std::string_view, std::string&) {
-    if (row.size() < kExpiryRowKeyHeaderBytes) return true;
-    const std::string value_row = expiry_to_value_row_key(row);
-    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(value_row);
+  const auto visit_index_row = [&](std::string_view row_key, std::string_view, std::string&) {
+    if (row_key.size() < kExpiryRowKeyHeaderBytes) return true;
+    const std::string value_row_key = expiry_to_value_row_key(row_key);
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(value_row_key);
     if (!key_parts) return true;
     const auto database = state.databases.find_by_storage_number(key_parts->storage_number);
     if (!database || state.is_importing_database(*database) ||
         unowned_keys.contains(
             key_unit_of(*database, static_cast<Slot>(key_parts->slot_and_hash >> 48))))
-      return ++obsolete_rows <= kMaxObsoleteRowsPerScan || stop_scan_at(row);
-    const std::size_t keys = found.keys.size() - keys_before;
-    if (parse_expiry_time_ms(row) > scan.until_ms || keys == scan.max_keys ||
-        size_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
-      return stop_scan_at(row);
-    if (keys == 0) found.begin[part] = row.substr(1);
-    size_bytes += key_parts->key.size();
-    found.keys.emplace_back(key_parts->key);
-    found.storage_numbers.push_back(key_parts->storage_number);
+      return ++obsolete_row_count <= kMaxObsoleteRowsPerScan || stop_scan_at(row_key);
+    const std::size_t keys = expired_keys.keys.size() - initial_key_count;
+    if (parse_expiry_time_ms(row_key) > scan.until_ms || keys == scan.max_keys ||
+        key_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
+      return stop_scan_at(row_key);
+    if (keys == 0) expired_keys.begin_cursor[part] = row_key.substr(1);
+    key_bytes += key_parts->key.size();
+    expired_keys.keys.emplace_back(key_parts->key);
+    expired_keys.storage_numbers.push_back(key_parts->storage_number);
     return true;
   };
   const Lookup lookup = map.scan_with_tombstone_limit(prefix + scan.start_cursor[part],
                                                       std::string(1, static_cast<char>(prefix + 1)),
-                                                      visit, stop_scan_at);
-  if (found.keys.size() == keys_before) found.begin[part] = found.end[part];
+                                                      visit_index_row, stop_scan_at);
+  if (expired_keys.keys.size() == initial_key_count)
+    expired_keys.begin_cursor[part] = expired_keys.end_cursor[part];
   return lookup;
 }
 
@@ -241,40 +243,40 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
 
 [[nodiscard]] inline ExpiredKeys find_expired_keys(const OrderedMap& map,
                                                    const ExpiryScanRequest& scan) {
-  ExpiredKeys found;
-  found.next_expiry_at_ms = Keyspace::kNeverExpires;
-  std::string storage;
+  ExpiredKeys expired_keys;
+  expired_keys.next_expiry_at_ms = Keyspace::kNeverExpires;
+  std::string row_buffer;
   MachineState state;
-  Lookup lookup = read_machine_state(map, storage, state);
+  Lookup lookup = read_machine_state(map, row_buffer, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
   for (std::size_t part = 0; part < scan.start_cursor.size(); ++part) {
     if (lookup == Lookup::kFound) {
       lookup = expiry_detail::find_expired_in_index_part(part, map, scan, state, ownership.absent,
-                                                         found);
+                                                         expired_keys);
     }
   }
-  if (lookup != Lookup::kFound) found.next_expiry_at_ms = 0;
-  return found;
+  if (lookup != Lookup::kFound) expired_keys.next_expiry_at_ms = 0;
+  return expired_keys;
 }
 
-// Returns an operation that removes expired keys. The keys in `found` may need several log entries,
-// and `entry` selects one of them, counting from 0. `number_texts` is a buffer that receives the keys'
-// database numbers. The operation's arguments point into `found` and `number_texts`.
-[[nodiscard]] inline Operation make_removal_operation(const ExpiredKeys& found,
-                                                      std::vector<std::string>& number_texts,
-                                                      std::size_t entry = 0) {
+// Returns an operation that removes expired keys. The keys in `expired_keys` may need several log entries,
+// and `entry_number` selects one of them, counting from 0. `storage_number_texts` is a buffer that receives the keys'
+// database numbers. The operation's arguments point into `expired_keys` and `storage_number_texts`.
+[[nodiscard]] inline Operation make_removal_operation(
+    const ExpiredKeys& expired_keys, std::vector<std::string>& storage_number_texts,
+    std::size_t entry_number = 0) {
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
-  number_texts.clear();
-  number_texts.reserve(ExpiryScanRequest::kKeysPerLogEntry);
-  const std::size_t end =
-      std::min(found.keys.size(), (entry + 1) * ExpiryScanRequest::kKeysPerLogEntry);
-  for (std::size_t i = entry * ExpiryScanRequest::kKeysPerLogEntry; i < end; ++i) {
+  storage_number_texts.clear();
+  storage_number_texts.reserve(ExpiryScanRequest::kKeysPerLogEntry);
+  const std::size_t end_key_index =
+      std::min(expired_keys.keys.size(), (entry_number + 1) * ExpiryScanRequest::kKeysPerLogEntry);
+  for (std::size_t i = entry_number * ExpiryScanRequest::kKeysPerLogEntry; i < end_key_index; ++i) {
     operation.arguments.push_back(
-        number_texts.emplace_back(std::to_string(found.storage_numbers[i])));
-    operation.arguments.push_back(found.keys[i]);
+        storage_number_texts.emplace_back(std::to_string(expired_keys.storage_numbers[i])));
+    operation.arguments.push_back(expired_keys.keys[i]);
   }
   return operation;
 }

@@ -34,7 +34,7 @@
 namespace seshat {
 
 // The first byte of the row keys that store function libraries.
-inline constexpr char kFunctionPrefix = '\x61';
+inline constexpr char kFunctionRowPrefix = '\x61';
 
 // The metadata of a library that was added with FUNCTION LOAD.
 struct FunctionLibrary {
@@ -52,7 +52,7 @@ struct FoundFunction {
 
 // Looks up a function by name in all libraries. Ignores case, as Redis does.
 [[nodiscard]] Lookup find_function(const OrderedMap& map, std::string_view name,
-                                   FoundFunction& function);
+                                   FoundFunction& found_function);
 
 namespace function_store_detail {
 
@@ -65,17 +65,17 @@ class LibraryListReader {
 
   // Reads a varint. On failure, marks the input as damaged and returns 0.
   [[nodiscard]] std::uint64_t read_varint() {
-    const auto taken = backup::take_varint(unread_bytes_);
-    if (!taken) mark_damaged();
-    return taken.value_or(0);
+    const auto value = backup::take_varint(unread_bytes_);
+    if (!value) mark_damaged();
+    return value.value_or(0);
   }
   // Reads a length-prefixed string.
   [[nodiscard]] std::string_view read_string() {
     const std::uint64_t size = read_varint();
     if (size > unread_bytes_.size()) mark_damaged();
-    const std::string_view taken = unread_bytes_.substr(0, size);
-    unread_bytes_.remove_prefix(taken.size());
-    return taken;
+    const std::string_view text = unread_bytes_.substr(0, size);
+    unread_bytes_.remove_prefix(text.size());
+    return text;
   }
   // Reads a function's optional description.
   [[nodiscard]] std::optional<std::string_view> read_description() {
@@ -109,10 +109,10 @@ inline void append_library(const FunctionLibrary& library, std::string& out) {
 }
 
 // Returns the key of the row that stores the library code with this SHA-1.
-inline std::string library_code_key(std::string_view sha1) {
-  return kFunctionPrefix + std::string(sha1);
+inline std::string library_code_row_key(std::string_view sha1) {
+  return kFunctionRowPrefix + std::string(sha1);
 }
-inline constexpr std::string_view kLibraryListKey{"\x61", 1};
+inline constexpr std::string_view kLibraryListRowKey{"\x61", 1};
 
 }  // namespace function_store_detail
 
@@ -121,48 +121,51 @@ inline constexpr std::string_view kLibraryListKey{"\x61", 1};
                                            std::vector<FunctionLibrary>& libraries) {
   libraries.clear();
   std::string row;
-  const Lookup lookup = map.get(function_store_detail::kLibraryListKey, row);
+  const Lookup lookup = map.get(function_store_detail::kLibraryListRowKey, row);
   if (lookup != Lookup::kFound) return lookup;
-  function_store_detail::LibraryListReader list(row);
-  while (!list.is_at_end()) {
+  function_store_detail::LibraryListReader reader(row);
+  while (!reader.is_at_end()) {
     FunctionLibrary& library = libraries.emplace_back();
-    library.name = list.read_string();
-    library.sha1 = list.read_string();
-    for (std::uint64_t count = list.read_varint(); count > 0 && !list.is_damaged(); --count) {
+    library.name = reader.read_string();
+    library.sha1 = reader.read_string();
+    for (std::uint64_t remaining_function_count = reader.read_varint();
+         remaining_function_count > 0 && !reader.is_damaged(); --remaining_function_count) {
       script::LibraryFunction& function = library.functions.emplace_back();
-      function.name = list.read_string();
-      function.flags = static_cast<std::uint32_t>(list.read_varint());
-      function.description = list.read_description();
+      function.name = reader.read_string();
+      function.flags = static_cast<std::uint32_t>(reader.read_varint());
+      function.description = reader.read_description();
     }
   }
-  return list.is_damaged() ? Lookup::kFailed : Lookup::kFound;
+  return reader.is_damaged() ? Lookup::kFailed : Lookup::kFound;
 }
 
 [[nodiscard]] inline Lookup read_library_code(const OrderedMap& map, std::string_view sha1,
                                               std::string& code) {
-  return map.get(function_store_detail::library_code_key(sha1), code);
+  return map.get(function_store_detail::library_code_row_key(sha1), code);
 }
 
 // Looks up a function by name. Searches the list of libraries without decoding it into objects,
 // which would slow down every FCALL.
-inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundFunction& found) {
+inline Lookup find_function(const OrderedMap& map, std::string_view name,
+                            FoundFunction& found_function) {
   std::string row;
-  const Lookup lookup = map.get(function_store_detail::kLibraryListKey, row);
+  const Lookup lookup = map.get(function_store_detail::kLibraryListRowKey, row);
   if (lookup != Lookup::kFound) return lookup;
-  function_store_detail::LibraryListReader list(row);
-  while (!list.is_at_end()) {
-    (void)list.read_string();
-    const std::string_view sha1 = list.read_string();
-    for (std::uint64_t count = list.read_varint(); count > 0 && !list.is_damaged(); --count) {
-      const std::string_view function = list.read_string();
-      const auto flags = static_cast<std::uint32_t>(list.read_varint());
-      (void)list.read_description();
-      if (!equals_ignoring_case(function, name)) continue;
-      found = {std::string(function), std::string(sha1), flags};
+  function_store_detail::LibraryListReader reader(row);
+  while (!reader.is_at_end()) {
+    (void)reader.read_string();
+    const std::string_view sha1 = reader.read_string();
+    for (std::uint64_t remaining_function_count = reader.read_varint();
+         remaining_function_count > 0 && !reader.is_damaged(); --remaining_function_count) {
+      const std::string_view function_name = reader.read_string();
+      const auto flags = static_cast<std::uint32_t>(reader.read_varint());
+      (void)reader.read_description();
+      if (!equals_ignoring_case(function_name, name)) continue;
+      found_function = {std::string(function_name), std::string(sha1), flags};
       return Lookup::kFound;
     }
   }
-  return list.is_damaged() ? Lookup::kFailed : Lookup::kAbsent;
+  return reader.is_damaged() ? Lookup::kFailed : Lookup::kAbsent;
 }
 
 // The function libraries, loaded so that one log entry can change them.
@@ -193,13 +196,13 @@ class FunctionStore {
   void add_library(FunctionLibrary library, std::string_view code) {
     std::erase(obsolete_code_sha1s_, library.sha1);
     added_code_by_sha1_.emplace_back(library.sha1, code);
-    const auto next =
+    const auto insert_position =
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
-    libraries_.insert(next, std::move(library));
+    libraries_.insert(insert_position, std::move(library));
   }
   // Removes a library. Returns whether it existed.
-  bool erase_library(std::string_view library) {
-    const auto found = std::ranges::find(libraries_, library, &FunctionLibrary::name);
+  bool erase_library(std::string_view library_name) {
+    const auto found = std::ranges::find(libraries_, library_name, &FunctionLibrary::name);
     if (found == libraries_.end()) return false;
     obsolete_code_sha1s_.push_back(found->sha1);
     libraries_.erase(found);
@@ -223,19 +226,19 @@ class FunctionStore {
 };
 
 inline bool FunctionStore::save() {
-  std::string list;
+  std::string encoded_list;
   for (const FunctionLibrary& library : libraries_) {
-    function_store_detail::append_library(library, list);
+    function_store_detail::append_library(library, encoded_list);
   }
-  if (list.size() > kMaxLibraryListBytes) return false;
+  if (encoded_list.size() > kMaxLibraryListBytes) return false;
   for (const std::string& sha1 : obsolete_code_sha1s_)
-    batch_.erase(function_store_detail::library_code_key(sha1));
+    batch_.erase(function_store_detail::library_code_row_key(sha1));
   for (const auto& [sha1, code] : added_code_by_sha1_)
-    batch_.put(function_store_detail::library_code_key(sha1), code);
-  if (list.empty()) {
-    batch_.erase(function_store_detail::kLibraryListKey);
+    batch_.put(function_store_detail::library_code_row_key(sha1), code);
+  if (encoded_list.empty()) {
+    batch_.erase(function_store_detail::kLibraryListRowKey);
   } else {
-    batch_.put(function_store_detail::kLibraryListKey, list);
+    batch_.put(function_store_detail::kLibraryListRowKey, encoded_list);
   }
   return true;
 }

@@ -39,10 +39,10 @@ class KeyAccessTimes {
   // is_recording().
   void record_access(std::uint32_t storage_number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    std::atomic<std::uint32_t>& last_s = access_time_bucket(storage_number, key);
-    std::uint32_t before_s = last_s.load(std::memory_order_relaxed);
-    while (before_s < now_s &&
-           !last_s.compare_exchange_weak(before_s, now_s, std::memory_order_relaxed)) {
+    std::atomic<std::uint32_t>& last_access_s = access_time_bucket(storage_number, key);
+    std::uint32_t previous_access_s = last_access_s.load(std::memory_order_relaxed);
+    while (previous_access_s < now_s && !last_access_s.compare_exchange_weak(
+                                            previous_access_s, now_s, std::memory_order_relaxed)) {
     }
   }
   // Returns a lower bound for the seconds since `key` was last used. The first call starts the
@@ -50,12 +50,13 @@ class KeyAccessTimes {
   // clock may lag by a second.
   [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t storage_number, std::string_view key) {
     std::call_once(start_recording_once_, [this] { start_recording(); });
-    const std::uint32_t last_s =
+    const std::uint32_t last_access_s =
         std::max(recording_started_at_s_,
                  access_time_bucket(storage_number, key).load(std::memory_order_relaxed));
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     constexpr std::uint32_t kClockSlackSeconds = 2;
-    return now_s > last_s + kClockSlackSeconds ? now_s - last_s - kClockSlackSeconds : 0;
+    return now_s > last_access_s + kClockSlackSeconds ? now_s - last_access_s - kClockSlackSeconds
+                                                      : 0;
   }
 
  private:

@@ -67,10 +67,10 @@ struct CommandEventNames {
 };
 
 // Returns the event names of a command that removes elements from a collection.
-constexpr CommandEventNames element_removal_event_names(std::string_view name,
+constexpr CommandEventNames element_removal_event_names(std::string_view command,
                                                         KeyEventClass event_class,
                                                         std::string_view write_event) {
-  return {name, event_class, write_event, {}, "del", {}, {}, true};
+  return {command, event_class, write_event, {}, "del", {}, {}, true};
 }
 
 // The event names of each command. A name that depends on the arguments or on the data is empty
@@ -218,15 +218,15 @@ class KeyEventCollector {
   // name and must stay valid until the next command begins.
   void begin_command(std::span<const std::string_view> args);
 
-  void set_write_event_names(std::string_view first, std::string_view second) {
-    event_names_.write_event = first;
-    event_names_.second_write_event = second;
+  void set_write_event_names(std::string_view write_event, std::string_view second_write_event) {
+    event_names_.write_event = write_event;
+    event_names_.second_write_event = second_write_event;
   }
   // How a write affects a key's expiry time.
   enum class ExpiryChange : std::uint8_t { kNoExpiry, kSameTime, kNewTime };
-  // Records the events for a write to `key`. `is_new` means that the key did not exist before.
-  void on_key_written(std::uint32_t database, std::string_view key, bool is_new,
-                      ExpiryChange expiry);
+  // Records the events for a write to `key`. `is_new_key` means that the key did not exist before.
+  void on_key_written(std::uint32_t database, std::string_view key, bool is_new_key,
+                      ExpiryChange expiry_change);
   void on_key_removed(std::uint32_t database, std::string_view key);
   void on_key_expired(std::uint32_t database, std::string_view key) {
     add_if_enabled(kExpiredEvents, "expired", database, key);
@@ -240,10 +240,10 @@ class KeyEventCollector {
                        KeyEvent::Kind::kChange, preceding_message_id_});
   }
   // Records a message that a script has published.
-  void on_message_published(bool is_sharded, std::string_view channel, std::string_view text) {
+  void on_message_published(bool is_sharded, std::string_view channel, std::string_view message) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
     events_.push_back(
-        {entry_index_, std::string(channel), std::string(text), 0, kind, preceding_message_id_});
+        {entry_index_, std::string(channel), std::string(message), 0, kind, preceding_message_id_});
     has_published_message_ = true;
   }
   // Returns whether the current log entry has published a message.
@@ -315,14 +315,15 @@ inline void KeyEventCollector::begin_command(std::span<const std::string_view> a
 
 namespace key_event_detail {
 
-// Returns the argument after the keys of a command like LMPOP, or "" if there is none. args[at] is
+// Returns the argument after the keys of a command like LMPOP, or "" if there is none. args[numkeys_index] is
 // the number of keys.
 inline std::string_view argument_after_keys(std::span<const std::string_view> args,
-                                            std::size_t at) {
-  std::size_t keys = 0;
-  const std::string_view count = args[at];
-  std::from_chars(count.data(), count.data() + count.size(), keys);
-  return keys < args.size() - at - 1 ? args[at + 1 + keys] : std::string_view();
+                                            std::size_t numkeys_index) {
+  std::size_t key_count = 0;
+  const std::string_view numkeys_text = args[numkeys_index];
+  std::from_chars(numkeys_text.data(), numkeys_text.data() + numkeys_text.size(), key_count);
+  return key_count < args.size() - numkeys_index - 1 ? args[numkeys_index + 1 + key_count]
+                                                     : std::string_view();
 }
 
 // Returns whether a ZADD command has the INCR option.
@@ -374,24 +375,26 @@ inline void KeyEventCollector::set_element_move_event_names(Args args,
 // checked, so the arguments may be invalid. That is harmless, because an invalid command causes no
 // events.
 inline void KeyEventCollector::set_event_names_from_args(Args args) {
-  const auto is = [&](std::string_view name) { return event_names_.command == name; };
+  const auto is_command = [&](std::string_view name) { return event_names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };
-  if (is("lmove") || is("blmove")) {
+  if (is_command("lmove") || is_command("blmove")) {
     set_element_move_event_names(args, is_left(args[3]) ? "lpop" : "rpop",
                                  is_left(args[4]) ? "lpush" : "rpush");
-  } else if (is("rpoplpush") || is("brpoplpush")) {
+  } else if (is_command("rpoplpush") || is_command("brpoplpush")) {
     set_element_move_event_names(args, "rpop", "lpush");
-  } else if (is("smove")) {
+  } else if (is_command("smove")) {
     set_element_move_event_names(args, "srem", "sadd");
-  } else if (is("lmpop") || is("blmpop")) {
-    const std::string_view end = key_event_detail::argument_after_keys(args, is("lmpop") ? 1 : 2);
-    event_names_.write_event = is_left(end) ? "lpop" : "rpop";
-  } else if (is("zmpop") || is("bzmpop")) {
-    const std::string_view end = key_event_detail::argument_after_keys(args, is("zmpop") ? 1 : 2);
-    event_names_.write_event = equals_ignoring_case(end, "min") ? "zpopmin" : "zpopmax";
-  } else if (is("zadd")) {
+  } else if (is_command("lmpop") || is_command("blmpop")) {
+    const std::string_view pop_side =
+        key_event_detail::argument_after_keys(args, is_command("lmpop") ? 1 : 2);
+    event_names_.write_event = is_left(pop_side) ? "lpop" : "rpop";
+  } else if (is_command("zmpop") || is_command("bzmpop")) {
+    const std::string_view pop_side =
+        key_event_detail::argument_after_keys(args, is_command("zmpop") ? 1 : 2);
+    event_names_.write_event = equals_ignoring_case(pop_side, "min") ? "zpopmin" : "zpopmax";
+  } else if (is_command("zadd")) {
     event_names_.write_event = key_event_detail::has_incr_option(args) ? "zincr" : "zadd";
-  } else if (is("xgroup")) {
+  } else if (is_command("xgroup")) {
     event_names_.write_event = key_event_detail::xgroup_event_name(args[1]);
   }
 }
@@ -399,35 +402,35 @@ inline void KeyEventCollector::set_event_names_from_args(Args args) {
 // ---- Events -------------------------------------------------------------------------------------
 
 inline void KeyEventCollector::on_key_written(std::uint32_t database, std::string_view key,
-                                              bool is_new, ExpiryChange expiry) {
-  const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
-  const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;
-  if (is_new || key_event_detail::is_key_replacing_event(names.write_event)) {
+                                              bool is_new_key, ExpiryChange expiry_change) {
+  const bool is_source_key = !source_key_event_names_.command.empty() && key == source_key_;
+  const CommandEventNames& names = is_source_key ? source_key_event_names_ : event_names_;
+  if (is_new_key || key_event_detail::is_key_replacing_event(names.write_event)) {
     add_if_enabled(kNewKeyEvents, "new", database, key);
   }
   add_if_enabled(names.event_class, names.write_event, database, key);
   add_if_enabled(names.event_class, names.second_write_event, database, key);
-  if (expiry == ExpiryChange::kNewTime)
+  if (expiry_change == ExpiryChange::kNewTime)
     add_if_enabled(kGenericEvents, names.expire_event, database, key);
-  if (expiry == ExpiryChange::kNoExpiry)
+  if (expiry_change == ExpiryChange::kNoExpiry)
     add_if_enabled(kGenericEvents, names.persist_event, database, key);
 }
 
 // Records the events for the removal of `key`. For MOVE, also swaps the last two events: Seshat
 // writes the new key before it removes the old one, but Redis sends "move_from" before "move_to".
 inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::string_view key) {
-  const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
-  const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;
+  const bool is_source_key = !source_key_event_names_.command.empty() && key == source_key_;
+  const CommandEventNames& names = is_source_key ? source_key_event_names_ : event_names_;
   if (names.removes_elements) {
     add_if_enabled(names.event_class, names.write_event, database, key);
     add_if_enabled(names.event_class, names.second_write_event, database, key);
   }
   add_if_enabled(kGenericEvents, names.removal_event, database, key);
-  const std::size_t count = events_.size();
-  const bool is_out_of_order = count > 1 && events_[count - 1].name == "move_from" &&
-                               events_[count - 2].name == "move_to" &&
-                               events_[count - 2].index == entry_index_;
-  if (is_out_of_order) std::swap(events_[count - 1], events_[count - 2]);
+  const std::size_t event_count = events_.size();
+  const bool is_out_of_order = event_count > 1 && events_[event_count - 1].name == "move_from" &&
+                               events_[event_count - 2].name == "move_to" &&
+                               events_[event_count - 2].index == entry_index_;
+  if (is_out_of_order) std::swap(events_[event_count - 1], events_[event_count - 2]);
 }
 
 }  // namespace seshat

@@ -54,16 +54,16 @@ inline constexpr std::string_view kSortPatternsError =
 }
 
 [[nodiscard]] inline bool has_db_option(Args args) {
-  const auto is_option = [](std::string_view word) { return equals_ignoring_case(word, "db"); };
-  return std::ranges::any_of(args.subspan(3), is_option);
+  const auto is_db_option = [](std::string_view word) { return equals_ignoring_case(word, "db"); };
+  return std::ranges::any_of(args.subspan(3), is_db_option);
 }
 
 // Returns whether SORT looks up other keys through a BY or GET pattern.
 [[nodiscard]] inline bool has_sort_patterns(Args args) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
-    const bool looks_up =
+    const bool is_by_or_get =
         equals_ignoring_case(args[i], "by") || equals_ignoring_case(args[i], "get");
-    if (looks_up && args[i + 1].find('*') != std::string_view::npos) return true;
+    if (is_by_or_get && args[i + 1].find('*') != std::string_view::npos) return true;
   }
   return false;
 }
@@ -98,8 +98,9 @@ inline constexpr std::string_view kSortPatternsError =
                                                               const Command& command, Args args) {
   using Kind = KeyScope::Kind;
   if (scope.kind == Kind::kAll || !command.accesses_keys()) return {};
-  const std::string_view why = find_cross_shard_error(command, args, scope.kind == Kind::kDatabase);
-  if (!why.empty() || scope.kind == Kind::kDatabase) return why;
+  const std::string_view error =
+      find_cross_shard_error(command, args, scope.kind == Kind::kDatabase);
+  if (!error.empty() || scope.kind == Kind::kDatabase) return error;
   return scope.kind == Kind::kSlot && are_keys_in_slot(command, args, scope.slot)
              ? ""
              : kUndeclaredSlotError;

@@ -51,11 +51,11 @@ namespace seshat {
 // the entry's last few scripts is free too, because every replica still has those scripts cached.
 class ScriptCompileTracker {
  public:
-  // Records that the log entry runs the script `id`. Returns whether compiling the script counts
+  // Records that the log entry runs the script `script_id`. Returns whether compiling the script counts
   // against the entry's work limit.
-  [[nodiscard]] bool record_script_run(std::uint64_t id) {
-    if (std::ranges::find(recent_script_ids_, id) != recent_script_ids_.end()) return false;
-    recent_script_ids_[compilation_count_ % recent_script_ids_.size()] = id;
+  [[nodiscard]] bool record_script_run(std::uint64_t script_id) {
+    if (std::ranges::find(recent_script_ids_, script_id) != recent_script_ids_.end()) return false;
+    recent_script_ids_[compilation_count_ % recent_script_ids_.size()] = script_id;
     return compilation_count_++ > 0;
   }
 
@@ -103,20 +103,20 @@ class Keyspace {
 
     static constexpr std::size_t kMaxRetainedCapacityBytes = 65'536;
     void free_large_buffers() {
-      for (std::string* text : {&key, &row_key, &encoded_row, &expiry_key, &value_buffer}) {
-        if (text->capacity() > kMaxRetainedCapacityBytes) std::string().swap(*text);
+      for (std::string* buffer : {&key, &row_key, &encoded_row, &expiry_key, &value_buffer}) {
+        if (buffer->capacity() > kMaxRetainedCapacityBytes) std::string().swap(*buffer);
       }
     }
   };
 
-  // Creates the view through which the log entry `index` reads and changes keys. `state.time_ms`
+  // Creates the view through which the log entry `entry_index` reads and changes keys. `state.time_ms`
   // must already include the entry's timestamp.
-  Keyspace(Batch& batch, MachineState& state, Index index, ScratchBuffers& scratch,
+  Keyspace(Batch& batch, MachineState& state, Index entry_index, ScratchBuffers& scratch,
            const Budget& budget = {Budget::kUnlimited})
       : unbudgeted_rows_(batch),
         rows_(unbudgeted_rows_, budget),
         machine_state_(state),
-        entry_index_(index),
+        entry_index_(entry_index),
         loaded_key_(scratch.key),
         loaded_row_key_(scratch.row_key),
         loaded_row_(scratch.encoded_row),
@@ -142,11 +142,12 @@ class Keyspace {
   // Marks this log entry as part of an import (kv/commands/import.hpp). No key expires while the
   // entry is applied. `database` is the only database that the import changes, or nullopt if it may
   // change any.
-  void begin_import_batch(bool is_last, std::optional<std::uint32_t> database) {
+  void begin_import_batch(bool is_last_batch, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
-    machine_state_.is_importing = !is_last;
-    machine_state_.imported_database = database && !is_last ? *database + 1 : 0;
-    if (is_last) schedule_expiry_scan(0);  // find expired keys that were skipped during the import
+    machine_state_.is_importing = !is_last_batch;
+    machine_state_.imported_database = database && !is_last_batch ? *database + 1 : 0;
+    if (is_last_batch)
+      schedule_expiry_scan(0);  // find expired keys that were skipped during the import
   }
   // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> database_being_imported() const {
@@ -185,7 +186,7 @@ class Keyspace {
   void select(std::uint32_t database);
   // Selects a database by its storage number. That number is part of the database's row
   // keys, and changes with each flush. Returns false if no database has this number any more.
-  [[nodiscard]] bool select_by_storage_number(std::uint32_t number);
+  [[nodiscard]] bool select_by_storage_number(std::uint32_t storage_number);
   [[nodiscard]] std::uint32_t selected_database() const { return selected_database_; }
   // Returns the number that identifies the selected database in row keys.
   [[nodiscard]] std::uint32_t database_storage_number() const { return database_storage_number_; }
@@ -197,7 +198,7 @@ class Keyspace {
   void flush();
   void flush_all();
   // Exchanges the keys of two databases, in constant time.
-  void swap_databases(std::uint32_t first, std::uint32_t second);
+  void swap_databases(std::uint32_t first_database, std::uint32_t second_database);
 
   // ---- Keys of the selected database
   // Returns the value of `key`, or null if the key is absent or has expired. The result is valid
@@ -219,8 +220,8 @@ class Keyspace {
   }
   // Removes `key` and returns whether it existed. The rows of an expired key are removed, too.
   bool erase(std::string_view key) { return erase(key, PageHandling::kDrop); }
-  // Renames a key, keeping its value and expiry time. Returns false if the key `from` is absent.
-  bool rename(std::string_view from, std::string_view to);
+  // Renames a key, keeping its value and expiry time. Returns false if the key `source_key` is absent.
+  bool rename(std::string_view source_key, std::string_view destination_key);
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
   // Removes some expired fields of a hash. Returns false if the hash has none. During an import,
@@ -242,18 +243,18 @@ class Keyspace {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kWriteToCopyCostRatio : 0);
   }
-  // Returns how much memory this log entry may use. `reply_bytes` is the size limit for the entry's
-  // replies, and `memory_bytes` is the configured memory limit for one write.
-  [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
-                                                 std::uint64_t memory_bytes) const {
+  // Returns how much memory this log entry may use. `max_reply_bytes` is the size limit for the entry's
+  // replies, and `max_memory_bytes` is the configured memory limit for one write.
+  [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t max_reply_bytes,
+                                                 std::uint64_t max_memory_bytes) const {
     if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().must_finish_quickly)
-      return reply_bytes;
-    return std::max(reply_bytes, memory_bytes);
+      return max_reply_bytes;
+    return std::max(max_reply_bytes, max_memory_bytes);
   }
   void add_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
   void add_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
-  void raise_written_bytes_to(std::uint64_t total) {
-    add_written_bytes(total - std::min(total, written_bytes()));
+  void raise_written_bytes_to(std::uint64_t total_bytes) {
+    add_written_bytes(total_bytes - std::min(total_bytes, written_bytes()));
   }
   // Returns a hash of everything that the log entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return unbudgeted_rows_.changes_hash(); }
@@ -280,11 +281,11 @@ class Keyspace {
   // then can't collide with the ids of collections that were moved here from another shard.
   void set_collection_id_prefix(std::uint64_t prefix) { collection_id_prefix_ = prefix; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
-  void seed_random_from(Index entry) { random_seed_ = entry.value; }
-  // Makes sure that the scan for expired keys finds keys that expire at `at_ms` or later, even if
+  void seed_random_from(Index entry_index) { random_seed_ = entry_index.value; }
+  // Makes sure that the scan for expired keys finds keys that expire at `expires_at_ms` or later, even if
   // the scan has already passed that time (kv/expiry.hpp).
-  void schedule_expiry_scan(std::uint64_t at_ms) {
-    earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
+  void schedule_expiry_scan(std::uint64_t expires_at_ms) {
+    earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, expires_at_ms);
     ++new_expiry_count_;
   }
   // Leaves the removal of an expired key to a later scan. The key's expiry time does not change.
@@ -305,18 +306,18 @@ class Keyspace {
     machine_state_.databases[selected_database_] = {machine_state_.next_database_number++, 0, 0};
     select(selected_database_);
   }
-  // Adds `change` to the total key count and to the selected database's key count. Database 0
+  // Adds `delta` to the total key count and to the selected database's key count. Database 0
   // stores no count: its count is the total minus all other databases.
-  void adjust_key_count(std::int64_t change) {
-    machine_state_.key_count += static_cast<std::uint64_t>(change);
+  void adjust_key_count(std::int64_t delta) {
+    machine_state_.key_count += static_cast<std::uint64_t>(delta);
     if (selected_database_ == 0) return;
-    machine_state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(change);
+    machine_state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(delta);
   }
-  void adjust_expiring_key_count(std::int64_t change) {
-    machine_state_.expiring_count += static_cast<std::uint64_t>(change);
+  void adjust_expiring_key_count(std::int64_t delta) {
+    machine_state_.expiring_count += static_cast<std::uint64_t>(delta);
     if (selected_database_ == 0) return;
     machine_state_.databases[selected_database_].expiring_count +=
-        static_cast<std::uint64_t>(change);
+        static_cast<std::uint64_t>(delta);
   }
 
   // ---- For scripts
@@ -339,7 +340,7 @@ class Keyspace {
 
   // ---- For subscribers (kv/key_events.hpp)
   // Sets where to report keyspace events and the messages that scripts publish.
-  void attach_observer(KeyEventCollector& events) { key_event_collector_ = &events; }
+  void attach_observer(KeyEventCollector& collector) { key_event_collector_ = &collector; }
   [[nodiscard]] bool are_key_events_on() const {
     return key_event_collector_ != nullptr && key_event_collector_->are_notifications_on();
   }
@@ -350,17 +351,19 @@ class Keyspace {
   }
   // Sets the event names of a command whose events depend on the data. Call it before put() or
   // erase().
-  void set_write_event_names(std::string_view first, std::string_view second = {}) {
-    if (are_key_events_on()) key_event_collector_->set_write_event_names(first, second);
+  void set_write_event_names(std::string_view write_event,
+                             std::string_view second_write_event = {}) {
+    if (are_key_events_on())
+      key_event_collector_->set_write_event_names(write_event, second_write_event);
   }
   // Reports an extra keyspace event. Call it after put() or erase(), which report their own events.
-  void add_key_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
+  void add_key_event(KeyEventClass event_class, std::string_view event_name, std::string_view key) {
     if (are_key_events_on())
-      key_event_collector_->add_if_enabled(event_class, name, selected_database_, key);
+      key_event_collector_->add_if_enabled(event_class, event_name, selected_database_, key);
   }
   // Publishes a message for a script. After applying this entry, each node delivers the message to
   // its own subscribers.
-  void publish(bool is_sharded, std::string_view channel, std::string_view text);
+  void publish(bool is_sharded, std::string_view channel, std::string_view message);
 
   // Records that a read has failed. The changes of this log entry must then be discarded.
   void mark_read_failed() { has_read_failed_ = true; }
@@ -375,19 +378,19 @@ class Keyspace {
   [[nodiscard]] bool is_loaded_key_expired() const {
     return loaded_row_exists_ && has_expired(loaded_value_, expiry_cutoff_ms());
   }
-  // Updates the expiry index and the count of expiring keys for a change to the loaded key. `next`
+  // Updates the expiry index and the count of expiring keys for a change to the loaded key. `new_value`
   // is the key's new value, or null if the key is being removed.
-  void update_expiry_index(const StoredValue* next);
+  void update_expiry_index(const StoredValue* new_value);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
   void add_expiry_events();
   // Records the keyspace notifications for a write to the loaded key.
   void add_write_events(std::optional<std::uint64_t> expires_at_ms);
   // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
-  bool erase(std::string_view key, PageHandling pages);
-  // Schedules the loaded key's old pages for deletion. Keeps them if the new value, `next`, still
+  bool erase(std::string_view key, PageHandling page_handling);
+  // Schedules the loaded key's old pages for deletion. Keeps them if the new value, `new_value`, still
   // uses them.
-  void mark_old_pages_as_garbage(const StoredValue& next);
+  void mark_old_pages_as_garbage(const StoredValue& new_value);
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
@@ -467,7 +470,7 @@ struct WatchToken {
 // Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `storage_number`
 // is the database's storage number. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
-                                      const ExpiryCheckTimes& times, WatchToken& token,
+                                      const ExpiryCheckTimes& expiry_check_times, WatchToken& token,
                                       std::uint32_t storage_number = 0);
 
 // =================================================================================================
@@ -475,7 +478,7 @@ struct WatchToken {
 // =================================================================================================
 
 inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
-                               const ExpiryCheckTimes& times, WatchToken& token,
+                               const ExpiryCheckTimes& expiry_check_times, WatchToken& token,
                                std::uint32_t storage_number) {
   std::string row_buffer;
   StoredValue value;
@@ -490,7 +493,7 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
   if (lookup == Lookup::kFound) {
     token.mod_index = value.mod_index;
-    lookup = check_expiry(value, times);
+    lookup = check_expiry(value, expiry_check_times);
     if (lookup == Lookup::kExpiryPending) return lookup;
     token.is_present = lookup == Lookup::kFound;
   }
@@ -515,7 +518,7 @@ inline void Keyspace::load_key(std::string_view key) {
   if (!loaded_row_exists_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
   const bool was_written_by_entry = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
   (void)rows_.try_charge_work(
-      (was_written_by_entry ? kWorkPerLookup : unchanged_row_read_cost(lookup)) +
+      (was_written_by_entry ? kWorkPerLookup : unchanged_row_read_work(lookup)) +
       kWorkPerKeyByte * key.size());
   if (loaded_row_exists_) {
     add_copied_bytes(loaded_value_.data.size());
@@ -533,30 +536,30 @@ inline const StoredValue* Keyspace::get(std::string_view key) {
 inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64_t needed_bytes) {
   const StoredValue* value = get(key);
   if (value == nullptr || value->type != ValueType::kPagedString) return value;
-  collections::String text(rows_, value->data, true);
+  collections::String paged_string(rows_, value->data, true);
   assembled_paged_string_ = *value;
   assembled_paged_string_->type = ValueType::kString;
-  assembled_paged_string_->data = value_buffer_ = text.read_prefix(needed_bytes);
-  has_read_failed_ = has_read_failed_ || text.read_status() != Lookup::kFound;
+  assembled_paged_string_->data = value_buffer_ = paged_string.read_prefix(needed_bytes);
+  has_read_failed_ = has_read_failed_ || paged_string.read_status() != Lookup::kFound;
   return &*assembled_paged_string_;
 }
 
-inline void Keyspace::update_expiry_index(const StoredValue* next) {
+inline void Keyspace::update_expiry_index(const StoredValue* new_value) {
   if (loaded_row_exists_ && loaded_value_.expires_at_ms) adjust_expiring_key_count(-1);
-  if (next != nullptr && next->expires_at_ms) adjust_expiring_key_count(1);
-  const std::uint64_t before_ms = loaded_row_exists_ ? expiry_index_time_ms(loaded_value_) : 0;
-  const std::uint64_t next_ms = next != nullptr ? expiry_index_time_ms(*next) : 0;
-  if (before_ms == next_ms) return;
-  if (before_ms != 0) {
-    build_expiry_row_key(before_ms, loaded_row_key_, expiry_key_buffer_);
+  if (new_value != nullptr && new_value->expires_at_ms) adjust_expiring_key_count(1);
+  const std::uint64_t old_expiry_ms = loaded_row_exists_ ? expiry_index_time_ms(loaded_value_) : 0;
+  const std::uint64_t new_expiry_ms = new_value != nullptr ? expiry_index_time_ms(*new_value) : 0;
+  if (old_expiry_ms == new_expiry_ms) return;
+  if (old_expiry_ms != 0) {
+    build_expiry_row_key(old_expiry_ms, loaded_row_key_, expiry_key_buffer_);
     unbudgeted_rows_.erase(expiry_key_buffer_);
   }
-  if (next_ms == 0) return;
-  build_expiry_row_key(next_ms, loaded_row_key_, expiry_key_buffer_);
+  if (new_expiry_ms == 0) return;
+  build_expiry_row_key(new_expiry_ms, loaded_row_key_, expiry_key_buffer_);
   unbudgeted_rows_.put(expiry_key_buffer_, {});
   rows_.charge_row_overhead(expiry_key_buffer_);
   (void)rows_.try_charge_work(kWorkPerChangedRow);
-  schedule_expiry_scan(next_ms);
+  schedule_expiry_scan(new_expiry_ms);
 }
 
 inline void Keyspace::add_expiry_events() {
@@ -579,17 +582,17 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   if (are_key_events_on()) add_write_events(expires_at_ms);
   if (changed_keys_ != nullptr) changed_keys_->add(key, entry_index_);
   if (ready_key_reports_ != nullptr) report_to_blocked_clients(type, data);
-  StoredValue next;
-  next.type = type;
-  next.data = data;
-  next.written_at_ms = machine_state_.time_ms;
-  next.expires_at_ms = expires_at_ms;
-  next.mod_index = entry_index_;
-  mark_old_pages_as_garbage(next);
-  codec::encode(next, value_buffer_);
+  StoredValue new_value;
+  new_value.type = type;
+  new_value.data = data;
+  new_value.written_at_ms = machine_state_.time_ms;
+  new_value.expires_at_ms = expires_at_ms;
+  new_value.mod_index = entry_index_;
+  mark_old_pages_as_garbage(new_value);
+  codec::encode(new_value, value_buffer_);
   if (!loaded_row_exists_) adjust_key_count(1);
-  if (has_expiry(next) || (loaded_row_exists_ && has_expiry(loaded_value_)))
-    update_expiry_index(&next);
+  if (has_expiry(new_value) || (loaded_row_exists_ && has_expiry(loaded_value_)))
+    update_expiry_index(&new_value);
   unbudgeted_rows_.put(loaded_row_key_, value_buffer_);
   rows_.charge_row_overhead(key);
   (void)rows_.try_charge_work(kWorkPerChangedRow);
@@ -602,29 +605,30 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
 
 // Records the keyspace events for a write to the loaded key. Call it before the value changes.
 inline void Keyspace::add_write_events(std::optional<std::uint64_t> expires_at_ms) {
-  using Expiry = KeyEventCollector::ExpiryChange;
+  using ExpiryChange = KeyEventCollector::ExpiryChange;
   const bool existed = loaded_row_exists_ && !is_loaded_key_expired();
   if (loaded_row_exists_ && !existed) add_expiry_events();
   const bool has_same_expiry = existed && loaded_value_.expires_at_ms == expires_at_ms;
-  const Expiry expiry = has_same_expiry ? Expiry::kSameTime : Expiry::kNewTime;
+  const ExpiryChange expiry_change =
+      has_same_expiry ? ExpiryChange::kSameTime : ExpiryChange::kNewTime;
   key_event_collector_->on_key_written(selected_database_, loaded_key_, !existed,
-                                       expires_at_ms ? expiry : Expiry::kNoExpiry);
+                                       expires_at_ms ? expiry_change : ExpiryChange::kNoExpiry);
 }
 
-inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
-  add_written_bytes(channel.size() + text.size());
+inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view message) {
+  add_written_bytes(channel.size() + message.size());
   rows_.charge_row_overhead({});
   (void)rows_.try_charge_work(kWorkPerChangedRow);
   if (key_event_collector_ != nullptr)
-    key_event_collector_->on_message_published(is_sharded, channel, text);
+    key_event_collector_->on_message_published(is_sharded, channel, message);
 }
 
-inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
+inline bool Keyspace::erase(std::string_view key, PageHandling page_handling) {
   load_key(key);
   if (!loaded_row_exists_) return false;
   if (changed_keys_ != nullptr) changed_keys_->add(key, entry_index_);
   if (ready_key_reports_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
-  if (pages == PageHandling::kDrop) mark_old_pages_as_garbage({});
+  if (page_handling == PageHandling::kDrop) mark_old_pages_as_garbage({});
   const bool existed = !is_loaded_key_expired();
   if (are_key_events_on()) {
     existed ? key_event_collector_->on_key_removed(selected_database_, key) : add_expiry_events();
@@ -660,27 +664,27 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
   collections::Hash hash(rows_, value->data, expiry_cutoff_ms(),
                          [&] { return new_collection_id(key); });
   hash.remove_some_expired_fields();
-  const std::string data = hash.encoded();
+  const std::string encoded_hash = hash.encoded();
   has_read_failed_ = has_read_failed_ || hash.failed();
   if (has_read_failed_) return false;
-  put(key, data, value->expires_at_ms, ValueType::kHash);
+  put(key, encoded_hash, value->expires_at_ms, ValueType::kHash);
   add_key_event(kHashEvents, "hexpired", key);
   return true;
 }
 
-inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& next) {
+inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& new_value) {
   if (!loaded_row_exists_ || loaded_value_.type == ValueType::kString) return;
-  const auto drop_if_replaced = [this](std::string_view before, std::string_view after) {
-    const auto header = collections::decode_tree_header(before);
-    if (!header) return;
-    const auto next_header = collections::decode_tree_header(after);
-    if (!next_header || next_header->id != header->id)
-      collections::mark_pages_as_garbage(unbudgeted_rows_, header->id);
+  const auto drop_if_replaced = [this](std::string_view old_data, std::string_view new_data) {
+    const auto old_header = collections::decode_tree_header(old_data);
+    if (!old_header) return;
+    const auto new_header = collections::decode_tree_header(new_data);
+    if (!new_header || new_header->id != old_header->id)
+      collections::mark_pages_as_garbage(unbudgeted_rows_, old_header->id);
   };
-  drop_if_replaced(loaded_value_.data, next.type == ValueType::kString ? "" : next.data);
+  drop_if_replaced(loaded_value_.data, new_value.type == ValueType::kString ? "" : new_value.data);
   if (has_field_expiry_times(loaded_value_))
     drop_if_replaced(field_expiry_times(loaded_value_).sorted_set,
-                     field_expiry_times(next).sorted_set);
+                     field_expiry_times(new_value).sorted_set);
 }
 
 // Reports how many of the clients that are blocked on the loaded key should be woken. Removing a
@@ -725,15 +729,15 @@ inline std::uint64_t Keyspace::next_random() {
 
 // Renames a key by moving only its main row. The pages of a large collection are not moved, even if
 // the new name hashes to another slot.
-inline bool Keyspace::rename(std::string_view from, std::string_view to) {
-  const StoredValue* value = get(from);
+inline bool Keyspace::rename(std::string_view source_key, std::string_view destination_key) {
+  const StoredValue* value = get(source_key);
   if (value == nullptr) return false;
   if (key_access_observer_ != nullptr) key_access_observer_->on_rename(*value);
   const std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   const ValueType type = value->type;
-  (void)erase(from, PageHandling::kKeep);
-  put(to, data, expires_at_ms, type);
+  (void)erase(source_key, PageHandling::kKeep);
+  put(destination_key, data, expires_at_ms, type);
   return true;
 }
 
@@ -741,13 +745,14 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
 
 inline void Keyspace::select(std::uint32_t database) {
   selected_database_ = database;
-  const std::uint32_t number = machine_state_.databases.storage_number(database);
-  if (std::exchange(database_storage_number_, number) != number) is_key_loaded_ = false;
+  const std::uint32_t storage_number = machine_state_.databases.storage_number(database);
+  if (std::exchange(database_storage_number_, storage_number) != storage_number)
+    is_key_loaded_ = false;
 }
 
-inline bool Keyspace::select_by_storage_number(std::uint32_t number) {
+inline bool Keyspace::select_by_storage_number(std::uint32_t storage_number) {
   const std::optional<std::uint32_t> database =
-      machine_state_.databases.find_by_storage_number(number);
+      machine_state_.databases.find_by_storage_number(storage_number);
   if (database) select(*database);
   return database.has_value();
 }
@@ -757,35 +762,35 @@ inline bool Keyspace::select_by_storage_number(std::uint32_t number) {
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
   if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
-  const DatabaseState counts = database_state_of(machine_state_, selected_database_);
-  if (counts.key_count == 0) return;
-  machine_state_.key_count -= counts.key_count;
-  machine_state_.expiring_count -= counts.expiring_count;
+  const DatabaseState database_state = database_state_of(machine_state_, selected_database_);
+  if (database_state.key_count == 0) return;
+  machine_state_.key_count -= database_state.key_count;
+  machine_state_.expiring_count -= database_state.expiring_count;
   if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
   assign_new_storage_number();
 }
 
 inline void Keyspace::flush_all() {
-  const std::uint32_t selected = selected_database_;
+  const std::uint32_t original_database = selected_database_;
   DatabaseStates(machine_state_.databases)
       .for_each([this](std::uint32_t database, const DatabaseState&) {
         select(database);
         flush();
       });
-  select(selected);
+  select(original_database);
 }
 
-inline void Keyspace::swap_databases(std::uint32_t first, std::uint32_t second) {
-  DatabaseState first_counts = database_state_of(machine_state_, first);
-  DatabaseState second_counts = database_state_of(machine_state_, second);
+inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t second_database) {
+  DatabaseState first_state = database_state_of(machine_state_, first_database);
+  DatabaseState second_state = database_state_of(machine_state_, second_database);
   // Database 0 stores no key counts, because they are derived from the totals.
-  if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
-  if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
+  if (first_database == 0) second_state.key_count = second_state.expiring_count = 0;
+  if (second_database == 0) first_state.key_count = first_state.expiring_count = 0;
   report_all_keys_changed();
   record_key_creation();  // WATCH must treat the swapped keys as newly created
   machine_state_.creation_before_flush = machine_state_.last_creation;
-  machine_state_.databases[first] = second_counts;
-  machine_state_.databases[second] = first_counts;
+  machine_state_.databases[first_database] = second_state;
+  machine_state_.databases[second_database] = first_state;
   select(selected_database_);
 }
 

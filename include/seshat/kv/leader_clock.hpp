@@ -31,9 +31,9 @@ class LeaderClock {
       : wall_clock_(std::move(wall_clock)) {}
 
   // Returns the timestamp for a new entry of `term`. `monotonic_ms` is the time of a monotonic
-  // clock, and `applied_ms` is the highest timestamp that was applied.
+  // clock, and `applied_time_ms` is the highest timestamp that was applied.
   [[nodiscard]] std::uint64_t next_timestamp_ms(raft::Term term, std::uint64_t monotonic_ms,
-                                                std::uint64_t applied_ms) {
+                                                std::uint64_t applied_time_ms) {
     const bool is_new_term = term != last_timestamp_term_ || last_timestamp_ms_ == 0;
     if (is_new_term) last_timestamp_ms_ = std::max(last_timestamp_ms_, wall_clock_());
     if (!is_new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
@@ -41,7 +41,7 @@ class LeaderClock {
     last_monotonic_ms_ = monotonic_ms;
     // Never go below the highest applied timestamp. It may come from an earlier leader whose clock
     // was ahead.
-    last_timestamp_ms_ = std::max(last_timestamp_ms_, applied_ms);
+    last_timestamp_ms_ = std::max(last_timestamp_ms_, applied_time_ms);
     return last_timestamp_ms_;
   }
 

@@ -90,7 +90,7 @@ struct CommandBatch {
 [[nodiscard]] inline std::optional<CommandBatch> decode_command_batch(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
-  const auto source = in.take_arguments(1);
+  const auto source_table_args = in.take_arguments(1);
   CommandBatch batch;
   batch.batch_number = in.take_number();
   while (!in.failed() && !in.at_end()) {
@@ -100,7 +100,7 @@ struct CommandBatch {
     row.args = in.take_arguments(in.take_number());
   }
   if (in.failed()) return std::nullopt;
-  batch.source_table = source[0];
+  batch.source_table = source_table_args[0];
   return batch;
 }
 
@@ -108,44 +108,45 @@ struct CommandBatch {
 // keeps the errors of the latest batch of commands.
 class DeliveryProgress {
  public:
-  // Decodes the result of serialize(). An empty `row` means that nothing was executed yet.
-  explicit DeliveryProgress(std::string_view row = {}) {
-    if (row.size() < 16) return;
-    last_batch_number_ = read_big_endian(row.substr(0, 8));
-    last_executed_row_id_ = read_big_endian(row.substr(8, 8));
-    last_batch_errors_ = row.substr(16);
+  // Decodes the result of serialize(). An empty `encoded_progress` means that nothing was executed yet.
+  explicit DeliveryProgress(std::string_view encoded_progress = {}) {
+    if (encoded_progress.size() < 16) return;
+    last_batch_number_ = read_big_endian(encoded_progress.substr(0, 8));
+    last_executed_row_id_ = read_big_endian(encoded_progress.substr(8, 8));
+    last_batch_errors_ = encoded_progress.substr(16);
   }
 
-  // Records the outbox row `id` of `batch` as the last one executed. Returns false if that row was
+  // Records the outbox row `row_id` of `batch_number` as the last one executed. Returns false if that row was
   // executed before.
-  [[nodiscard]] bool try_mark_executed(std::uint64_t batch, std::uint64_t id) {
-    if (std::pair(batch, id) <= std::pair(last_batch_number_, last_executed_row_id_)) return false;
-    if (batch != last_batch_number_) last_batch_errors_.clear();
-    last_batch_number_ = batch;
-    last_executed_row_id_ = id;
+  [[nodiscard]] bool try_mark_executed(std::uint64_t batch_number, std::uint64_t row_id) {
+    if (std::pair(batch_number, row_id) <= std::pair(last_batch_number_, last_executed_row_id_))
+      return false;
+    if (batch_number != last_batch_number_) last_batch_errors_.clear();
+    last_batch_number_ = batch_number;
+    last_executed_row_id_ = row_id;
     return true;
   }
   // Stores `reply` if it is a RESP error. It must be the reply to the outbox command that ran last.
   void record_if_error(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
-    const std::size_t size = std::min(reply.find('\r') - 1, kMaxErrorBytes);
+    const std::size_t error_size_bytes = std::min(reply.find('\r') - 1, kMaxErrorBytes);
     last_batch_errors_.append(std::to_string(last_executed_row_id_))
         .append(" ")
-        .append(reply.substr(1, size))
+        .append(reply.substr(1, error_size_bytes))
         .append("\n");
   }
 
-  // Returns the encoded errors of `batch`, or "" if `batch` is not the last executed batch.
-  [[nodiscard]] std::string errors_of_batch(std::uint64_t batch) const {
-    return batch == last_batch_number_ ? last_batch_errors_ : std::string();
+  // Returns the encoded errors of `batch_number`, or "" if `batch_number` is not the last executed batch.
+  [[nodiscard]] std::string errors_of_batch(std::uint64_t batch_number) const {
+    return batch_number == last_batch_number_ ? last_batch_errors_ : std::string();
   }
   // Serializes the last batch number, the last row id and the errors for storage.
   [[nodiscard]] std::string serialize() const {
-    std::string row;
-    append_big_endian(row, last_batch_number_, 8);
-    append_big_endian(row, last_executed_row_id_, 8);
-    return row + last_batch_errors_;
+    std::string encoded_progress;
+    append_big_endian(encoded_progress, last_batch_number_, 8);
+    append_big_endian(encoded_progress, last_executed_row_id_, 8);
+    return encoded_progress + last_batch_errors_;
   }
 
  private:
@@ -158,14 +159,15 @@ class DeliveryProgress {
 
 // Parses the result of DeliveryProgress::errors_of_batch() into a map from row id to error text.
 [[nodiscard]] inline std::map<std::uint64_t, std::string> parse_errors_by_row_id(
-    std::string_view errors) {
-  std::map<std::uint64_t, std::string> found;
-  for (const std::string_view line : split(errors, "\n")) {
-    const std::size_t space = line.find(' ');
-    const auto id = parse_number<std::uint64_t>(line.substr(0, space));
-    if (id && space != std::string_view::npos) found[*id] = line.substr(space + 1);
+    std::string_view encoded_errors) {
+  std::map<std::uint64_t, std::string> errors_by_row_id;
+  for (const std::string_view line : split(encoded_errors, "\n")) {
+    const std::size_t space_position = line.find(' ');
+    const auto row_id = parse_number<std::uint64_t>(line.substr(0, space_position));
+    if (row_id && space_position != std::string_view::npos)
+      errors_by_row_id[*row_id] = line.substr(space_position + 1);
   }
-  return found;
+  return errors_by_row_id;
 }
 
 }  // namespace seshat::outbox

@@ -72,21 +72,22 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   namespace detail = categories_detail;
   const bool is_container = !command.subcommands.empty() && command.kind == CommandKind::kContainer;
   if (is_container) return {"@slow"};
-  const auto has = [&](CommandFlag flag) { return command.has_flag(flag); };
+  const auto has_flag = [&](CommandFlag flag) { return command.has_flag(flag); };
   const std::string_view group = command.group;
   const bool is_sort = detail::is_one_of(command, detail::kSortCommands);
-  const bool is_generic = group == "generic" && !has(kConnectionCategory) && !is_sort;
-  const bool reads_or_writes =
+  const bool is_generic = group == "generic" && !has_flag(kConnectionCategory) && !is_sort;
+  const bool may_be_read_or_write =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
       detail::is_one_of(command, detail::kFunctionWriteCommands);
-  const bool is_for_admins = has(kAdmin) || detail::is_one_of(command, detail::kExtraAdminCommands);
-  std::vector<std::string_view> names;
-  const auto add_if = [&](bool condition, std::string_view name) {
-    if (condition) names.push_back(name);
+  const bool is_admin_command =
+      has_flag(kAdmin) || detail::is_one_of(command, detail::kExtraAdminCommands);
+  std::vector<std::string_view> categories;
+  const auto add_if = [&](bool condition, std::string_view category) {
+    if (condition) categories.push_back(category);
   };
   add_if(is_generic || detail::is_one_of(command, detail::kWholeDatabaseCommands), "@keyspace");
-  add_if(has(kReadOnly) && reads_or_writes, "@read");
-  add_if(has(kWrite) && reads_or_writes, "@write");
+  add_if(has_flag(kReadOnly) && may_be_read_or_write, "@read");
+  add_if(has_flag(kWrite) && may_be_read_or_write, "@write");
   add_if(group == "set" || is_sort, "@set");
   add_if(group == "sorted-set" || is_sort, "@sortedset");
   add_if(group == "list" || is_sort, "@list");
@@ -97,20 +98,20 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   add_if(group == "geo", "@geo");
   add_if(group == "stream", "@stream");
   add_if(group == "pubsub", "@pubsub");
-  add_if(is_for_admins, "@admin");
-  names.push_back(has(kFast) ? "@fast" : "@slow");
+  add_if(is_admin_command, "@admin");
+  categories.push_back(has_flag(kFast) ? "@fast" : "@slow");
   add_if(command.block_timeout != nullptr, "@blocking");
-  add_if(is_for_admins || has(kDangerous), "@dangerous");
-  add_if(has(kConnectionCategory), "@connection");
+  add_if(is_admin_command || has_flag(kDangerous), "@dangerous");
+  add_if(has_flag(kConnectionCategory), "@connection");
   add_if(group == "transactions", "@transaction");
   add_if(group == "scripting", "@scripting");
-  return names;
+  return categories;
 }
 
 // Returns whether the command is in `category`, a lower-case name that begins with '@'.
 [[nodiscard]] inline bool is_in_acl_category(const Command& command, std::string_view category) {
-  const std::vector<std::string_view> names = acl_categories_of(command);
-  return std::ranges::find(names, category) != names.end();
+  const std::vector<std::string_view> categories = acl_categories_of(command);
+  return std::ranges::find(categories, category) != categories.end();
 }
 
 // ---- Permissions --------------------------------------------------------------------------------
@@ -236,10 +237,11 @@ namespace permissions_detail {
 // Parses the access flags of a key specification (KeyPositions::access). A command that only checks
 // whether a key exists neither reads nor writes it.
 inline KeyAccess key_access_of(std::string_view access_flags) {
-  const auto has = [&](std::string_view word) {
-    return access_flags.find(word) != access_flags.npos;
+  const auto has_access_flag = [&](std::string_view flag_name) {
+    return access_flags.find(flag_name) != access_flags.npos;
   };
-  return {has("access"), has("insert") || has("update") || has("delete")};
+  return {has_access_flag("access"),
+          has_access_flag("insert") || has_access_flag("update") || has_access_flag("delete")};
 }
 
 // Returns how the command accesses the key args[position]. The command table has one set of flags
@@ -250,18 +252,18 @@ inline KeyAccess key_access_of(const Command& command, Args args, std::size_t po
   const bool is_after_first_key =
       keys.first != 0 && keys.step == 1 && position != static_cast<std::size_t>(keys.first);
   // In ZUNIONSTORE, SDIFFSTORE or PFMERGE, the keys after the first are sources and are only read.
-  const bool has_sources = keys.numkeys_at != 0 || keys.access.starts_with("OW");
-  if (is_after_first_key && (has_sources || command.name == "pfmerge")) return {true, false};
+  const bool has_source_keys = keys.numkeys_position != 0 || keys.access.starts_with("OW");
+  if (is_after_first_key && (has_source_keys || command.name == "pfmerge")) return {true, false};
   // In COPY, LMOVE or RENAME, the second key is the destination and is only written.
   if (is_after_first_key && keys.last == 2 && command.is_write()) return {false, true};
   if (command.name == "rename" || command.name == "renamenx") return {true, true};
-  const auto has = [&](std::size_t begin, std::string_view option) {
-    const Args options = args.subspan(std::min(begin, args.size()));
+  const auto has_option = [&](std::size_t first_position, std::string_view option) {
+    const Args options = args.subspan(std::min(first_position, args.size()));
     return std::ranges::any_of(
         options, [&](std::string_view word) { return equals_ignoring_case(word, option); });
   };
-  if (command.name == "bitfield") return {true, has(2, "set") || has(2, "incrby")};
-  if (command.name == "set") return {has(3, "get"), true};
+  if (command.name == "bitfield") return {true, has_option(2, "set") || has_option(2, "incrby")};
+  if (command.name == "set") return {has_option(3, "get"), true};
   return key_access_of(keys.access);
 }
 
@@ -269,12 +271,14 @@ inline KeyAccess key_access_of(const Command& command, Args args, std::size_t po
 template <class Visit>
 void visit_sort_patterns(Args args, Visit visit) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
-    const auto is = [&](std::string_view word) { return equals_ignoring_case(args[i], word); };
-    if (is("limit")) {
+    const auto is_option = [&](std::string_view word) {
+      return equals_ignoring_case(args[i], word);
+    };
+    if (is_option("limit")) {
       i += 2;
-    } else if (is("store")) {
+    } else if (is_option("store")) {
       ++i;
-    } else if (is("by") || is("get")) {
+    } else if (is_option("by") || is_option("get")) {
       const bool has_star = args[++i].find('*') != std::string_view::npos;
       if (has_star && !visit(i, KeyAccess{true, false, true})) return;
     }
@@ -316,12 +320,13 @@ template <class Visit>
 void for_each_key_access(const Command& command, Args args, Visit visit) {
   namespace detail = permissions_detail;
   if (command.keys.access == "not_key") return;  // shard channels have slots, but are not keys
-  bool wants_more = true;
+  bool should_continue = true;
   for_each_key_position(command, args, [&](std::size_t position) {
-    wants_more = wants_more && visit(position, detail::key_access_of(command, args, position));
+    should_continue =
+        should_continue && visit(position, detail::key_access_of(command, args, position));
   });
   const bool is_sort = command.name == "sort" || command.name == "sort_ro";
-  if (wants_more && is_sort) detail::visit_sort_patterns(args, visit);
+  if (should_continue && is_sort) detail::visit_sort_patterns(args, visit);
 }
 
 // ---- Names --------------------------------------------------------------------------------------
@@ -349,23 +354,24 @@ inline bool is_unsupported_redis_command(std::string_view name, CommandTable com
          name.starts_with("debug|");
 }
 
-// Validates the command or category name in an ACL rule. `allows` is true for a "+" rule. Returns
+// Validates the command or category name in an ACL rule. `is_allow_rule` is true for a "+" rule. Returns
 // an error text, or "" if the name is valid.
-inline std::string_view validate_name_in_acl_rule(std::string_view name, bool allows,
+inline std::string_view validate_name_in_acl_rule(std::string_view name, bool is_allow_rule,
                                                   CommandTable commands) {
   if (name.starts_with('@')) {
-    const bool exists = std::ranges::find(kAclCategories, name) != kAclCategories.end();
-    return exists || name == "@all" ? std::string_view() : acl::kUnknownCommandError;
+    const bool is_known_category = std::ranges::find(kAclCategories, name) != kAclCategories.end();
+    return is_known_category || name == "@all" ? std::string_view() : acl::kUnknownCommandError;
   }
-  const std::size_t bar = name.rfind('|');
+  const std::size_t separator_position = name.rfind('|');
   if (find_command_by_full_name(commands, name) != nullptr ||
       is_unsupported_redis_command(name, commands))
     return {};
-  if (!allows || bar == name.npos) return acl::kUnknownCommandError;
-  const Command* command = find_command_by_full_name(commands, name.substr(0, bar));
+  if (!is_allow_rule || separator_position == name.npos) return acl::kUnknownCommandError;
+  const Command* command = find_command_by_full_name(commands, name.substr(0, separator_position));
   if (command == nullptr) return acl::kUnknownCommandError;
-  if (name.find('|') != bar) return "Allowing first-arg of a subcommand is not supported";
-  if (bar + 1 == name.size()) return "Syntax error";
+  if (name.find('|') != separator_position)
+    return "Allowing first-arg of a subcommand is not supported";
+  if (separator_position + 1 == name.size()) return "Syntax error";
   return command->subcommands.empty() ? std::string_view() : acl::kUnknownCommandError;
 }
 
@@ -374,8 +380,8 @@ inline std::string_view validate_name_in_acl_rule(std::string_view name, bool al
 // Returns a function that validates the name in an ACL rule. It accepts commands and categories. It
 // also accepts a command with its first argument, as in "+select|0".
 [[nodiscard]] inline acl::CommandNameValidator make_command_name_validator(CommandTable commands) {
-  return [commands](std::string_view name, bool allows) {
-    return permissions_detail::validate_name_in_acl_rule(name, allows, commands);
+  return [commands](std::string_view name, bool is_allow_rule) {
+    return permissions_detail::validate_name_in_acl_rule(name, is_allow_rule, commands);
   };
 }
 
@@ -403,23 +409,24 @@ inline void Permissions::CompiledSelector::set_allowed(const Command& command, b
 // Applies one rule, such as "+get" or "-@write". Rules about unknown commands are ignored.
 inline void Permissions::CompiledSelector::apply_rule(std::string_view rule,
                                                       CommandTable commands) {
-  const bool allows = rule.starts_with('+');
+  const bool is_allow_rule = rule.starts_with('+');
   const std::string_view name = rule.substr(1);
   if (name.starts_with('@')) {
     return permissions_detail::for_each_command(commands, [&](const Command& command) {
-      if (is_in_acl_category(command, name)) set_allowed(command, allows);
+      if (is_in_acl_category(command, name)) set_allowed(command, is_allow_rule);
     });
   }
   if (const Command* command = find_command_by_full_name(commands, name)) {
-    set_allowed(*command, allows);
-    for (const Command& subcommand : command->subcommands) set_allowed(subcommand, allows);
+    set_allowed(*command, is_allow_rule);
+    for (const Command& subcommand : command->subcommands) set_allowed(subcommand, is_allow_rule);
     return;
   }
-  const std::size_t bar = name.find('|');
-  const Command* command = find_command(commands, name.substr(0, bar));
-  const bool has_argument = command != nullptr && command->subcommands.empty() && bar != name.npos;
-  if (allows && has_argument)
-    allowed_first_arguments_[command->name].emplace_back(name.substr(bar + 1));
+  const std::size_t separator_position = name.find('|');
+  const Command* command = find_command(commands, name.substr(0, separator_position));
+  const bool names_first_argument =
+      command != nullptr && command->subcommands.empty() && separator_position != name.npos;
+  if (is_allow_rule && names_first_argument)
+    allowed_first_arguments_[command->name].emplace_back(name.substr(separator_position + 1));
 }
 
 inline bool Permissions::CompiledSelector::may_run(const Command& command, Args args) const {
@@ -436,11 +443,11 @@ inline bool Permissions::CompiledSelector::may_run(const Command& command, Args 
 inline bool Permissions::CompiledSelector::may_use_key(std::string_view key,
                                                        const KeyAccess& access,
                                                        GlobMatcher& glob) const {
-  return std::ranges::any_of(selector_.key_patterns, [&](const acl::KeyPattern& allowed) {
+  return std::ranges::any_of(selector_.key_patterns, [&](const acl::KeyPattern& key_pattern) {
     const bool has_access =
-        (allowed.allows_read || !access.reads) && (allowed.allows_write || !access.writes);
+        (key_pattern.allows_read || !access.reads) && (key_pattern.allows_write || !access.writes);
     if (!has_access) return false;
-    return access.is_pattern ? allowed.pattern == "*" : glob.matches(allowed.pattern, key);
+    return access.is_pattern ? key_pattern.pattern == "*" : glob.matches(key_pattern.pattern, key);
   });
 }
 
@@ -450,8 +457,8 @@ inline bool Permissions::CompiledSelector::may_use_channel(std::string_view chan
                                                            bool is_pattern,
                                                            GlobMatcher& glob) const {
   if (selector_.allows_all_channels) return true;
-  return std::ranges::any_of(selector_.channel_patterns, [&](const std::string& allowed) {
-    return is_pattern ? allowed == channel : glob.matches(allowed, channel);
+  return std::ranges::any_of(selector_.channel_patterns, [&](const std::string& allowed_pattern) {
+    return is_pattern ? allowed_pattern == channel : glob.matches(allowed_pattern, channel);
   });
 }
 
@@ -482,10 +489,10 @@ namespace script_commands {
 // Checks the commands that a script calls against the permissions of a restricted user.
 class ScriptPermissions {
  public:
-  // Parses `permissions`, a result of Permissions::rules_text(). If it is damaged, nothing is
+  // Parses `rules_text`, a result of Permissions::rules_text(). If it is damaged, nothing is
   // allowed.
-  ScriptPermissions(std::string_view permissions, CommandTable commands)
-      : permissions_(parse_or_deny_all(permissions, commands)), commands_(commands) {}
+  ScriptPermissions(std::string_view rules_text, CommandTable commands)
+      : permissions_(parse_or_deny_all(rules_text, commands)), commands_(commands) {}
 
   // Returns the error text if the user may not run the command with these arguments, else "".
   [[nodiscard]] std::string_view find_permission_error(const Command& command, Args args) const {
@@ -518,9 +525,9 @@ class ScriptPermissions {
   }
 
  private:
-  [[nodiscard]] static Permissions parse_or_deny_all(std::string_view permissions,
+  [[nodiscard]] static Permissions parse_or_deny_all(std::string_view rules_text,
                                                      CommandTable commands) {
-    std::optional<Permissions> parsed = Permissions::from_rules_text(permissions, commands);
+    std::optional<Permissions> parsed = Permissions::from_rules_text(rules_text, commands);
     return parsed ? *std::move(parsed) : Permissions({acl::Selector{}}, commands);
   }
   Permissions permissions_;
@@ -538,22 +545,22 @@ class ScriptPermissions {
   return DenialReason::kNone;
 }
 
-// Returns the ScriptPermissions for the ACL rules in `permissions`. Returns null for an empty
+// Returns the ScriptPermissions for the ACL rules in `rules_text`. Returns null for an empty
 // string, which stands for an unrestricted user. The result is valid until this thread calls
 // cached_script_permissions() again.
-[[nodiscard]] inline const ScriptPermissions* cached_script_permissions(
-    std::string_view permissions, CommandTable commands) {
+[[nodiscard]] inline const ScriptPermissions* cached_script_permissions(std::string_view rules_text,
+                                                                        CommandTable commands) {
   thread_local std::string cached_rules;
-  // The command table for which `cached` was built.
+  // The command table for which `cached_permissions` was built.
   thread_local const Command* cached_table = nullptr;
-  thread_local std::optional<ScriptPermissions> cached;
-  if (permissions.empty()) return nullptr;
-  if (!cached || cached_rules != permissions || cached_table != commands.data()) {
-    cached.emplace(permissions, commands);
-    cached_rules = permissions;
+  thread_local std::optional<ScriptPermissions> cached_permissions;
+  if (rules_text.empty()) return nullptr;
+  if (!cached_permissions || cached_rules != rules_text || cached_table != commands.data()) {
+    cached_permissions.emplace(rules_text, commands);
+    cached_rules = rules_text;
     cached_table = commands.data();
   }
-  return &*cached;
+  return &*cached_permissions;
 }
 
 }  // namespace script_commands

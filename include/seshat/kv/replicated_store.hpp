@@ -58,9 +58,9 @@ struct BgsaveStatus {
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
 class RemoteReadHandler {
  public:
-  // Executes the read in `body` and passes the result to `waiter` as Outcome::reply. The caller has
+  // Executes the read in `encoded_request` and passes the result to `waiter` as Outcome::reply. The caller has
   // already waited for the local replica to catch up.
-  virtual void execute_read(GroupId group, const std::string& body, Waiter& waiter) = 0;
+  virtual void execute_read(GroupId group, const std::string& encoded_request, Waiter& waiter) = 0;
 
  protected:
   ~RemoteReadHandler() = default;
@@ -99,12 +99,12 @@ class BackupSource {
   // Starts a backup that contains every write acknowledged before this call.
   virtual void begin_backup(const std::function<void(Result<StartedBackup>)>& done) = 0;
   // Passes the next records (backup/record.hpp) to `done`, or an empty string at the end.
-  virtual void read_next_records(std::uint64_t id,
+  virtual void read_next_records(std::uint64_t backup_id,
                                  const std::function<void(Result<std::string>)>& done) = 0;
   // Adds the ACL users to the backup. Must be called before the first read_next_records().
-  virtual void include_acl_users(std::uint64_t id) = 0;
-  // Ends the backup `id`, and releases its snapshots.
-  virtual void end_backup(std::uint64_t id) = 0;
+  virtual void include_acl_users(std::uint64_t backup_id) = 0;
+  // Ends the backup `backup_id`, and releases its snapshots.
+  virtual void end_backup(std::uint64_t backup_id) = 0;
 };
 
 // The interface through which commands read and write the replicated keys.
@@ -126,9 +126,9 @@ class ReplicatedStore {
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
   // and reads must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
-  // Runs a read on the group's leader. `body` is the encoded request for the leader's
+  // Runs a read on the group's leader. `encoded_request` is the encoded request for the leader's
   // RemoteReadHandler, and waiter.on_done() gets the reply.
-  virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
+  virtual void read_remotely(GroupId group, WriteTicket after_write, std::string encoded_request,
                              Waiter& waiter) = 0;
   // Returns whether the group has no reachable leader but should elect one soon, so that requests
   // should wait for the election.
@@ -152,12 +152,13 @@ class ReplicatedStore {
   // believe that this node is the master of those slots.
   [[nodiscard]] virtual KeyUnitBitset recently_moved_slots() const = 0;
 
-  // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
+  // Returns whether this node may serve a read now (see Replica). `is_readonly_client` means that the client
   // sent READONLY, so a follower may serve the read.
-  [[nodiscard]] virtual bool can_read_now(GroupId group, WriteTicket after, bool read_only) = 0;
-  // Notifies `waiter` as soon as this node may serve a read. `after` identifies a write that the
+  [[nodiscard]] virtual bool can_read_now(GroupId group, WriteTicket after_write,
+                                          bool is_readonly_client) = 0;
+  // Notifies `waiter` as soon as this node may serve a read. `after_write` identifies a write that the
   // read must see.
-  virtual void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
+  virtual void notify_when_readable(GroupId group, WriteTicket after_write, bool is_readonly_client,
                                     Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
   // `follows_moved` means that the client understands MOVED.
@@ -180,12 +181,12 @@ class ReplicatedStore {
   // thread may use the result.
   [[nodiscard]] virtual KeyAccessTimes* key_access_times(GroupId group) = 0;
   // Runs `work` on the thread pool, where lookups may wait for the disk.
-  virtual void read_from_disk(GroupId group, DiskReadKind how,
+  virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;
-  // Returns the clock values that a read uses to decide whether a key has expired. `read_only`
+  // Returns the clock values that a read uses to decide whether a key has expired. `is_readonly_client`
   // means that the client sent READONLY.
   [[nodiscard]] virtual ExpiryCheckTimes expiry_check_times(GroupId group,
-                                                            bool read_only) const = 0;
+                                                            bool is_readonly_client) const = 0;
   // Returns the cluster's version, as far as this node knows it. It never decreases.
   [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
   // Returns whether every node of the cluster can run scripts.
@@ -193,9 +194,10 @@ class ReplicatedStore {
   // Runs `work` on the event loop. Any thread may call post().
   virtual void post(std::function<void()> work) = 0;
   // Returns the error text for a refused request to `group`. The text redirects the client only if
-  // `slot` is given. With `by_tls`, the redirection names a TLS port.
+  // `slot` is given. With `use_tls_port`, the redirection names a TLS port.
   [[nodiscard]] virtual std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
-                                                         Refusal refusal, bool by_tls) const = 0;
+                                                         Refusal refusal,
+                                                         bool use_tls_port) const = 0;
   // Returns whether the group lacks disk space: fewer than a majority of its replicas have room for
   // more data.
   [[nodiscard]] virtual bool is_disk_full(GroupId group) const = 0;

@@ -61,14 +61,14 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Returns the commands that scripts see in a cluster of this version.
 [[nodiscard]] inline const CommandIndex& commands_for_scripts(ClusterVersion version) {
-  static const auto kIndexes = [] {
+  static const auto kIndexesByVersion = [] {
     std::deque<CommandIndex> indexes;
     const std::initializer_list<CommandTable> tables = {kv::commands(), kKeylessCommands};
     while (indexes.size() <= static_cast<std::size_t>(ClusterVersion::kNewest))
       indexes.emplace_back(tables, static_cast<ClusterVersion>(indexes.size()));
     return indexes;
   }();
-  return kIndexes[static_cast<std::size_t>(version)];
+  return kIndexesByVersion[static_cast<std::size_t>(version)];
 }
 
 // Returns the error text for a command that is unknown or not available to scripts.
@@ -84,14 +84,14 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
   return "ERR Unknown Redis command called from script";
 }
 
-// Returns whether `user` may run the command, for redis.acl_check_cmd(). Returns nullopt if the
-// command is unknown. A null `user` may do everything.
-[[nodiscard]] inline std::optional<bool> is_permitted_by_acl(const CommandIndex& known_commands,
-                                                             Args args,
-                                                             const ScriptPermissions* user) {
+// Returns whether `user_permissions` may run the command, for redis.acl_check_cmd(). Returns nullopt if the
+// command is unknown. A null `user_permissions` may do everything.
+[[nodiscard]] inline std::optional<bool> is_permitted_by_acl(
+    const CommandIndex& known_commands, Args args, const ScriptPermissions* user_permissions) {
   const Command* const command = known_commands.find(args);
   if (command == nullptr) return std::nullopt;
-  return user == nullptr || user->find_permission_error(*command, args).empty();
+  return user_permissions == nullptr ||
+         user_permissions->find_permission_error(*command, args).empty();
 }
 
 // Returns the extra steps (Lua instructions) to charge when a script calls COMMAND. The charge

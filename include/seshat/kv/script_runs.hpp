@@ -61,10 +61,10 @@ struct ParsedShebang {
   std::string error = {};   // error text if the script is invalid, else empty
 };
 
-inline void parse_shebang_flags(std::string_view flags, ParsedShebang& shebang) {
-  while (!flags.empty() && shebang.error.empty()) {
-    const std::string_view flag = flags.substr(0, flags.find(','));
-    flags.remove_prefix(std::min(flag.size() + 1, flags.size()));
+inline void parse_shebang_flags(std::string_view flag_list, ParsedShebang& shebang) {
+  while (!flag_list.empty() && shebang.error.empty()) {
+    const std::string_view flag = flag_list.substr(0, flag_list.find(','));
+    flag_list.remove_prefix(std::min(flag.size() + 1, flag_list.size()));
     shebang.flags |= script::parse_function_flag(flag);
     if (script::parse_function_flag(flag) == 0) {
       shebang.error = "ERR Unexpected flag in script shebang: " + std::string(flag);
@@ -82,20 +82,20 @@ inline ParsedShebang parse_shebang(std::string_view body) {
   ParsedShebang shebang{body};
   if (body.size() > kMaxScriptBytes) return {body, 0, std::string(kScriptTooLargeError)};
   if (!body.starts_with("#!")) return shebang;
-  const std::size_t end = body.find('\n');
-  if (end == body.npos) return {body, 0, "ERR Invalid script shebang"};
-  shebang.source = body.substr(end);
-  std::string_view rest = body.substr(2, end - 2);
+  const std::size_t line_end = body.find('\n');
+  if (line_end == body.npos) return {body, 0, "ERR Invalid script shebang"};
+  shebang.source = body.substr(line_end);
+  std::string_view unparsed_text = body.substr(2, line_end - 2);
   const auto take_word = [&] {
-    const std::string_view word = rest.substr(0, rest.find(' '));
-    rest.remove_prefix(std::min(word.size() + 1, rest.size()));
+    const std::string_view word = unparsed_text.substr(0, unparsed_text.find(' '));
+    unparsed_text.remove_prefix(std::min(word.size() + 1, unparsed_text.size()));
     return word;
   };
   const std::string_view engine = take_word();
   if (engine != "lua") {
     shebang.error = "ERR Unexpected engine in script shebang: " + std::string(engine);
   }
-  while (!rest.empty() && shebang.error.empty()) {
+  while (!unparsed_text.empty() && shebang.error.empty()) {
     const std::string_view option = take_word();
     if (option.starts_with("flags=")) {
       parse_shebang_flags(option.substr(6), shebang);
@@ -111,12 +111,12 @@ inline constexpr std::size_t kFirstKeyPosition = 3;
 
 // Returns the error text if the numkeys argument is invalid, else "".
 inline std::string_view validate_numkeys(Args args) {
-  const auto count = resp::parse_integer(args[kFirstKeyPosition - 1]);
-  if (!count) return "ERR value is not an integer or out of range";
-  if (*count > static_cast<std::int64_t>(args.size() - kFirstKeyPosition)) {
+  const auto key_count = resp::parse_integer(args[kFirstKeyPosition - 1]);
+  if (!key_count) return "ERR value is not an integer or out of range";
+  if (*key_count > static_cast<std::int64_t>(args.size() - kFirstKeyPosition)) {
     return "ERR Number of keys can't be greater than number of args";
   }
-  return *count < 0 ? "ERR Number of keys can't be negative" : "";
+  return *key_count < 0 ? "ERR Number of keys can't be negative" : "";
 }
 
 // Returns whether the command `name` is EVALSHA or EVALSHA_RO, ignoring case.
@@ -156,8 +156,8 @@ inline script::Interpreter& thread_local_interpreter(
 // Returns the RESP error reply if the script can't run, else "". Does not compile the script,
 // because that can take too long for the event loop.
 inline std::string validate_without_compiling(std::string_view body) {
-  std::string error;
-  resp::Writer reply(error, resp::Protocol::kResp3);
+  std::string error_reply;
+  resp::Writer reply(error_reply, resp::Protocol::kResp3);
   const ParsedShebang shebang = parse_shebang(body);
   script::Interpreter& lua = thread_local_interpreter();
   if (!lua.init_error().empty()) {
@@ -165,7 +165,7 @@ inline std::string validate_without_compiling(std::string_view body) {
   } else if (!shebang.error.empty()) {
     reply.error(shebang.error);
   }
-  return error;
+  return error_reply;
 }
 
 [[nodiscard]] inline bool is_select(Args args) {
@@ -177,27 +177,27 @@ inline std::string validate_without_compiling(std::string_view body) {
 }
 
 // Returns the error text if a script may not run this PUBLISH or SPUBLISH, else "".
-[[nodiscard]] inline std::string_view validate_script_publish(Args args, bool is_read_only,
-                                                              const ScriptPermissions* user) {
+[[nodiscard]] inline std::string_view validate_script_publish(
+    Args args, bool is_read_only, const ScriptPermissions* user_permissions) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
   if (args[1].size() > kMaxChannelNameBytes) return kChannelTooLargeError;
-  const std::string_view denial = user == nullptr ? "" : user->find_permission_error(args);
-  if (!denial.empty()) return denial;
+  const std::string_view permission_error =
+      user_permissions == nullptr ? "" : user_permissions->find_permission_error(args);
+  if (!permission_error.empty()) return permission_error;
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
 
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply.
 // Scripts always see kStandardDatabaseCount databases, because a configured number could differ
 // between replicas. In a cluster with several shards, a script cannot switch databases.
-[[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
-                                                             const ScriptPermissions* user,
-                                                             KeyScope scope,
-                                                             std::uint32_t current_database,
-                                                             resp::Writer& reply) {
+[[nodiscard]] inline std::optional<std::uint32_t> run_select(
+    Args args, const ScriptPermissions* user_permissions, KeyScope scope,
+    std::uint32_t current_database, resp::Writer& reply) {
   const auto database = arguments::parse_database_index(args[1]);
-  const std::string_view denial = user == nullptr ? "" : user->find_permission_error(args);
-  if (!denial.empty()) {
-    reply.error(denial);
+  const std::string_view permission_error =
+      user_permissions == nullptr ? "" : user_permissions->find_permission_error(args);
+  if (!permission_error.empty()) {
+    reply.error(permission_error);
   } else if (!database) {
     reply.error(arguments::format_database_index_error(args[1]));
   } else if (scope.kind != KeyScope::Kind::kAll && *database != current_database) {
@@ -215,7 +215,7 @@ inline std::string validate_without_compiling(std::string_view body) {
 // Returns the error text if a script may not call the command with these arguments, else "".
 [[nodiscard]] inline std::string validate_script_call(const Command* command, Args args,
                                                       bool is_read_only,
-                                                      const ScriptPermissions* user,
+                                                      const ScriptPermissions* user_permissions,
                                                       KeyScope scope) {
   if (command == nullptr) return std::string(unknown_command_error(args));
   if (!has_valid_arity(*command, args.size())) {
@@ -224,21 +224,22 @@ inline std::string validate_without_compiling(std::string_view body) {
   if ((command->flags & (kNoScript | kNoMulti)) != 0) {
     return "ERR This Redis command is not allowed from script";
   }
-  const std::string_view denial =
-      user == nullptr ? "" : user->find_permission_error(*command, args);
-  if (!denial.empty()) return std::string(denial);
+  const std::string_view permission_error =
+      user_permissions == nullptr ? "" : user_permissions->find_permission_error(*command, args);
+  if (!permission_error.empty()) return std::string(permission_error);
   const std::string_view scope_error = key_scope::find_script_scope_error(scope, *command, args);
   if (!scope_error.empty()) return std::string(scope_error);
-  const bool may_write = !is_read_only || !command->is_write();
-  return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
+  const bool is_access_allowed = !is_read_only || !command->is_write();
+  return is_access_allowed ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
 
 // Builds a ScriptCall whose KEYS and ARGV come from the request `args`, which must be valid.
-[[nodiscard]] inline script::ScriptCall make_script(Args args, std::string_view sha1,
-                                                    std::string_view source) {
-  const auto keys = static_cast<std::size_t>(*resp::parse_integer(args[kFirstKeyPosition - 1]));
-  return {sha1, source, args.subspan(kFirstKeyPosition, keys),
-          args.subspan(kFirstKeyPosition + keys)};
+[[nodiscard]] inline script::ScriptCall make_script_call(Args args, std::string_view sha1,
+                                                         std::string_view source) {
+  const auto key_count =
+      static_cast<std::size_t>(*resp::parse_integer(args[kFirstKeyPosition - 1]));
+  return {sha1, source, args.subspan(kFirstKeyPosition, key_count),
+          args.subspan(kFirstKeyPosition + key_count)};
 }
 
 // The base class for handlers of redis.call(). A script and its commands share one limit: Lua
@@ -271,13 +272,13 @@ class BudgetedScriptHost : public script::ScriptHost {
     if (script_call_recorder_ != nullptr && command != nullptr)
       script_call_recorder_->record_call(command->name, selected_database(), args,
                                          reply.starts_with('-'));
-    const bool is_tracked =
+    const bool should_track_keys =
         script_call_recorder_ != nullptr && script_call_recorder_->is_tracking_keys() &&
         command != nullptr && command->has_flag(kReadOnly) &&
         has_valid_arity(*command, args.size()) &&
         denial_reason_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
             DenialReason::kNone;
-    if (is_tracked)
+    if (should_track_keys)
       for_each_key(*command, args,
                    [this](std::string_view key) { script_call_recorder_->record_key_read(key); });
     return may_continue;
@@ -286,11 +287,11 @@ class BudgetedScriptHost : public script::ScriptHost {
  protected:
   BudgetedScriptHost(const BudgetedRows<Rows>& rows, std::string_view permissions,
                      ScriptCallRecorder* recorder, ClusterVersion version,
-                     std::uint64_t max_steps_at_once = Budget::kUnlimited)
+                     std::uint64_t max_uninterrupted_steps = Budget::kUnlimited)
       : known_commands_(commands_for_scripts(version)),
         user_permissions_(cached_script_permissions(permissions, known_commands_.all_commands())),
         rows_(rows),
-        max_steps_between_commands_(max_steps_at_once),
+        max_steps_between_commands_(max_uninterrupted_steps),
         granted_steps_(steps_left()),
         script_call_recorder_(recorder) {}
 
@@ -334,23 +335,23 @@ class BudgetedScriptHost : public script::ScriptHost {
 
 // Returns how many steps (Lua instructions) a script may run without calling a command. This limit
 // stops an endless Lua loop well before the log entry's work limit would.
-[[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
-  if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
+[[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keyspace) {
+  if (keyspace.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
-                  keys.rows().budget().max_work_units / kWorkPerLuaInstruction / 4);
+                  keyspace.rows().budget().max_work_units / kWorkPerLuaInstruction / 4);
 }
 
 // Executes redis.call() for a script whose log entry is being applied.
 class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
  public:
-  LogEntryScriptHost(const CommandToApply& to_apply, std::uint32_t flags)
-      : BudgetedScriptHost(to_apply.keys.rows(), to_apply.permissions,
-                           to_apply.keys.script_call_recorder(), to_apply.keys.cluster_version(),
-                           max_steps_between_commands(to_apply.keys)),
-        script_invocation_(to_apply),
-        per_command_budget_{to_apply.keys.memory_limit_bytes(to_apply.budget->max_memory_bytes,
-                                                             to_apply.max_memory_bytes),
-                            to_apply.budget->max_work_units},
+  LogEntryScriptHost(const CommandToApply& invocation, std::uint32_t flags)
+      : BudgetedScriptHost(
+            invocation.keys.rows(), invocation.permissions, invocation.keys.script_call_recorder(),
+            invocation.keys.cluster_version(), max_steps_between_commands(invocation.keys)),
+        script_invocation_(invocation),
+        per_command_budget_{invocation.keys.memory_limit_bytes(invocation.budget->max_memory_bytes,
+                                                               invocation.max_memory_bytes),
+                            invocation.budget->max_work_units},
         is_read_only_((flags & script::kNoWritesFlag) != 0),
         may_use_disk_reserve_((flags & script::kAllowOomFlag) != 0) {}
 
@@ -386,11 +387,12 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       publish(args, writer);
       return is_within_memory_limit();
     }
-    std::string refusal = validate_script_call(command, args, is_read_only_, user_permissions_,
-                                               script_invocation_.scope);
-    if (refusal.empty()) refusal = kv::size_error(*command, args, script_invocation_);
-    if (!refusal.empty()) {
-      writer.error(refusal);
+    std::string error_text = validate_script_call(command, args, is_read_only_, user_permissions_,
+                                                  script_invocation_.scope);
+    if (error_text.empty())
+      error_text = kv::argument_size_error(*command, args, script_invocation_);
+    if (!error_text.empty()) {
+      writer.error(error_text);
       return true;
     }
     if (!command->accesses_keys()) {
@@ -399,11 +401,11 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       return true;
     }
     if (command->is_write()) {
-      WriteCall validation{nullptr, command->name,
-                           args,    script_invocation_.max_value_size_bytes,
-                           writer,  script_invocation_.keys.selected_database()};
-      validation.entry = &script_invocation_;
-      command->write(validation);
+      WriteCall validation_call{nullptr, command->name,
+                                args,    script_invocation_.max_value_size_bytes,
+                                writer,  script_invocation_.keys.selected_database()};
+      validation_call.command_to_apply = &script_invocation_;
+      command->write(validation_call);
       if (!reply.empty()) return true;
     }
     if (command->has_flag(kDenyOom) &&
@@ -428,9 +430,9 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
   // Publishes a message and always reports 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
-    const std::string_view refusal =
+    const std::string_view error_text =
         validate_script_publish(args, is_read_only_, user_permissions_);
-    if (!refusal.empty()) return reply.error(refusal);
+    if (!error_text.empty()) return reply.error(error_text);
     script_invocation_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
     reply.integer(0);
   }
@@ -449,8 +451,8 @@ inline void charge_compilation_work(Keyspace& keys, const script::ScriptCall& sc
   const script::Interpreter::CompileResult& compilation =
       thread_local_interpreter().last_compile_result();
   const std::uint64_t work_units = compilation.steps * kWorkPerLuaInstruction;
-  const std::uint64_t id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
-  if (keys.script_compile_tracker().record_script_run(id)) {
+  const std::uint64_t script_id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
+  if (keys.script_compile_tracker().record_script_run(script_id)) {
     (void)keys.rows().try_charge_work(work_units);
   } else if (compilation.was_cache_miss) {
     keys.script_compile_tracker().uncharged_work_units += work_units;
@@ -458,30 +460,30 @@ inline void charge_compilation_work(Keyspace& keys, const script::ScriptCall& sc
 }
 
 // Runs a script or function and appends its reply. Returns false if it could not be compiled.
-inline bool run_script_for_log_entry(const CommandToApply& to_apply,
+inline bool run_script_for_log_entry(const CommandToApply& invocation,
                                      const script::ScriptCall& script, std::uint32_t flags) {
-  Keyspace& keys = to_apply.keys;
-  if (!thread_local_interpreter().init_error().empty() || to_apply.budget == nullptr) {
+  Keyspace& keys = invocation.keys;
+  if (!thread_local_interpreter().init_error().empty() || invocation.budget == nullptr) {
     keys.mark_read_failed();
     return false;
   }
-  LogEntryScriptHost host(to_apply, flags);
+  LogEntryScriptHost host(invocation, flags);
   script::Limits limits;
   limits.max_steps = host.steps_left();
   limits.must_finish_quickly = keys.rows().budget().must_finish_quickly;
   const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
-  if (!is_version_1_0 || to_apply.budget->max_memory_bytes < limits.max_reply_bytes)
-    limits.max_reply_bytes = to_apply.budget->max_memory_bytes;
-  if (to_apply.max_memory_bytes != 0) limits.max_memory_bytes = to_apply.max_memory_bytes;
+  if (!is_version_1_0 || invocation.budget->max_memory_bytes < limits.max_reply_bytes)
+    limits.max_reply_bytes = invocation.budget->max_memory_bytes;
+  if (invocation.max_memory_bytes != 0) limits.max_memory_bytes = invocation.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
-  resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
-  const script::StopReason stopped =
+  resp::Writer reply(invocation.reply, resp::Protocol::kResp3);
+  const script::StopReason stop_reason =
       thread_local_interpreter(keys.cluster_version()).run(script, limits, host, reply);
-  if (stopped == script::StopReason::kStepLimit && !is_version_1_0)
+  if (stop_reason == script::StopReason::kStepLimit && !is_version_1_0)
     keys.mark_limit_exceeded(Outcome::kOutOfSteps);
-  if (stopped == script::StopReason::kReplyTooLarge && !is_version_1_0)
+  if (stop_reason == script::StopReason::kReplyTooLarge && !is_version_1_0)
     keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
-  if (stopped != script::StopReason::kNone) keys.mark_limit_exceeded();
+  if (stop_reason != script::StopReason::kNone) keys.mark_limit_exceeded();
   charge_compilation_work(keys, script);
   return thread_local_interpreter().last_compile_result().succeeded;
 }
@@ -513,18 +515,18 @@ class RepeatableReadMap final : public OrderedMap {
     } else {
       const Lookup lookup = base_map_.get(key, value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      std::optional<std::string> seen;
-      if (lookup == Lookup::kFound) seen = value;
+      std::optional<std::string> value_copy;
+      if (lookup == Lookup::kFound) value_copy = value;
       read_set_bytes_ += key.size() + value.size();
       if (read_set_bytes_ > kMaxReadSetBytes) return Lookup::kNotInMemory;
-      row = read_set_.emplace(std::string(key), std::move(seen)).first;
+      row = read_set_.emplace(std::string(key), std::move(value_copy)).first;
     }
     if (!row->second) return Lookup::kAbsent;
     value = *row->second;
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return is_base_map_snapshot_ ? base_map_.scan_with_skips(from, to, visit)
                                  : Lookup::kNotInMemory;
   }
@@ -535,17 +537,19 @@ class RepeatableReadMap final : public OrderedMap {
   // Returns whether all rows read so far still have the same values.
   [[nodiscard]] bool is_read_set_unchanged() const {
     if (read_set_.size() < 2) return true;
-    std::vector<std::string> keys;
-    keys.reserve(read_set_.size());
-    for (const auto& [key, value] : read_set_) keys.push_back(key);
+    std::vector<std::string> row_keys;
+    row_keys.reserve(read_set_.size());
+    for (const auto& [key, value] : read_set_) row_keys.push_back(key);
     auto row = read_set_.begin();
-    bool is_same = true;
-    const Lookup lookup = base_map_.get_many(keys, [&](Lookup found, std::string_view value) {
-      const std::optional<std::string>& seen = (row++)->second;
-      is_same = seen ? found == Lookup::kFound && value == *seen : found == Lookup::kAbsent;
-      return is_same;
-    });
-    return is_same && lookup == Lookup::kFound;
+    bool is_unchanged = true;
+    const Lookup lookup =
+        base_map_.get_many(row_keys, [&](Lookup row_lookup, std::string_view value) {
+          const std::optional<std::string>& earlier_value = (row++)->second;
+          is_unchanged = earlier_value ? row_lookup == Lookup::kFound && value == *earlier_value
+                                       : row_lookup == Lookup::kAbsent;
+          return is_unchanged;
+        });
+    return is_unchanged && lookup == Lookup::kFound;
   }
 
  private:
@@ -562,12 +566,13 @@ class RepeatableReadMap final : public OrderedMap {
 // Executes redis.call() for a script that runs as a read.
 class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  public:
-  ReadPathScriptHost(const ReadCall& read, const BudgetedMap& map, bool is_read_only)
-      : BudgetedScriptHost(map, read.permissions, read.call_recorder, read.cluster_version),
-        read_call_(read),
+  ReadPathScriptHost(const ReadCall& read_call, const BudgetedMap& map, bool is_read_only)
+      : BudgetedScriptHost(map, read_call.permissions, read_call.call_recorder,
+                           read_call.cluster_version),
+        read_call_(read_call),
         budgeted_map_(map),
         is_read_only_(is_read_only),
-        selected_database_(read.database) {}
+        selected_database_(read_call.database) {}
 
   bool handle_command(const Command* command, Args args, resp::Protocol protocol,
                       std::string& reply) override {
@@ -580,12 +585,12 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
       return true;
     }
     const bool publishes = is_publish(args);
-    const std::string refusal =
+    const std::string error_text =
         publishes ? std::string(validate_script_publish(args, is_read_only_, user_permissions_))
                   : validate_script_call(command, args, is_read_only_, user_permissions_,
                                          read_call_.scope);
-    if (!refusal.empty()) {
-      writer.error(refusal);
+    if (!error_text.empty()) {
+      writer.error(error_text);
       return true;
     }
     if (publishes || command->is_write()) return stop_script(Lookup::kAbsent);
@@ -626,13 +631,13 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  private:
   [[nodiscard]] std::uint32_t selected_database() const override { return selected_database_; }
   // Records why the script must stop, and returns false.
-  [[nodiscard]] bool stop_script(Lookup why) {
-    stop_reason_ = why;
+  [[nodiscard]] bool stop_script(Lookup reason) {
+    stop_reason_ = reason;
     return false;
   }
 
   const ReadCall& read_call_;
-  const ExpiryCheckTimes expiry_check_times_ = read_call_.times();
+  const ExpiryCheckTimes expiry_check_times_ = read_call_.expiry_check_times();
   const BudgetedMap& budgeted_map_;
   const bool is_read_only_;
   std::uint32_t selected_database_;
@@ -659,15 +664,15 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   ReadPathScriptHost host(call, budgeted_map, is_read_only);
   limits.max_reply_bytes = call.budget.max_memory_bytes;
   if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
-  limits.seed = static_cast<std::uint32_t>(call.times().latest_time_ms());
-  const std::size_t begin = reply.size();
+  limits.seed = static_cast<std::uint32_t>(call.expiry_check_times().latest_time_ms());
+  const std::size_t reply_start = reply.size();
   const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
-  const script::StopReason stopped = lua.run(script, limits, host, reply);
+  const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
   if (host.stop_reason() == Lookup::kAbsent) lua.record_script_write(script);
   if (host.stop_reason() != Lookup::kFound) return host.stop_reason();
-  if (stopped != script::StopReason::kNone) {
+  if (interpreter_stop_reason != script::StopReason::kNone) {
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
-    if (stopped == script::StopReason::kReplyTooLarge)
+    if (interpreter_stop_reason == script::StopReason::kReplyTooLarge)
       return reply_with_error(reply,
                               std::string(kScriptStoppedErrorPrefix).append(kReplySizeLimitReason));
     return reply_with_error(
@@ -677,7 +682,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   if (map.is_read_set_unchanged() &&
       call.database_storage_numbers->is_unchanged_since(seqlock_version))
     return Lookup::kFound;
-  reply.cut_back(begin);
+  reply.cut_back(reply_start);
   return Lookup::kNotInMemory;
 }
 

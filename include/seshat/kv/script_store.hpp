@@ -23,7 +23,7 @@
 namespace seshat {
 
 // The first byte of the row keys under which scripts are stored.
-inline constexpr char kScriptPrefix = '\x60';
+inline constexpr char kScriptRowPrefix = '\x60';
 
 // Returns the 20 bytes of a SHA-1 that is given as hex digits, in upper or lower case.
 [[nodiscard]] inline std::optional<std::string> sha1_from_hex(std::string_view hex) {
@@ -32,10 +32,10 @@ inline constexpr char kScriptPrefix = '\x60';
   if (hex.size() != kSha1HexDigits) return std::nullopt;
   std::string bytes;
   for (std::size_t i = 0; i < hex.size(); i += 2) {
-    const std::size_t high = kHexDigits.find(to_lower(hex[i]));
-    const std::size_t low = kHexDigits.find(to_lower(hex[i + 1]));
-    if (high == kHexDigits.npos || low == kHexDigits.npos) return std::nullopt;
-    bytes += static_cast<char>(high << 4 | low);
+    const std::size_t high_nibble = kHexDigits.find(to_lower(hex[i]));
+    const std::size_t low_nibble = kHexDigits.find(to_lower(hex[i + 1]));
+    if (high_nibble == kHexDigits.npos || low_nibble == kHexDigits.npos) return std::nullopt;
+    bytes += static_cast<char>(high_nibble << 4 | low_nibble);
   }
   return bytes;
 }
@@ -43,7 +43,7 @@ inline constexpr char kScriptPrefix = '\x60';
 // Reads the body of the script with this SHA-1 (20 raw bytes). Returns kFound if it is stored.
 [[nodiscard]] inline Lookup read_script(const OrderedMap& map, std::string_view sha1,
                                         std::string& body) {
-  return map.get(kScriptPrefix + std::string(sha1), body);
+  return map.get(kScriptRowPrefix + std::string(sha1), body);
 }
 
 // Stores the scripts for EVALSHA as rows of the replicated data.
@@ -66,11 +66,11 @@ class ScriptStore {
   bool add(std::string_view sha1, std::string_view body, Origin origin);
   void erase_all() {
     for (const Origin origin : {Origin::kEval, Origin::kLoad}) {
-      const std::string list = read_sha1_list(origin);
-      for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
-        batch_.erase(kScriptPrefix + list.substr(i, kSha1Bytes));
+      const std::string sha1_list = read_sha1_list(origin);
+      for (std::size_t i = 0; i < sha1_list.size(); i += kSha1Bytes) {
+        batch_.erase(kScriptRowPrefix + sha1_list.substr(i, kSha1Bytes));
       }
-      if (!list.empty()) batch_.erase(sha1_list_key(origin));
+      if (!sha1_list.empty()) batch_.erase(sha1_list_key(origin));
     }
   }
   // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
@@ -81,24 +81,25 @@ class ScriptStore {
 
   // Returns the row key of the SHA-1 list for EVAL or for SCRIPT LOAD.
   [[nodiscard]] static std::string sha1_list_key(Origin origin) {
-    return {kScriptPrefix, static_cast<char>(origin)};
+    return {kScriptRowPrefix, static_cast<char>(origin)};
   }
   [[nodiscard]] Lookup record_if_read_failed(Lookup lookup) {
     has_read_failed_ = has_read_failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
     return lookup;
   }
   [[nodiscard]] std::string read_sha1_list(Origin origin) {
-    std::string list;
-    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_key(origin), list));
-    if (lookup != Lookup::kFound) list.clear();
-    return list;
+    std::string sha1_list;
+    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_key(origin), sha1_list));
+    if (lookup != Lookup::kFound) sha1_list.clear();
+    return sha1_list;
   }
-  // Returns the byte offset of `sha1` in `list`, or npos. `list` is a concatenation of SHA-1s.
-  [[nodiscard]] static std::size_t find_sha1_offset(std::string_view list, std::string_view sha1) {
-    for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
-      if (list.substr(i, kSha1Bytes) == sha1) return i;
+  // Returns the byte offset of `sha1` in `sha1_list`, or npos. `sha1_list` is a concatenation of SHA-1s.
+  [[nodiscard]] static std::size_t find_sha1_offset(std::string_view sha1_list,
+                                                    std::string_view sha1) {
+    for (std::size_t i = 0; i < sha1_list.size(); i += kSha1Bytes) {
+      if (sha1_list.substr(i, kSha1Bytes) == sha1) return i;
     }
-    return list.npos;
+    return sha1_list.npos;
   }
 
   Batch& batch_;
@@ -107,12 +108,12 @@ class ScriptStore {
 
 inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origin origin) {
   std::string stored_body;
-  const bool is_known = find(sha1, stored_body) == Lookup::kFound;
-  if (has_read_failed_ || (is_known && origin == Origin::kEval)) return true;
-  std::string list = read_sha1_list(origin);
+  const bool is_stored = find(sha1, stored_body) == Lookup::kFound;
+  if (has_read_failed_ || (is_stored && origin == Origin::kEval)) return true;
+  std::string sha1_list = read_sha1_list(origin);
   if (origin == Origin::kLoad) {
-    if (find_sha1_offset(list, sha1) != list.npos) return true;
-    if (list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
+    if (find_sha1_offset(sha1_list, sha1) != sha1_list.npos) return true;
+    if (sha1_list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
     // A script from SCRIPT LOAD is never evicted, so remove it from the list of evictable scripts.
     std::string eval_sha1s = read_sha1_list(Origin::kEval);
     const std::size_t position = find_sha1_offset(eval_sha1s, sha1);
@@ -120,13 +121,13 @@ inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origi
       eval_sha1s.erase(position, kSha1Bytes);
       batch_.put(sha1_list_key(Origin::kEval), eval_sha1s);
     }
-  } else if (list.size() >= kMaxEvalScripts * kSha1Bytes) {
-    batch_.erase(kScriptPrefix + list.substr(0, kSha1Bytes));
-    list.erase(0, kSha1Bytes);
+  } else if (sha1_list.size() >= kMaxEvalScripts * kSha1Bytes) {
+    batch_.erase(kScriptRowPrefix + sha1_list.substr(0, kSha1Bytes));
+    sha1_list.erase(0, kSha1Bytes);
   }
-  list += sha1;
-  batch_.put(sha1_list_key(origin), list);
-  batch_.put(kScriptPrefix + std::string(sha1), body);
+  sha1_list += sha1;
+  batch_.put(sha1_list_key(origin), sha1_list);
+  batch_.put(kScriptRowPrefix + std::string(sha1), body);
   return true;
 }
 

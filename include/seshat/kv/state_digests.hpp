@@ -38,8 +38,9 @@ class StateDigestTracker {
 
   // Restarts the digests at `state`. Called after the data is loaded from disk or from a snapshot.
   void reset_to_state(const MachineState& state) {
-    const Index applied = state.applied_index;
-    interval_before_batch_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
+    const Index applied_index = state.applied_index;
+    interval_before_batch_ = {{applied_index + 1, applied_index, 0},
+                              end_of_interval_ms(state.time_ms)};
     begin_batch();
     const std::lock_guard lock(mutex_);
     published_finished_digests_.clear();
@@ -64,9 +65,11 @@ class StateDigestTracker {
       current_interval_.end_ms = end_of_interval_ms(state.time_ms);
     }
     constexpr std::uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
-    const std::uint64_t counts = state.key_count << 32 ^ state.expiring_count ^ state.time_ms << 8;
-    digest.hash = folded_multiply(
-        digest.hash + std::exchange(entry_changes_hash_, 0) + kGoldenRatio, counts ^ kGoldenRatio);
+    const std::uint64_t packed_counts_and_time =
+        state.key_count << 32 ^ state.expiring_count ^ state.time_ms << 8;
+    digest.hash =
+        folded_multiply(digest.hash + std::exchange(entry_changes_hash_, 0) + kGoldenRatio,
+                        packed_counts_and_time ^ kGoldenRatio);
     digest.last = state.applied_index;
   }
   // Makes the digests of the batch visible to recent_digests(). Called once the batch is committed.

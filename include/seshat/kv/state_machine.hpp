@@ -150,10 +150,11 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
   // Returns an operation's memory and work limits. `must_finish_quickly` means that the entry is applied on
-  // the event loop. `is_first` means that the entry is the first of its batch.
+  // the event loop. `is_first_in_batch` means that the entry is the first of its batch.
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
                                                    std::size_t entry_bytes,
-                                                   bool must_finish_quickly, bool is_first);
+                                                   bool must_finish_quickly,
+                                                   bool is_first_in_batch);
   // Adds a log entry's memory use and work to `cost`, and decides whether more log entries fit into
   // the current batch. Also sets `outcome.was_slow`.
   static void add_entry_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
@@ -208,7 +209,7 @@ class KeyValueStateMachine final : public StateMachine {
   // replies after the entry is applied.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   // Returns how many values a transaction's replies may contain, given their size limit.
-  static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
+  static constexpr std::uint64_t max_reply_value_count(std::uint64_t max_bytes) {
     return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
   }
   static constexpr std::size_t kMaxErrorBytes = 256;  // longest error reply, except from scripts
@@ -270,47 +271,50 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
 // Applies `entries`, and writes the updated `state` to `batch`. Checks the entries' order, skips
 // no-ops, and records configuration changes. Calls `apply_entry` for each normal entry; that
 // callback also updates the BatchCost.
-template <class ApplyOne>
+template <class ApplyEntry>
 Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raft::Entry> entries,
-                                               MachineState& state, StateDigestTracker& digests,
+                                               MachineState& state,
+                                               StateDigestTracker& digest_tracker,
                                                std::string_view state_key,
-                                               const ApplyOptions& options, ApplyOne apply_entry) {
-  digests.begin_batch();
-  MachineState before = state;
+                                               const ApplyOptions& options,
+                                               ApplyEntry apply_entry) {
+  digest_tracker.begin_batch();
+  MachineState state_before_batch = state;
   BatchCost cost;
   std::vector<Outcome> outcomes;
   outcomes.reserve(entries.size());
   for (const raft::Entry& entry : entries) {
     if (entry.index != state.applied_index + 1) {
-      const MachineState reached = std::exchange(state, std::move(before));
+      const MachineState state_at_error = std::exchange(state, std::move(state_before_batch));
       return Error{"log entry " + std::to_string(entry.index.value) + " came after entry " +
-                   std::to_string(reached.applied_index.value) + " was applied: out of order"};
+                   std::to_string(state_at_error.applied_index.value) +
+                   " was applied: out of order"};
     }
     Result<Outcome> outcome =
         entry.type == raft::EntryType::kNormal ? apply_entry(entry, cost) : Outcome{};
     if (entry.type == raft::EntryType::kConfigChange) outcome = apply_config_change(entry, state);
     if (!outcome) {
-      state = std::move(before);
+      state = std::move(state_before_batch);
       return Error{"log entry " + std::to_string(entry.index.value) +
                    " can't be applied: " + outcome.error().text};
     }
-    const bool is_undone = outcome->kind == Outcome::Kind::kTooLarge;
-    if (is_undone) {
+    const bool is_too_large = outcome->kind == Outcome::Kind::kTooLarge;
+    if (is_too_large) {
       batch.roll_back();
-      state = before;
+      state = state_before_batch;
       // roll_back() has also undone the earlier log entries of this batch, so apply them again. The
       // oversized log entry is left for the next batch.
       if (!outcomes.empty()) {
-        return apply_entry_batch(batch, entries.first(outcomes.size()), state, digests, state_key,
-                                 options, apply_entry);
+        return apply_entry_batch(batch, entries.first(outcomes.size()), state, digest_tracker,
+                                 state_key, options, apply_entry);
       }
     }
     outcomes.push_back(*std::move(outcome));
     state.applied_index = entry.index;
     state.applied_term = entry.term;
-    digests.add_entry_to_digest(state);
+    digest_tracker.add_entry_to_digest(state);
     cost.is_first_entry = false;
-    if (is_undone || cost.must_end_batch) break;
+    if (is_too_large || cost.must_end_batch) break;
   }
   batch.put(state_key, codec::encode(state));
   return outcomes;
@@ -323,8 +327,10 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
 inline Result<MachineState> KeyValueStateMachine::restore(const OrderedMap& map) {
   Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
   if (!state) return state;
-  if (Result<void> read = load_stored_users(map, user_change_queue_); !read) return read.error();
-  if (Result<void> read = access_state_writer_.load_from_rows(map); !read) return read.error();
+  if (Result<void> loaded = load_stored_users(map, user_change_queue_); !loaded)
+    return loaded.error();
+  if (Result<void> loaded = access_state_writer_.load_from_rows(map); !loaded)
+    return loaded.error();
   move_change_recorder_.set_move_to_record(0);
   user_change_queue_.publish();
   state_ = *state;
@@ -353,7 +359,7 @@ inline void KeyValueStateMachine::publish_applied_state() {
 inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
     Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
   std::uint64_t work_units = 0;
-  const auto apply = [&](const raft::Entry& entry, BatchCost& cost) {
+  const auto apply_and_count_work = [&](const raft::Entry& entry, BatchCost& cost) {
     const std::uint64_t work_units_before = cost.work_units;
     Result<Outcome> outcome = apply_entry(batch, entry, options, cost);
     work_units += cost.work_units - work_units_before;
@@ -364,7 +370,7 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
   user_change_queue_.begin_batch();
   access_state_writer_.begin_batch();
   auto outcomes = detail::apply_entry_batch(batch, entries, state_, digest_tracker_,
-                                            kMachineStateRowKey, options, apply);
+                                            kMachineStateRowKey, options, apply_and_count_work);
   outcomes ? database_storage_numbers_.begin_renumbering(state_.databases)
            : roll_back_lock_and_move_state();
   total_work_units_ += work_units;
@@ -376,32 +382,32 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
 inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     const std::vector<raft::Entry>& entries) const {
   constexpr std::size_t kMaxPrefetchRows = 4096;  // more rows could overflow the caches
-  std::vector<std::string> rows;
-  const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
+  std::vector<std::string> row_keys;
+  const auto add_row_keys = [&](std::uint32_t database, std::span<const std::string_view> keys) {
     if (database >= kMaxDatabases) return;
     for (const std::string_view key :
-         keys.first(std::min(keys.size(), kMaxPrefetchRows - rows.size()))) {
+         keys.first(std::min(keys.size(), kMaxPrefetchRows - row_keys.size()))) {
       build_value_row_key(database_storage_numbers_.storage_number(database), slot_of(key), key,
-                          rows.emplace_back());
+                          row_keys.emplace_back());
     }
   };
   Operation operation;
   for (const raft::Entry& entry : entries) {
-    if (rows.size() == kMaxPrefetchRows) break;
+    if (row_keys.size() == kMaxPrefetchRows) break;
     if (entry.type != raft::EntryType::kNormal) continue;
     if (!codec::decode_operation_into(operation, detail::entry_payload(entry))) continue;
     const std::span<const std::string_view> args = operation.arguments;
     const OperationType type = operation.type;
-    if (type == OperationType::kSet && !args.empty()) add(0, args.first(1));
-    if (type == OperationType::kDelete) add(0, args);
-    if (type == OperationType::kCommand) add(operation.database, kv::keys_of(args));
+    if (type == OperationType::kSet && !args.empty()) add_row_keys(0, args.first(1));
+    if (type == OperationType::kDelete) add_row_keys(0, args);
+    if (type == OperationType::kCommand) add_row_keys(operation.database, kv::keys_of(args));
     if (type != OperationType::kTransaction && type != OperationType::kScripts) continue;
     const DecodedTransaction transaction = decode_transaction(args).value_or(DecodedTransaction{});
     for (const auto& command : transaction.commands) {
-      add(command.database, kv::keys_of(command.args));
+      add_row_keys(command.database, kv::keys_of(command.args));
     }
   }
-  return rows;
+  return row_keys;
 }
 
 // Frees the reusable buffers if a large operation has made them grow.
@@ -443,13 +449,14 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   keys.attach_observer(key_access_times_);
   key_event_collector_.begin_log_entry(entry.index, decoded_operation_.after_message);
   keys.attach_observer(key_event_collector_);
-  const bool is_awaited = options.awaited.includes(entry.index);
+  const bool is_reply_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
       !has_access_state || access_state_writer_.try_admit_entry(decoded_operation_, entry.index,
                                                                 keys.unbudgeted_rows())
-          ? apply_operation({decoded_operation_, keys, options, is_awaited, cost.is_first_entry})
+          ? apply_operation(
+                {decoded_operation_, keys, options, is_reply_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
-                    .reply = std::string(is_awaited ? payload : ""),
+                    .reply = std::string(is_reply_awaited ? payload : ""),
                     .detail = entry.index};
   if (keys.is_over_budget()) {
     if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
@@ -503,24 +510,25 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcom
 // start of the next batch. If it was already first in its batch, it fails.
 inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operation,
                                                          std::size_t entry_bytes,
-                                                         bool must_finish_quickly, bool is_first) {
+                                                         bool must_finish_quickly,
+                                                         bool is_first_in_batch) {
   if (must_finish_quickly) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
   Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // SET and DEL are too small to need a work limit. remove_expired_keys() limits itself.
-  const bool has_limit =
+  const bool has_work_limit =
       !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
-  if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
+  if (has_work_limit && operation.cluster_version >= ClusterVersion::k1_1) {
     budget.max_memory_bytes = std::max(budget.max_memory_bytes, operation.max_memory_bytes);
     budget.changed_row_overhead_bytes = kOverheadPerChangedRowBytes;
   }
-  if (!is_first) {
+  if (!is_first_in_batch) {
     budget.max_work_units = kSlowEntryWorkThreshold;
-  } else if (has_limit) {
+  } else if (has_work_limit) {
     constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
-    const std::uint64_t steps =
+    const std::uint64_t step_limit =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
-    budget.max_work_units =
-        std::max(steps * kWorkPerLuaInstruction, kMaxValueCopies * operation.max_value_size_bytes);
+    budget.max_work_units = std::max(step_limit * kWorkPerLuaInstruction,
+                                     kMaxValueCopies * operation.max_value_size_bytes);
   }
   return budget;
 }
@@ -614,8 +622,8 @@ inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryConte
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   discarded_reply_buffer_.clear();
   std::string& reply = context.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
-  const Result<void> done = execute_command(context, context.operation.arguments, reply);
-  if (!done) return done.error();
+  const Result<void> executed = execute_command(context, context.operation.arguments, reply);
+  if (!executed) return executed.error();
   return outcome;
 }
 
@@ -634,40 +642,41 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext&
 // Short error replies are not counted, because their texts may differ between releases.
 inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     const EntryContext& context, const DecodedTransaction& transaction) {
-  std::uint64_t max_bytes = context.operation.max_transaction_size_bytes;
+  std::uint64_t max_reply_bytes = context.operation.max_transaction_size_bytes;
   if (context.options.must_finish_quickly)
-    max_bytes = std::min(max_bytes, context.options.max_batch_bytes);
+    max_reply_bytes = std::min(max_reply_bytes, context.options.max_batch_bytes);
   const std::uint64_t max_total_bytes =
-      context.keys.memory_limit_bytes(max_bytes, context.operation.max_memory_bytes);
-  Outcome replies{Outcome::Kind::kReply, 0, {}};
+      context.keys.memory_limit_bytes(max_reply_bytes, context.operation.max_memory_bytes);
+  Outcome outcome{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
-  std::uint64_t reply_values = 0;
+  std::uint64_t reply_value_count = 0;
   for (const auto& [database, args] : transaction.commands) {
     context.keys.select(database);
     discarded_reply_buffer_.clear();
-    std::string& reply = context.is_reply_awaited ? replies.reply : discarded_reply_buffer_;
-    const std::size_t begin = reply.size();
-    const std::uint64_t left_bytes = max_bytes - reply_bytes;
-    const Budget budget{left_bytes, left_bytes * Keyspace::kWriteToCopyCostRatio};
-    const Result<void> done = execute_command(context, args, reply, &budget);
-    if (!done) return done.error();
-    const std::string_view new_reply = std::string_view(reply).substr(begin);
+    std::string& reply = context.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
+    const std::size_t reply_start = reply.size();
+    const std::uint64_t remaining_bytes = max_reply_bytes - reply_bytes;
+    const Budget budget{remaining_bytes, remaining_bytes * Keyspace::kWriteToCopyCostRatio};
+    const Result<void> executed = execute_command(context, args, reply, &budget);
+    if (!executed) return executed.error();
+    const std::string_view new_reply = std::string_view(reply).substr(reply_start);
     const bool is_version_1_0 = context.keys.cluster_version() == ClusterVersion::k1_0;
     if (!new_reply.starts_with('-') || (!is_version_1_0 && new_reply.size() > kMaxErrorBytes))
       reply_bytes += new_reply.size();
-    const std::uint64_t values = count_resp_values(new_reply);
-    (void)context.keys.rows().try_charge_work(kWorkPerReplyValue * values);
-    reply_values += values;
-    if (!is_version_1_0 && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
+    const std::uint64_t value_count = count_resp_values(new_reply);
+    (void)context.keys.rows().try_charge_work(kWorkPerReplyValue * value_count);
+    reply_value_count += value_count;
+    if (!is_version_1_0 && (reply_bytes > max_reply_bytes ||
+                            reply_value_count > max_reply_value_count(max_reply_bytes)))
       context.keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
-    const bool is_exceeded = context.keys.has_exceeded_limit() || context.keys.is_over_budget();
-    if (!is_exceeded && reply_bytes + context.keys.charged_memory_bytes() <= max_total_bytes)
+    const bool is_over_limit = context.keys.has_exceeded_limit() || context.keys.is_over_budget();
+    if (!is_over_limit && reply_bytes + context.keys.charged_memory_bytes() <= max_total_bytes)
       continue;
     if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = context.keys.exceeded_limit()};
   }
-  if (key_event_collector_.has_published_message()) replies.detail = context.keys.entry_index();
-  return replies;
+  if (key_event_collector_.has_published_message()) outcome.detail = context.keys.entry_index();
+  return outcome;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& context) {
@@ -676,12 +685,12 @@ inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContex
     return run_transaction_commands({operation, keys, context.options, context.is_reply_awaited},
                                     part);
   };
-  const auto budget = [&](const Operation& operation, std::size_t size_bytes) {
+  const auto compute_budget = [&](const Operation& operation, std::size_t size_bytes) {
     return budget_for_operation(operation, size_bytes, context.options.must_finish_quickly,
                                 context.is_first_in_batch);
   };
-  return CommitStepApplier{context.keys, state_, access_state_writer_, run_part, budget}.apply(
-      context.operation);
+  return CommitStepApplier{context.keys, state_, access_state_writer_, run_part, compute_budget}
+      .apply(context.operation);
 }
 
 inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryContext& context) {
@@ -689,21 +698,21 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
       outbox::decode_command_batch(context.operation.arguments);
   if (!batch) return Error{"the commands of an outbox are damaged"};
   std::map<std::string, outbox::DeliveryProgress> progress_by_key;
-  const auto progress_at = [&](const std::string& key) -> outbox::DeliveryProgress& {
-    const auto [at, is_new] = progress_by_key.try_emplace(key);
+  const auto load_progress = [&](const std::string& key) -> outbox::DeliveryProgress& {
+    const auto [progress_entry, is_new] = progress_by_key.try_emplace(key);
     std::string row;
     const Lookup lookup = is_new ? context.keys.rows().get(key, row) : Lookup::kAbsent;
-    if (lookup == Lookup::kFound) at->second = outbox::DeliveryProgress(row);
+    if (lookup == Lookup::kFound) progress_entry->second = outbox::DeliveryProgress(row);
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) context.keys.mark_read_failed();
-    return at->second;
+    return progress_entry->second;
   };
   std::uint64_t max_bytes = context.operation.max_transaction_size_bytes;
   if (context.options.must_finish_quickly)
     max_bytes = std::min(max_bytes, context.options.max_batch_bytes);
-  const Budget budget{max_bytes,
-                      max_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
+  const Budget script_budget{max_bytes,
+                             max_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
   for (const auto& [id, database, args] : batch->rows) {
-    outbox::DeliveryProgress& progress = progress_at(outbox::delivery_progress_key(
+    outbox::DeliveryProgress& progress = load_progress(outbox::delivery_progress_key(
         outbox::key_unit_of_command(database, args), batch->source_table));
     if (context.keys.is_over_budget() || !progress.try_mark_executed(batch->batch_number, id))
       continue;
@@ -713,10 +722,10 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
     }
     context.keys.select(database);
     discarded_reply_buffer_.clear();
-    const Result<void> done = execute_command(
+    const Result<void> executed = execute_command(
         {context.operation, context.keys, context.options, true}, args, discarded_reply_buffer_,
-        has_scripts(context.operation.type) ? &budget : nullptr);
-    if (!done) return done.error();
+        has_scripts(context.operation.type) ? &script_budget : nullptr);
+    if (!executed) return executed.error();
     if (context.keys.has_exceeded_limit()) {
       if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
@@ -726,12 +735,12 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
                                                 count_resp_values(discarded_reply_buffer_));
     progress.record_if_error(discarded_reply_buffer_);
   }
-  Outcome errors{Outcome::Kind::kReply};
+  Outcome outcome{Outcome::Kind::kReply};
   for (const auto& [key, progress] : progress_by_key) {
     context.keys.rows().put(key, progress.serialize());
-    errors.reply += progress.errors_of_batch(batch->batch_number);
+    outcome.reply += progress.errors_of_batch(batch->batch_number);
   }
-  return errors;
+  return outcome;
 }
 
 // Removes the listed keys that have expired by the state machine's clock. Skips a key if its
@@ -743,19 +752,20 @@ inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().used_work_units() <= kMaxBatchWork) {
     const auto storage_number = in.take_number<std::uint32_t>();
-    const auto key = in.take_arguments(1);
+    const auto key_args = in.take_arguments(1);
     if (in.failed()) return Error{"an expired key has no database"};
     if (!keys.select_by_storage_number(storage_number) || keys.is_locked_by_import()) continue;
     constexpr std::uint64_t kAnyRoutingEpoch = ~std::uint64_t{0};
     if (access_state_writer_->version != 0 &&
         access_state_writer_->check_access(
-            {{lock_id_of(keys.selected_database(), key[0])}, false, true}, kAnyRoutingEpoch) !=
+            {{lock_id_of(keys.selected_database(), key_args[0])}, false, true}, kAnyRoutingEpoch) !=
             ShardAccessState::AccessDecision::kAllowed) {
-      keys.postpone_expired_key_removal(key[0]);
+      keys.postpone_expired_key_removal(key_args[0]);
       continue;
     }
-    outcome.integer += keys.remove_if_expired(key[0]) ? 1 : 0;
-    while (keys.rows().used_work_units() <= kMaxBatchWork && keys.remove_expired_fields(key[0])) {
+    outcome.integer += keys.remove_if_expired(key_args[0]) ? 1 : 0;
+    while (keys.rows().used_work_units() <= kMaxBatchWork &&
+           keys.remove_expired_fields(key_args[0])) {
     }
   }
   return outcome;

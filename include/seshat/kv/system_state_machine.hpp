@@ -62,14 +62,14 @@ inline Result<MachineState> SystemStateMachine::restore(const OrderedMap& map) {
 
 inline Result<std::vector<Outcome>> SystemStateMachine::apply(
     Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
-  const auto apply = [&](const raft::Entry& entry, BatchCost&) {
-    HashingBatch hashed(batch);
-    Result<Outcome> outcome = apply_entry(hashed, entry);
-    digest_tracker_.set_entry_changes_hash(hashed.changes_hash());
+  const auto apply_and_hash = [&](const raft::Entry& entry, BatchCost&) {
+    HashingBatch hashing_batch(batch);
+    Result<Outcome> outcome = apply_entry(hashing_batch, entry);
+    digest_tracker_.set_entry_changes_hash(hashing_batch.changes_hash());
     return outcome;
   };
   return detail::apply_entry_batch(batch, entries, state_, digest_tracker_, kSystemAppliedStateKey,
-                                   options, apply);
+                                   options, apply_and_hash);
 }
 
 inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft::Entry& entry) {
@@ -92,12 +92,13 @@ inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft:
 // the stored version, stores nothing and returns 0. That happens if two leaders have each proposed
 // a change. The proposer then retries.
 inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
-  Result<ClusterMembership> next = codec::decode_membership(record);
-  if (!next) return next.error();
-  Result<std::optional<ClusterMembership>> stored = read_membership(batch);
-  if (!stored) return stored.error();
-  const std::uint64_t version = *stored ? (*stored)->membership_version : 0;
-  const bool is_next_version = next->membership_version == version + 1;
+  Result<ClusterMembership> new_membership = codec::decode_membership(record);
+  if (!new_membership) return new_membership.error();
+  Result<std::optional<ClusterMembership>> stored_membership = read_membership(batch);
+  if (!stored_membership) return stored_membership.error();
+  const std::uint64_t stored_version =
+      *stored_membership ? (*stored_membership)->membership_version : 0;
+  const bool is_next_version = new_membership->membership_version == stored_version + 1;
   if (is_next_version) batch.put(kMembershipKey, record);
   return Outcome{Outcome::Kind::kInteger, is_next_version ? 1 : 0, {}};
 }

@@ -89,8 +89,8 @@ class TransactionQueue {
     queued_commands_bytes_ += command_size_bytes(args);
   }
   // Returns whether the client can watch this many more keys without exceeding kMaxWatchedKeys.
-  [[nodiscard]] bool can_watch_more_keys(std::size_t keys) const {
-    return watched_keys_.size() + keys <= kMaxWatchedKeys;
+  [[nodiscard]] bool can_watch_more_keys(std::size_t key_count) const {
+    return watched_keys_.size() + key_count <= kMaxWatchedKeys;
   }
   // Records that a WATCH has failed, so that the next EXEC refuses its transaction.
   void mark_watch_failed() {
@@ -98,12 +98,13 @@ class TransactionQueue {
     mark_for_abort();
   }
   // Adds a key to the watched keys. Does nothing if the key is already watched.
-  void watch(WatchedKey watched) {
-    for (const WatchedKey& known : watched_keys_) {
-      if (known.key == watched.key && known.token.database == watched.token.database) return;
+  void watch(WatchedKey new_key) {
+    for (const WatchedKey& existing_key : watched_keys_) {
+      if (existing_key.key == new_key.key && existing_key.token.database == new_key.token.database)
+        return;
     }
-    watched_keys_bytes_ += watched.key.size() + sizeof(WatchedKey);
-    watched_keys_.push_back(std::move(watched));
+    watched_keys_bytes_ += new_key.key.size() + sizeof(WatchedKey);
+    watched_keys_.push_back(std::move(new_key));
   }
   void unwatch_all() {
     watched_keys_.clear();
@@ -156,15 +157,15 @@ class ArgumentReader {
       failed_ = true;
       return {};
     }
-    const auto taken = unread_arguments_.first(static_cast<std::size_t>(count));
-    unread_arguments_ = unread_arguments_.subspan(taken.size());
-    return taken;
+    const auto taken_arguments = unread_arguments_.first(static_cast<std::size_t>(count));
+    unread_arguments_ = unread_arguments_.subspan(taken_arguments.size());
+    return taken_arguments;
   }
   // Reads the next argument as a decimal number. On failure, sets failed() and returns 0.
   template <class Number = std::uint64_t>
   [[nodiscard]] Number take_number() {
-    const auto text = take_arguments(1);
-    const auto number = failed_ ? std::nullopt : parse_number<Number>(text[0]);
+    const auto number_args = take_arguments(1);
+    const auto number = failed_ ? std::nullopt : parse_number<Number>(number_args[0]);
     failed_ = !number;
     return number.value_or(0);
   }
@@ -180,30 +181,30 @@ class ArgumentReader {
 };
 
 // Encodes a transaction as the arguments of a log entry. `number_texts` receives the text of all numeric
-// arguments. The returned views point into `watched`, `number_texts` and the commands' words, so the
+// arguments. The returned views point into `watched_keys`, `number_texts` and the commands' words, so the
 // caller must not change these afterwards.
 [[nodiscard]] inline std::vector<std::string_view> encode_transaction(
-    const std::vector<WatchedKey>& watched, const std::vector<CommandInDatabase>& commands,
+    const std::vector<WatchedKey>& watched_keys, const std::vector<CommandInDatabase>& commands,
     std::vector<std::string>& number_texts) {
   constexpr std::size_t kNumbersPerWatchToken = 5;
   number_texts.clear();
-  number_texts.reserve(1 + kNumbersPerWatchToken * watched.size() + 2 * commands.size());
+  number_texts.reserve(1 + kNumbersPerWatchToken * watched_keys.size() + 2 * commands.size());
   std::vector<std::string_view> arguments;
-  const auto add = [&](std::uint64_t number) {
+  const auto append_number = [&](std::uint64_t number) {
     arguments.push_back(number_texts.emplace_back(std::to_string(number)));
   };
-  add(watched.size());
-  for (const WatchedKey& key : watched) {
+  append_number(watched_keys.size());
+  for (const WatchedKey& key : watched_keys) {
     arguments.push_back(key.key);
-    add(key.token.mod_index.value);
-    add(key.token.is_present ? 1 : 0);
-    add(key.token.watch_index.value);
-    add(key.token.database);
-    add(key.token.storage_number);
+    append_number(key.token.mod_index.value);
+    append_number(key.token.is_present ? 1 : 0);
+    append_number(key.token.watch_index.value);
+    append_number(key.token.database);
+    append_number(key.token.storage_number);
   }
   for (const auto& [database, words] : commands) {
-    add(database);
-    add(words->size());
+    append_number(database);
+    append_number(words->size());
     arguments.insert(arguments.end(), words->begin(), words->end());
   }
   return arguments;
@@ -214,16 +215,16 @@ class ArgumentReader {
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
   DecodedTransaction transaction;
-  const std::uint64_t watched = in.take_number();
-  for (std::uint64_t i = 0; i < watched && !in.failed(); ++i) {
-    const auto key = in.take_arguments(1);
+  const std::uint64_t watched_key_count = in.take_number();
+  for (std::uint64_t i = 0; i < watched_key_count && !in.failed(); ++i) {
+    const auto key_args = in.take_arguments(1);
     WatchToken token;
     token.mod_index.value = in.take_number();
     token.is_present = in.take_number() != 0;
     token.watch_index.value = in.take_number();
     token.database = in.take_database_index();
     token.storage_number = in.take_number<std::uint32_t>();
-    if (!in.failed()) transaction.watched.emplace_back(key[0], token);
+    if (!in.failed()) transaction.watched.emplace_back(key_args[0], token);
   }
   while (!in.failed() && !in.at_end()) {
     const std::uint32_t database = in.take_database_index();
@@ -243,17 +244,18 @@ class ArgumentReader {
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(reply);
   raft::require(status == resp::Status::kComplete, "the reply to WATCH contains no tokens");
-  const std::vector<resp::Value>& numbers = parser.value().elements;
-  std::vector<WatchedKey> watched;
+  const std::vector<resp::Value>& token_fields = parser.value().elements;
+  std::vector<WatchedKey> watched_keys;
   for (std::size_t i = 1; i < args.size(); ++i) {
-    const auto number = [&](std::size_t at) {
-      return static_cast<std::uint64_t>(numbers.at(kNumbersPerWatchedKey * (i - 1) + at).integer);
+    const auto token_field = [&](std::size_t at) {
+      return static_cast<std::uint64_t>(
+          token_fields.at(kNumbersPerWatchedKey * (i - 1) + at).integer);
     };
-    watched.push_back({args[i],
-                       {Index{number(0)}, number(1) != 0, Index{number(2)}, database,
-                        static_cast<std::uint32_t>(number(3))}});
+    watched_keys.push_back({args[i],
+                            {Index{token_field(0)}, token_field(1) != 0, Index{token_field(2)},
+                             database, static_cast<std::uint32_t>(token_field(3))}});
   }
-  return watched;
+  return watched_keys;
 }
 
 // Removes the first RESP reply from `replies`, and returns it. The length of a bulk string is read
@@ -263,32 +265,33 @@ class ArgumentReader {
   const std::size_t end_of_line = replies.find("\r\n");
   if (replies.starts_with('$') && !replies.starts_with("$-") &&
       end_of_line != std::string_view::npos) {
-    const auto value_size = resp::parse_integer(replies.substr(1, end_of_line - 1));
+    const auto value_size_bytes = resp::parse_integer(replies.substr(1, end_of_line - 1));
     const std::size_t remaining_bytes = replies.size() - end_of_line;
-    raft::require(value_size && *value_size >= 0 &&
-                      static_cast<std::size_t>(*value_size) + 4 <= remaining_bytes,
+    raft::require(value_size_bytes && *value_size_bytes >= 0 &&
+                      static_cast<std::size_t>(*value_size_bytes) + 4 <= remaining_bytes,
                   "the reply of a transaction is incomplete");
-    size_bytes = end_of_line + 2 + static_cast<std::size_t>(*value_size) + 2;
+    size_bytes = end_of_line + 2 + static_cast<std::size_t>(*value_size_bytes) + 2;
   } else {
     resp::ReplyParser parser(resp::Limits::none());
     const resp::Status status = parser.parse(replies);
     raft::require(status == resp::Status::kComplete, "a transaction has too few replies");
     size_bytes = parser.consumed();
   }
-  const std::string_view first = replies.substr(0, size_bytes);
+  const std::string_view first_reply = replies.substr(0, size_bytes);
   replies.remove_prefix(size_bytes);
-  return first;
+  return first_reply;
 }
 
 // Counts the RESP values in `replies`, including arrays and maps themselves. The input is not
 // validated, so it must come from this node.
 [[nodiscard]] inline std::uint64_t count_resp_values(std::string_view replies) {
   std::uint64_t count = 0;
-  for (std::size_t at = 0; at < replies.size(); ++count) {
-    const std::size_t end = std::min(replies.find('\r', at), replies.size());
-    const bool has_text = replies[at] == '$' || replies[at] == '=';
-    const auto size = has_text ? resp::parse_integer(replies.substr(at + 1, end - at - 1)) : -1;
-    at = end + 2 + (size >= 0 ? static_cast<std::size_t>(*size) + 2 : 0);
+  for (std::size_t offset = 0; offset < replies.size(); ++count) {
+    const std::size_t line_end = std::min(replies.find('\r', offset), replies.size());
+    const bool has_payload = replies[offset] == '$' || replies[offset] == '=';
+    const auto size =
+        has_payload ? resp::parse_integer(replies.substr(offset + 1, line_end - offset - 1)) : -1;
+    offset = line_end + 2 + (size >= 0 ? static_cast<std::size_t>(*size) + 2 : 0);
   }
   return count;
 }

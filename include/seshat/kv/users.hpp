@@ -86,17 +86,18 @@ struct User {
   [[nodiscard]] bool accepts_password(std::string_view password) const {
     const std::string hash = sha256_hex(password);
     bool is_match = accepts_any_password;
-    for (const std::string& known : password_hashes)
-      is_match = constant_time_equals(hash, known) || is_match;
+    for (const std::string& stored_hash : password_hashes)
+      is_match = constant_time_equals(hash, stored_hash) || is_match;
     return is_match;
   }
 };
 
 inline constexpr std::string_view kUnknownCommandError = "Unknown command or category name in ACL";
 // A function that validates the command or category `name` (in lower case) of an ACL rule. It
-// returns an error text, or "" if the name is valid. `allows` is true if the rule begins with +. If
+// returns an error text, or "" if the name is valid. `is_allow_rule` is true if the rule begins with +. If
 // the function is empty, all names are valid.
-using CommandNameValidator = std::function<std::string_view(std::string_view name, bool allows)>;
+using CommandNameValidator =
+    std::function<std::string_view(std::string_view name, bool is_allow_rule)>;
 
 // An invalid ACL rule, and the reason why it is invalid.
 struct RuleError {
@@ -125,14 +126,14 @@ struct RuleError {
   bool is_in_selector = false;
   for (std::size_t i = 0; i < arguments.size(); ++i) {
     const std::string_view argument = arguments[i];
-    const bool is_end = argument.ends_with(')');
+    const bool closes_selector = argument.ends_with(')');
     if (is_in_selector) {
       rules.back().append(" ").append(argument);
-      is_in_selector = !is_end;
+      is_in_selector = !closes_selector;
       continue;
     }
     rules.emplace_back(argument);
-    is_in_selector = argument.starts_with('(') && !is_end;
+    is_in_selector = argument.starts_with('(') && !closes_selector;
     if (is_in_selector) unmatched_index = i;
   }
   if (is_in_selector) return std::nullopt;
@@ -173,11 +174,13 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
 
 // ---- Rules about keys and channels --------------------------------------------------------------
 
-// Returns why `pattern` can't be added to a list of `count` patterns, or an empty string. The
+// Returns why `pattern` can't be added to a list of `pattern_count` patterns, or an empty string. The
 // limits exist because every request of the user is matched against the list.
-inline std::string_view validate_pattern_limits(std::string_view pattern, std::size_t count) {
+inline std::string_view validate_pattern_limits(std::string_view pattern,
+                                                std::size_t pattern_count) {
   constexpr std::size_t kMaxPatterns = 4096;
-  if (count >= kMaxPatterns) return "A selector may have at most 4096 patterns of each kind";
+  if (pattern_count >= kMaxPatterns)
+    return "A selector may have at most 4096 patterns of each kind";
   return is_cheap_to_match(pattern) ? "" : "A pattern may have at most 256 bytes after its first *";
 }
 
@@ -187,28 +190,30 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
     return "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not "
            "have any effect. Try 'resetkeys' to start with an empty list of patterns";
   }
-  KeyPattern added;
-  const std::size_t tilde = rule.find('~');
-  if (tilde == rule.npos) return kSyntaxError;
-  for (const char c : rule.substr(1, tilde == 0 ? 0 : tilde - 1)) {
-    bool& access = to_lower(c) == 'r' ? added.allows_read : added.allows_write;
-    if ((to_lower(c) != 'r' && to_lower(c) != 'w') || access) return kSyntaxError;
-    access = true;
+  KeyPattern new_pattern;
+  const std::size_t tilde_position = rule.find('~');
+  if (tilde_position == rule.npos) return kSyntaxError;
+  for (const char c : rule.substr(1, tilde_position == 0 ? 0 : tilde_position - 1)) {
+    bool& is_access_allowed =
+        to_lower(c) == 'r' ? new_pattern.allows_read : new_pattern.allows_write;
+    if ((to_lower(c) != 'r' && to_lower(c) != 'w') || is_access_allowed) return kSyntaxError;
+    is_access_allowed = true;
   }
-  if (tilde == 0) added.allows_read = added.allows_write = true;
-  added.pattern = rule.substr(tilde + 1);
-  if (has_whitespace_or_nul(added.pattern) || (!added.allows_read && !added.allows_write))
+  if (tilde_position == 0) new_pattern.allows_read = new_pattern.allows_write = true;
+  new_pattern.pattern = rule.substr(tilde_position + 1);
+  if (has_whitespace_or_nul(new_pattern.pattern) ||
+      (!new_pattern.allows_read && !new_pattern.allows_write))
     return kSyntaxError;
   const auto existing =
-      std::ranges::find(selector.key_patterns, added.pattern, &KeyPattern::pattern);
+      std::ranges::find(selector.key_patterns, new_pattern.pattern, &KeyPattern::pattern);
   if (existing == selector.key_patterns.end()) {
-    const std::string_view why =
-        validate_pattern_limits(added.pattern, selector.key_patterns.size());
-    if (!why.empty()) return why;
-    selector.key_patterns.push_back(added);
+    const std::string_view error =
+        validate_pattern_limits(new_pattern.pattern, selector.key_patterns.size());
+    if (!error.empty()) return error;
+    selector.key_patterns.push_back(new_pattern);
   } else {
-    existing->allows_read = existing->allows_read || added.allows_read;
-    existing->allows_write = existing->allows_write || added.allows_write;
+    existing->allows_read = existing->allows_read || new_pattern.allows_read;
+    existing->allows_write = existing->allows_write || new_pattern.allows_write;
   }
   return {};
 }
@@ -220,8 +225,9 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
   }
   if (has_whitespace_or_nul(pattern)) return kSyntaxError;
   if (std::ranges::find(selector.channel_patterns, pattern) == selector.channel_patterns.end()) {
-    const std::string_view why = validate_pattern_limits(pattern, selector.channel_patterns.size());
-    if (!why.empty()) return why;
+    const std::string_view error =
+        validate_pattern_limits(pattern, selector.channel_patterns.size());
+    if (!error.empty()) return error;
     selector.channel_patterns.emplace_back(pattern);
   }
   return {};
@@ -232,15 +238,15 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 // Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
 [[nodiscard]] inline std::string_view apply_selector_rule(
     Selector& selector, std::string_view rule, const CommandNameValidator& validate_name = {}) {
-  const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
-  if (is("allkeys") || is("~*") || is("resetkeys")) {
-    selector.allows_all_keys = !is("resetkeys");
+  const auto rule_is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
+  if (rule_is("allkeys") || rule_is("~*") || rule_is("resetkeys")) {
+    selector.allows_all_keys = !rule_is("resetkeys");
     selector.key_patterns.clear();
-  } else if (is("allchannels") || is("&*") || is("resetchannels")) {
-    selector.allows_all_channels = !is("resetchannels");
+  } else if (rule_is("allchannels") || rule_is("&*") || rule_is("resetchannels")) {
+    selector.allows_all_channels = !rule_is("resetchannels");
     selector.channel_patterns.clear();
-  } else if (is("allcommands") || is("nocommands")) {
-    detail::add_command_rule(selector, is("allcommands") ? '+' : '-', "@all");
+  } else if (rule_is("allcommands") || rule_is("nocommands")) {
+    detail::add_command_rule(selector, rule_is("allcommands") ? '+' : '-', "@all");
   } else if (rule.starts_with('~') || rule.starts_with('%')) {
     return detail::add_key_pattern(selector, rule);
   } else if (rule.starts_with('&')) {
@@ -248,9 +254,9 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
   } else if (rule.starts_with('+') || rule.starts_with('-')) {
     const std::string name = to_lower(rule.substr(1));
     if (name.empty() || has_whitespace_or_nul(name)) return kUnknownCommandError;
-    const std::string_view why =
+    const std::string_view error =
         validate_name ? validate_name(name, rule[0] == '+') : std::string_view();
-    if (!why.empty()) return why;
+    if (!error.empty()) return error;
     detail::add_command_rule(selector, rule[0], name);
   } else {
     return detail::kSyntaxError;
@@ -270,20 +276,20 @@ inline bool is_password_hash(std::string_view text) {
 
 // Applies an ACL rule that adds or removes a password. Returns an error text, or an empty string.
 inline std::string_view apply_password_rule(User& user, std::string_view rule) {
-  const std::string hashed = with_hashed_password(rule);
-  const std::string hash = hashed.substr(1);
+  const std::string hashed_rule = with_hashed_password(rule);
+  const std::string hash = hashed_rule.substr(1);
   if (!is_password_hash(hash)) {
     return "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
            "characters";
   }
-  const auto known = std::ranges::find(user.password_hashes, hash);
-  const bool is_known = known != user.password_hashes.end();
-  if (hashed.starts_with('!')) {
-    if (!is_known) return "The password you are trying to remove from the user does not exist";
-    user.password_hashes.erase(known);
+  const auto stored_hash = std::ranges::find(user.password_hashes, hash);
+  const bool is_stored = stored_hash != user.password_hashes.end();
+  if (hashed_rule.starts_with('!')) {
+    if (!is_stored) return "The password you are trying to remove from the user does not exist";
+    user.password_hashes.erase(stored_hash);
     return {};
   }
-  if (!is_known) user.password_hashes.push_back(hash);
+  if (!is_stored) user.password_hashes.push_back(hash);
   user.accepts_any_password = false;
   return {};
 }
@@ -292,9 +298,9 @@ inline std::string_view apply_password_rule(User& user, std::string_view rule) {
 inline std::string_view add_selector(User& user, std::string_view rule,
                                      const CommandNameValidator& validate_name) {
   Selector selector;
-  for (const std::string_view inner : split(rule.substr(1, rule.size() - 2), " ")) {
-    const std::string_view why = apply_selector_rule(selector, inner, validate_name);
-    if (!why.empty()) return why;
+  for (const std::string_view selector_rule : split(rule.substr(1, rule.size() - 2), " ")) {
+    const std::string_view error = apply_selector_rule(selector, selector_rule, validate_name);
+    if (!error.empty()) return error;
   }
   user.selectors.push_back(std::move(selector));
   return {};
@@ -303,20 +309,20 @@ inline std::string_view add_selector(User& user, std::string_view rule,
 // Applies one rule of ACL SETUSER to `user`. Returns an error text, or "" on success.
 inline std::string_view apply_user_rule(User& user, std::string_view rule,
                                         const CommandNameValidator& validate_name) {
-  const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
+  const auto rule_is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule.empty()) return {};
-  if (is("on") || is("off")) {
-    user.is_enabled = is("on");
-  } else if (is("nopass") || is("resetpass")) {
-    user.accepts_any_password = is("nopass");
+  if (rule_is("on") || rule_is("off")) {
+    user.is_enabled = rule_is("on");
+  } else if (rule_is("nopass") || rule_is("resetpass")) {
+    user.accepts_any_password = rule_is("nopass");
     user.password_hashes.clear();
-  } else if (is("sanitize-payload")) {
+  } else if (rule_is("sanitize-payload")) {
     user.payload_sanitization = User::PayloadSanitization::kCheck;
-  } else if (is("skip-sanitize-payload")) {
+  } else if (rule_is("skip-sanitize-payload")) {
     user.payload_sanitization = User::PayloadSanitization::kSkip;
-  } else if (is("clearselectors")) {
+  } else if (rule_is("clearselectors")) {
     user.selectors.resize(1);
-  } else if (is("reset")) {
+  } else if (rule_is("reset")) {
     user = User();
   } else if (std::string_view("><#!").find(rule[0]) != std::string_view::npos) {
     return apply_password_rule(user, rule);
@@ -334,12 +340,12 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
 [[nodiscard]] inline std::optional<RuleError> apply_user_rules(
     User& user, std::span<const std::string_view> rules,
     const CommandNameValidator& validate_name = {}) {
-  User changed = user;
+  User changed_user = user;
   for (const std::string_view rule : rules) {
-    const std::string_view why = detail::apply_user_rule(changed, rule, validate_name);
-    if (!why.empty()) return RuleError{std::string(rule), why};
+    const std::string_view error = detail::apply_user_rule(changed_user, rule, validate_name);
+    if (!error.empty()) return RuleError{std::string(rule), error};
   }
-  user = std::move(changed);
+  user = std::move(changed_user);
   return std::nullopt;
 }
 
@@ -357,14 +363,14 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
 inline std::vector<std::string> rules_of(const Selector& selector) {
   std::vector<std::string> rules;
   if (selector.allows_all_keys) rules.emplace_back("~*");
-  for (const KeyPattern& key : selector.key_patterns) {
-    std::string access = key.allows_read && key.allows_write ? "~"
-                         : key.allows_read                   ? "%R~"
-                                                             : "%W~";
+  for (const KeyPattern& key_pattern : selector.key_patterns) {
+    std::string access_prefix = key_pattern.allows_read && key_pattern.allows_write ? "~"
+                                : key_pattern.allows_read                           ? "%R~"
+                                                                                    : "%W~";
     // Write "%RW~*" instead of "~*". The parser reads "~*" as `allkeys`, and would reject any
     // pattern after it.
-    if (key.pattern == "*" && access == "~") access = "%RW~";
-    rules.push_back(access + key.pattern);
+    if (key_pattern.pattern == "*" && access_prefix == "~") access_prefix = "%RW~";
+    rules.push_back(access_prefix + key_pattern.pattern);
   }
   rules.emplace_back(selector.allows_all_channels ? "&*" : "resetchannels");
   for (const std::string& channel : selector.channel_patterns) rules.push_back("&" + channel);
@@ -531,9 +537,9 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
 // Removes duplicate selectors. Otherwise every repetition of an ACL SETUSER would add its selectors
 // again.
 inline void drop_repeated_selectors(acl::User& user) {
-  std::set<std::vector<std::string>> seen;
-  const auto is_repeated = [&](const acl::Selector& each) {
-    return !seen.insert(acl::rules_of(each)).second;
+  std::set<std::vector<std::string>> seen_rules;
+  const auto is_repeated = [&](const acl::Selector& selector) {
+    return !seen_rules.insert(acl::rules_of(selector)).second;
   };
   user.selectors.erase(
       std::remove_if(user.selectors.begin() + 1, user.selectors.end(), is_repeated),
@@ -542,7 +548,7 @@ inline void drop_repeated_selectors(acl::User& user) {
 
 // Applies ACL SETUSER and writes its reply. Returns false if the stored users can't be read.
 inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
-                     UserChangeQueue& changes, resp::Writer& reply, ClusterVersion version) {
+                     UserChangeQueue& change_queue, resp::Writer& reply, ClusterVersion version) {
   const std::string_view name = arguments[1];
   UserRows rows(batch);
   const std::optional<std::string> row = rows.get(user_row_key(name));
@@ -576,13 +582,13 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
     names.emplace_back(name);
     rows.write_user_names(names);
   }
-  changes.record_change(name, std::move(user));
+  change_queue.record_change(name, std::move(user));
   reply.simple_string("OK");
   return true;
 }
 
 inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
-                         UserChangeQueue& changes, resp::Writer& reply) {
+                         UserChangeQueue& change_queue, resp::Writer& reply) {
   UserRows rows(batch);
   std::vector<std::string> remaining_names = rows.read_user_names();
   if (rows.failed()) return false;
@@ -592,7 +598,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
     if (found == remaining_names.end()) continue;
     remaining_names.erase(found);
     batch.erase(user_row_key(name));
-    changes.record_change(name, std::nullopt);
+    change_queue.record_change(name, std::nullopt);
   }
   if (remaining_names.size() != count_before) rows.write_user_names(remaining_names);
   reply.integer(static_cast<std::int64_t>(count_before - remaining_names.size()));
@@ -615,24 +621,25 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 // caller must then discard `batch`.
 [[nodiscard]] inline bool apply_user_change(Batch& batch,
                                             std::span<const std::string_view> arguments,
-                                            UserChangeQueue& changes, resp::Writer& reply,
+                                            UserChangeQueue& change_queue, resp::Writer& reply,
                                             ClusterVersion version) {
   namespace detail = user_store_detail;
-  return arguments[0] == "set" ? detail::set_user(batch, arguments, changes, reply, version)
-                               : detail::delete_users(batch, arguments.subspan(1), changes, reply);
+  return arguments[0] == "set"
+             ? detail::set_user(batch, arguments, change_queue, reply, version)
+             : detail::delete_users(batch, arguments.subspan(1), change_queue, reply);
 }
 
-// Reads all users from `map` into `changes`.
+// Reads all users from `map` into `change_queue`.
 [[nodiscard]] inline Result<void> load_stored_users(const OrderedMap& map,
-                                                    UserChangeQueue& changes) {
+                                                    UserChangeQueue& change_queue) {
   namespace detail = user_store_detail;
-  changes.begin_batch_of_all_users();
-  std::string names;
-  const Lookup lookup = map.get(detail::user_list_key(), names);
+  change_queue.begin_batch_of_all_users();
+  std::string encoded_names;
+  const Lookup lookup = map.get(detail::user_list_key(), encoded_names);
   if (lookup == Lookup::kAbsent) return {};
   if (lookup != Lookup::kFound) return Error{"the users can't be read: the disk failed"};
   std::string row;
-  for (const std::string& name : detail::split_user_names(names)) {
+  for (const std::string& name : detail::split_user_names(encoded_names)) {
     if (map.get(detail::user_row_key(name), row) != Lookup::kFound) {
       return Error{"the user '" + name + "' can't be read: the disk failed"};
     }
@@ -641,7 +648,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
       return Error{"the user '" + name +
                    "' can't be read: a newer version of seshat has written it, or it is damaged"};
     }
-    changes.record_change(name, std::move(user));
+    change_queue.record_change(name, std::move(user));
   }
   return {};
 }

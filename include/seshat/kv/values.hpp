@@ -56,9 +56,9 @@ struct ReadScratch {
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key,
                                 std::string& row_buffer, StoredValue& value,
                                 std::uint32_t storage_number = 0);
-// Decodes the stored row `record` into `value`, whose data then points into `record`. Returns
+// Decodes the stored row `encoded_value` into `value`, whose data then points into `encoded_value`. Returns
 // kFailed if the row is damaged.
-[[nodiscard]] Lookup decode_value_row(std::string_view record, StoredValue& value);
+[[nodiscard]] Lookup decode_value_row(std::string_view encoded_value, StoredValue& value);
 // Returns whether the value is a hash that stores expiry times for its fields.
 [[nodiscard]] inline bool has_field_expiry_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kMetadataTag);
@@ -104,8 +104,8 @@ inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
 // Bodies
 // =================================================================================================
 
-inline Lookup decode_value_row(std::string_view record, StoredValue& value) {
-  const auto decoded = codec::decode_stored_value(record);
+inline Lookup decode_value_row(std::string_view encoded_value, StoredValue& value) {
+  const auto decoded = codec::decode_stored_value(encoded_value);
   if (!decoded) return Lookup::kFailed;
   value = *decoded;
   return Lookup::kFound;

@@ -70,8 +70,9 @@ namespace seshat {
 // at a time may use the object.
 class BackupRecordReader {
  public:
-  explicit BackupRecordReader(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
-      : snapshot_(std::move(map)), includes_functions_(with_functions) {}
+  explicit BackupRecordReader(std::shared_ptr<const OrderedMap> snapshot,
+                              bool with_functions = true)
+      : snapshot_(std::move(snapshot)), includes_functions_(with_functions) {}
 
   // Reads the snapshot's index, term, key count and time of the last write (0 if there was none).
   [[nodiscard]] Result<backup::BackupInfo> load_snapshot_info() {
@@ -86,8 +87,8 @@ class BackupRecordReader {
     info.term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
-    databases_.for_each([&](std::uint32_t database, const DatabaseState& counts) {
-      if (database >= kStandardDatabaseCount && counts.key_count != 0)
+    databases_.for_each([&](std::uint32_t database, const DatabaseState& database_state) {
+      if (database >= kStandardDatabaseCount && database_state.key_count != 0)
         info.has_databases_above_15 = true;
     });
     return info;
@@ -113,17 +114,17 @@ class BackupRecordReader {
                       (includes_functions_ && !append_library_records(size_bytes, records));
     bool has_more = false;
     std::string_view unsupported_type;
-    const std::string end(1, kDatabaseValueRowPrefix + 1);
-    const Lookup lookup =
-        snapshot_->scan(next_row_key_, end, [&](std::string_view row, std::string_view data) {
-          const auto stop_here = [&] {
-            next_row_key_ = row;
+    const std::string end_row_key(1, kDatabaseValueRowPrefix + 1);
+    const Lookup lookup = snapshot_->scan(
+        next_row_key_, end_row_key, [&](std::string_view row_key, std::string_view encoded_value) {
+          const auto pause_scan_here = [&] {
+            next_row_key_ = row_key;
             has_more = true;
             return false;
           };
-          if (records.size() >= size_bytes) return stop_here();
-          const Result<StoredValue> value = codec::decode_stored_value(data);
-          const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
+          if (records.size() >= size_bytes) return pause_scan_here();
+          const Result<StoredValue> value = codec::decode_stored_value(encoded_value);
+          const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
           is_damaged = is_damaged || !value || !key_parts;
           if (is_damaged) return false;
           if (has_expired(*value, last_write_time_ms_)) return true;
@@ -143,12 +144,13 @@ class BackupRecordReader {
             return !is_damaged;
           }
           while (records.size() < size_bytes) {
-            const Result<bool> more = append_collection_record(record, value->type, records);
-            is_damaged = !more;
+            const Result<bool> has_more_elements =
+                append_collection_record(record, value->type, records);
+            is_damaged = !has_more_elements;
             if (is_damaged) return false;
-            if (!*more) return true;
+            if (!*has_more_elements) return true;
           }
-          return stop_here();
+          return pause_scan_here();
         });
     if (lookup != Lookup::kFound || is_damaged) {
       return Error{
@@ -159,7 +161,7 @@ class BackupRecordReader {
                    std::string(unsupported_type) +
                    ": delete them, or copy the data directory of a stopped node"};
     }
-    if (!has_more) next_row_key_ = end;
+    if (!has_more) next_row_key_ = end_row_key;
     return records;
   }
 
@@ -199,10 +201,10 @@ class BackupRecordReader {
   // its storage format. Returns false on a read error.
   [[nodiscard]] bool append_string_record(backup::Record record, ValueType type,
                                           std::string& records) const {
-    collections::String text(*snapshot_, record.value, type == ValueType::kPagedString);
-    record.value = text.read(0, text.size());
+    collections::String stored_string(*snapshot_, record.value, type == ValueType::kPagedString);
+    record.value = stored_string.read(0, stored_string.size());
     backup::append_record(record, records);
-    return text.read_status() == Lookup::kFound;
+    return stored_string.read_status() == Lookup::kFound;
   }
   // Appends one backup record with the next parts of a stream.
   // Returns whether the stream needs more records.
@@ -297,7 +299,7 @@ class BackupService final : public BackupSource {
     std::function<std::string(GroupId, Refusal)> format_refusal_error;
     std::function<std::string()> cluster_id;
     // Returns the leader of a group that has no replica here.
-    std::function<std::optional<Leadership>(GroupId)> remote_leader = [](GroupId) {
+    std::function<std::optional<Leadership>(GroupId)> find_remote_leader = [](GroupId) {
       return std::nullopt;
     };
     std::function<void(NodeId, const std::string& request, Waiter&)> send_rpc = {};
@@ -329,16 +331,16 @@ class BackupService final : public BackupSource {
     ActiveBackup& job = active_backups_.try_emplace(id, *this, id, done).first->second;
     job.write_hold_id = write_hold_id;
     job.first_shard_has_keys = environment_.routing.find_group(kFirstDataGroup)->owns_keys();
-    std::map<NodeId, std::vector<GroupId>> remote_shards;
+    std::map<NodeId, std::vector<GroupId>> shards_by_leader;
     for (const GroupId group : groups) {
-      const std::optional<Leadership> remote = environment_.remote_leader(group);
-      if (remote) remote_shards[remote->leader].push_back(group);
-      if (!remote) job.groups.emplace_back(job, group);
+      const std::optional<Leadership> remote_leadership = environment_.find_remote_leader(group);
+      if (remote_leadership) shards_by_leader[remote_leadership->leader].push_back(group);
+      if (!remote_leadership) job.groups.emplace_back(job, group);
     }
     // The extra 1 keeps the count above zero until all requests are sent, even if some complete
     // immediately.
-    job.pending_steps = job.groups.size() + remote_shards.size() + 1;
-    for (const auto& [node, shards] : remote_shards) begin_remote_backup(node, shards, job);
+    job.pending_step_count = job.groups.size() + shards_by_leader.size() + 1;
+    for (const auto& [node, shards] : shards_by_leader) begin_remote_backup(node, shards, job);
     for (LocalGroupBackup& group : job.groups) environment_.notify_when_caught_up(group.id, group);
     on_group_or_peer_ready(job);
   }
@@ -379,12 +381,12 @@ class BackupService final : public BackupSource {
   void tick() {
     for (const auto& retry : std::exchange(retries_for_next_tick_, {})) retry();
     const std::uint64_t now_ms = environment_.clock.now_ms();
-    for (auto at = active_backups_.begin(); at != active_backups_.end();) {
-      auto& [id, job] = *at++;
+    for (auto it = active_backups_.begin(); it != active_backups_.end();) {
+      auto& [id, job] = *it++;
       if (now_ms - job.keepalive_sent_at_ms > kClientIdleTimeoutMs / 4) {
         job.keepalive_sent_at_ms = now_ms;
         for (const auto& [node, remote_id] : job.remote_backup_ids)
-          send_backup_request(node, {Step::kKeepAlive, remote_id});
+          send_backup_request(node, {StepKind::kKeepAlive, remote_id});
       }
       if (!job.is_busy && now_ms - job.last_used_at_ms > kClientIdleTimeoutMs) end_backup(id);
     }
@@ -393,16 +395,16 @@ class BackupService final : public BackupSource {
   void handle_peer_request(const std::string& request, Waiter& waiter);
 
  private:
-  using Step = BackupStep::Kind;
+  using StepKind = BackupStep::Kind;
   using ReplyCallback = std::function<void(BackupStep)>;
   struct ActiveBackup;
   // A Raft group that a running backup reads from this node's own replica.
   struct LocalGroupBackup final : Waiter {
     LocalGroupBackup(ActiveBackup& backup_job, GroupId group_id) : job(backup_job), id(group_id) {}
     void on_done(const Outcome& /*outcome*/) override {}
-    void on_read_allowed() override { job.owner.on_group_or_peer_ready(job); }
+    void on_read_allowed() override { job.backup_service.on_group_or_peer_ready(job); }
     void on_failed(Refusal refusal) override {
-      job.start_error = job.owner.environment_.format_refusal_error(id, refusal);
+      job.start_error = job.backup_service.environment_.format_refusal_error(id, refusal);
       on_read_allowed();
     }
 
@@ -418,15 +420,15 @@ class BackupService final : public BackupSource {
   };
   struct ActiveBackup {
     ActiveBackup(BackupService& service, std::uint64_t backup_id, StartCallback start_callback)
-        : owner(service), id(backup_id), on_started(std::move(start_callback)) {}
+        : backup_service(service), id(backup_id), on_started(std::move(start_callback)) {}
 
-    BackupService& owner;
+    BackupService& backup_service;
     const std::uint64_t id;
     StartCallback on_started;
     TransactionId write_hold_id;  // the transaction that blocks writes during the snapshots, if any
     bool first_shard_has_keys = true;
     std::deque<LocalGroupBackup> groups;
-    std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
+    std::size_t pending_step_count = 0;  // catch-ups, RPCs or snapshots that have not completed yet
     std::size_t next_group_index = 0;
     // The peers that still have shard data to send. Each value is that peer's id for this backup.
     std::map<NodeId, std::uint64_t> remote_backup_ids;
@@ -442,23 +444,23 @@ class BackupService final : public BackupSource {
   static constexpr std::string_view kInconsistentSnapshotError =
       "TRYAGAIN the shards could not be frozen at one moment";
 
-  void begin_full_backup(const StartCallback& done, int attempt, std::uint64_t began_ms) {
+  void begin_full_backup(const StartCallback& done, int attempt, std::uint64_t started_at_ms) {
     constexpr int kMaxAttempts = 8;
     // How long to retry while a shard has no leader, as happens after its replicas have moved.
     constexpr std::uint64_t kLeaderWaitTimeoutMs = 2'000;
-    const auto finish_or_retry = [=, this](Result<StartedBackup> start) {
-      if (start || is_stopping_) return done(std::move(start));
-      const bool awaits_leader = start.error().text.starts_with("CLUSTERDOWN") &&
+    const auto finish_or_retry = [=, this](Result<StartedBackup> started) {
+      if (started || is_stopping_) return done(std::move(started));
+      const bool awaits_leader = started.error().text.starts_with("CLUSTERDOWN") &&
                                  !environment_.routing.is_unsharded_cluster() &&
-                                 environment_.clock.now_ms() < began_ms + kLeaderWaitTimeoutMs;
+                                 environment_.clock.now_ms() < started_at_ms + kLeaderWaitTimeoutMs;
       const bool should_retry =
           awaits_leader ||
-          (start.error().text == kInconsistentSnapshotError && attempt < kMaxAttempts);
-      if (!should_retry) return done(std::move(start));
+          (started.error().text == kInconsistentSnapshotError && attempt < kMaxAttempts);
+      if (!should_retry) return done(std::move(started));
       ++starting_backup_count_;
       retries_for_next_tick_.emplace_back([=, this] {
         --starting_backup_count_;
-        begin_full_backup(done, awaits_leader ? attempt : attempt + 1, began_ms);
+        begin_full_backup(done, awaits_leader ? attempt : attempt + 1, started_at_ms);
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
@@ -469,9 +471,9 @@ class BackupService final : public BackupSource {
     for (const GroupId group : groups) environment_.storage.request_flush(group);
     const TransactionId write_hold_id = environment_.coordinator->next_transaction_id();
     const auto on_snapshots_taken =
-        [=, this, shards = environment_.routing.shards()](Result<StartedBackup> start) {
+        [=, this, shards = environment_.routing.shards()](Result<StartedBackup> started) {
           environment_.coordinator->release_locks(write_hold_id, shards);
-          finish_or_retry(std::move(start));
+          finish_or_retry(std::move(started));
         };
     ++starting_backup_count_;
     environment_.coordinator->block_all_writes(
@@ -519,35 +521,36 @@ class BackupService final : public BackupSource {
   // Counts one local group or remote node as ready for the backup. Once all are ready, takes
   // snapshots of the local groups. May delete `job`.
   void on_group_or_peer_ready(ActiveBackup& job) {
-    if (--job.pending_steps != 0) return;
+    if (--job.pending_step_count != 0) return;
     if (!job.start_error.empty()) return report_start_result(job);
-    job.pending_steps = job.groups.size();
+    job.pending_step_count = job.groups.size();
     for (LocalGroupBackup& group : job.groups) take_group_snapshot(group);
   }
   // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
   // first data group, because the other shards store the same libraries.
   void take_group_snapshot(LocalGroupBackup& group) {
-    environment_.storage.open_point_in_time_view(group.id, [this, &group](const auto& map) {
-      auto reader = std::make_shared<BackupRecordReader>(map, group.id == kFirstDataGroup);
+    environment_.storage.open_point_in_time_view(group.id, [this, &group](const auto& snapshot) {
+      auto reader = std::make_shared<BackupRecordReader>(snapshot, group.id == kFirstDataGroup);
       Result<backup::BackupInfo> info =
-          map != nullptr ? reader->load_snapshot_info() : Error{"ERR storage failure"};
+          snapshot != nullptr ? reader->load_snapshot_info() : Error{"ERR storage failure"};
       if (info && group.has_keys() && !reader->is_snapshot_consistent(group.job.write_hold_id))
         info = Error{std::string(kInconsistentSnapshotError)};
       environment_.post([this, &group, reader = std::move(reader), info = std::move(info)] {
         group.record_reader = reader;
         if (info) group.info = *info;
         if (!info) group.job.start_error = info.error().text;
-        if (--group.job.pending_steps == 0) report_start_result(group.job);
+        if (--group.job.pending_step_count == 0) report_start_result(group.job);
       });
     });
   }
   void report_start_result(ActiveBackup& job) {
-    const StartCallback answer = std::move(job.on_started);
-    const std::string problem = job.start_error;
-    StartedBackup start{job.id, combined_backup_info(job)};
-    if (!problem.empty()) job.has_ended = true;
+    const StartCallback on_started_callback = std::move(job.on_started);
+    const std::string error_text = job.start_error;
+    StartedBackup started_backup{job.id, combined_backup_info(job)};
+    if (!error_text.empty()) job.has_ended = true;
     mark_idle_and_delete_if_ended(job);
-    problem.empty() ? answer(std::move(start)) : answer(Error{problem});
+    error_text.empty() ? on_started_callback(std::move(started_backup))
+                       : on_started_callback(Error{error_text});
   }
   // Returns the metadata of the whole backup, combined from its local and remote shards.
   [[nodiscard]] backup::BackupInfo combined_backup_info(const ActiveBackup& job) const {
@@ -584,7 +587,7 @@ class BackupService final : public BackupSource {
     job.last_used_at_ms = environment_.clock.now_ms();
     if (!job.has_ended) return;
     for (const auto& [node, remote_id] : job.remote_backup_ids)
-      send_backup_request(node, {Step::kEnd, remote_id});
+      send_backup_request(node, {StepKind::kEnd, remote_id});
     // Release the snapshots on the backup thread, because releasing one may delete files.
     for (LocalGroupBackup& group : job.groups) {
       if (group.record_reader != nullptr)
@@ -623,11 +626,11 @@ inline void BackupService::begin_remote_backup(NodeId node, const std::vector<Gr
     return on_group_or_peer_ready(job);
   }
   send_backup_request(node, {.shards = shards, .hold = job.write_hold_id},
-                      [this, node, &job](const BackupStep& answer) {
-                        if (!answer.problem.empty()) job.start_error = answer.problem;
-                        if (answer.problem.empty()) job.remote_backup_ids[node] = answer.id;
-                        job.remote_info.key_count += answer.key_count;
-                        std::ranges::copy(answer.positions,
+                      [this, node, &job](const BackupStep& reply) {
+                        if (!reply.problem.empty()) job.start_error = reply.problem;
+                        if (reply.problem.empty()) job.remote_backup_ids[node] = reply.id;
+                        job.remote_info.key_count += reply.key_count;
+                        std::ranges::copy(reply.positions,
                                           std::back_inserter(job.remote_info.shard_log_positions));
                         on_group_or_peer_ready(job);
                       });
@@ -642,53 +645,54 @@ inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallba
   }
   const NodeId node = job.remote_backup_ids.begin()->first;
   send_backup_request(
-      node, {Step::kRead, job.remote_backup_ids.at(node)},
-      [this, node, &job, done](BackupStep answer) {
-        if (answer.problem.empty() && answer.piece.empty()) {
-          send_backup_request(node, {Step::kEnd, job.remote_backup_ids.extract(node).mapped()});
+      node, {StepKind::kRead, job.remote_backup_ids.at(node)},
+      [this, node, &job, done](BackupStep reply) {
+        if (reply.problem.empty() && reply.piece.empty()) {
+          send_backup_request(node, {StepKind::kEnd, job.remote_backup_ids.extract(node).mapped()});
           return read_remote_chunk(job, done);
         }
-        job.has_ended = job.has_ended || !answer.problem.empty();
+        job.has_ended = job.has_ended || !reply.problem.empty();
         mark_idle_and_delete_if_ended(job);
-        answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
+        reply.problem.empty() ? done(std::move(reply.piece)) : done(Error{reply.problem});
       });
 }
 
 inline void BackupService::handle_peer_request(const std::string& request, Waiter& waiter) {
-  const auto reply = [&waiter](const BackupStep& answer) {
-    waiter.on_done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(answer)});
+  const auto send_reply = [&waiter](const BackupStep& response) {
+    waiter.on_done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(response)});
   };
   const auto has_local_replica = [this](GroupId id) {
-    return is_group_on_subset_of_nodes(id) && !environment_.remote_leader(id);
+    return is_group_on_subset_of_nodes(id) && !environment_.find_remote_leader(id);
   };
   BackupStep step;
   if (!protobuf::decode<proto::BackupStep>(request, step) ||
       !std::ranges::all_of(step.shards, has_local_replica)) {
-    return reply({.problem = "ERR a replica was just moved away; try again"});
+    return send_reply({.problem = "ERR a replica was just moved away; try again"});
   }
-  if (step.kind == Step::kBegin) {
+  if (step.kind == StepKind::kBegin) {
     if (step.shards.empty() || count_backups_served_to_peers() >= kMaxBackupsServedToPeers) {
-      return reply({.problem = "ERR busy: too many backups are being read from this cluster"});
+      return send_reply({.problem = "ERR busy: too many backups are being read from this cluster"});
     }
     return begin_backup_of_groups(
         step.shards,
-        [reply](const Result<StartedBackup>& start) {
-          if (!start) return reply({.problem = start.error().text});
-          reply({.id = start->id,
-                 .positions = start->info.shard_log_positions,
-                 .key_count = start->info.key_count});
+        [send_reply](const Result<StartedBackup>& started) {
+          if (!started) return send_reply({.problem = started.error().text});
+          send_reply({.id = started->id,
+                      .positions = started->info.shard_log_positions,
+                      .key_count = started->info.key_count});
         },
         step.hold);
   }
-  if (step.kind == Step::kRead) {
-    return read_next_records(step.id, [reply](Result<std::string> piece) {
-      piece ? reply({.piece = *std::move(piece)}) : reply({.problem = piece.error().text});
+  if (step.kind == StepKind::kRead) {
+    return read_next_records(step.id, [send_reply](Result<std::string> piece) {
+      piece ? send_reply({.piece = *std::move(piece)})
+            : send_reply({.problem = piece.error().text});
     });
   }
   const auto found = active_backups_.find(step.id);
   if (found != active_backups_.end()) found->second.last_used_at_ms = environment_.clock.now_ms();
-  if (step.kind == Step::kEnd) end_backup(step.id);
-  reply({});
+  if (step.kind == StepKind::kEnd) end_backup(step.id);
+  send_reply({});
 }
 
 // ---- BGSAVE -------------------------------------------------------------------------------------
@@ -723,9 +727,9 @@ class BackgroundSave {
   void begin() {
     status_.is_running = true;
     status_.started_at_ms = environment_.clock.now_ms();
-    backup_service_.begin_backup([this](const Result<StartedBackup>& start) {
-      if (!start) return finish_save(start.error());
-      backup_ = *start;
+    backup_service_.begin_backup([this](const Result<StartedBackup>& started) {
+      if (!started) return finish_save(started.error());
+      backup_ = *started;
       save_next_chunk();
     });
   }
@@ -742,10 +746,10 @@ class BackgroundSave {
         save_thread_.post(lower_thread_priority);
       }
       save_thread_.post([this, records = *chunk] {
-        environment_.post(
-            [this, written = write_chunk_or_finish_file(records), is_last = records.empty()] {
-              written && !is_last ? save_next_chunk() : finish_save(written);
-            });
+        environment_.post([this, write_result = write_chunk_or_finish_file(records),
+                           is_end_of_backup = records.empty()] {
+          write_result && !is_end_of_backup ? save_next_chunk() : finish_save(write_result);
+        });
       });
     });
   }
@@ -760,14 +764,14 @@ class BackgroundSave {
       rdb_writer_ = std::make_unique<backup::RdbWriter>(
           backup_.info, [this](std::string_view bytes) { return rdb_file_->write(bytes); });
     }
-    const bool is_last = records.empty();
+    const bool is_end_of_backup = records.empty();
     for (backup::Record record; !records.empty();) {
       if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
       if (Result<void> added = rdb_writer_->add(record); !added) return added;
     }
-    if (!is_last) return {};
+    if (!is_end_of_backup) return {};
     if (Result<void> finished = rdb_writer_->finish(); !finished) return finished;
     return rdb_file_->commit();
   }

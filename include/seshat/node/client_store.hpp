@@ -43,13 +43,14 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
               std::uint64_t first_request_id)
       : environment_(std::move(environment)),
         coordinator_(*this, environment_.clock, coordinator_id),
-        forwarding_(environment_.groups.replicas(), environment_.clock,
-                    environment_.limits.forwarding_timeout_ms(), first_request_id, *this,
-                    &listener) {
-    forwarding_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs * 1000);
+        request_forwarder_(environment_.groups.replicas(), environment_.clock,
+                           environment_.limits.forwarding_timeout_ms(), first_request_id, *this,
+                           &listener) {
+    request_forwarder_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs *
+                                                  1000);
   }
 
-  [[nodiscard]] RequestForwarder& forwarding() { return forwarding_; }
+  [[nodiscard]] RequestForwarder& request_forwarder() { return request_forwarder_; }
   // Returns whether some shard has no reachable leader now, but should elect one soon.
   [[nodiscard]] bool update_pending_elections() {
     return pending_elections_.update(environment_.groups, environment_.lifecycle.is_serving());
@@ -62,39 +63,43 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return shard_change_waiters_.empty() && coordinator_.is_idle();
   }
   void tick() {
-    std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards;
+    std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards_with_transactions;
     for (const Shard* shard : environment_.groups.shards()) {
-      const std::shared_ptr<const ShardAccessState>& shard_access = shard->access_state().current();
-      if (shard_access->prepared.empty() && shard_access->committed.empty()) continue;
-      const bool is_current = shard->raft().leader() != NodeId{} &&
-                              shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
-      shards.push_back({shard->id(), shard_access, shard->raft().is_leader(), is_current});
+      const std::shared_ptr<const ShardAccessState>& shard_access_state =
+          shard->access_state().current();
+      if (shard_access_state->prepared.empty() && shard_access_state->committed.empty()) continue;
+      const bool is_caught_up =
+          shard->raft().leader() != NodeId{} &&
+          shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
+      shards_with_transactions.push_back(
+          {shard->id(), shard_access_state, shard->raft().is_leader(), is_caught_up});
     }
     wake_shard_change_waiters(true);
-    coordinator_.tick(shards);
+    coordinator_.tick(shards_with_transactions);
   }
 
   // Schedules the callbacks that were registered with run_on_shard_change_or_tick(). If `is_tick`
   // is false, only schedules those whose group's routing, locks or leader have changed.
   void wake_shard_change_waiters(bool is_tick) {
     if (shard_change_waiters_.empty()) return;
-    std::erase_if(shard_change_waiters_, [&](ShardChangeWaiter& each) {
-      if (!is_tick && each.watched_state == watched_state_of(each.group)) return false;
-      post(std::move(each.work));
+    std::erase_if(shard_change_waiters_, [&](ShardChangeWaiter& waiter) {
+      if (!is_tick && waiter.watched_state == watched_state_of(waiter.group)) return false;
+      post(std::move(waiter.work));
       return true;
     });
   }
   // Remembers which slots have moved away from this node's shards. Call it with each new shard map.
   void on_shard_map_changed() {
-    for (const GroupInfo& before : std::exchange(
+    for (const GroupInfo& previous_shard : std::exchange(
              previous_shards_, routing_table().has_shard_map() ? routing_table().shard_map().shards
                                                                : std::vector<GroupInfo>())) {
-      const GroupInfo* after = routing_table().find_group(before.id);
-      if (after == nullptr || after->slots == before.slots ||
-          !was_announced_master_within(before.id, 0))
+      const GroupInfo* current_shard = routing_table().find_group(previous_shard.id);
+      if (current_shard == nullptr || current_shard->slots == previous_shard.slots ||
+          !was_announced_master_within(previous_shard.id, 0))
         continue;
       recently_moved_slots_ =
-          recently_moved_slots() | (KeySet{before.slots} - after->owned_keys()).to_bitset();
+          recently_moved_slots() |
+          (KeySet{previous_shard.slots} - current_shard->owned_keys()).to_bitset();
       moved_slots_expire_at_ms_ = environment_.clock.now_ms() + Shard::kMaxScanDurationMs;
     }
   }
@@ -110,22 +115,25 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         !cluster.is_joining() &&
         cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
-  void set_remote_reader(RemoteReadHandler* reader) { remote_reader_ = reader; }
+  void set_remote_read_handler(RemoteReadHandler* handler) { remote_read_handler_ = handler; }
   // Checks whether paused client requests still need to wait, for example for log space or an
   // election. Returns true if a pause has ended. The caller must then resume the requests.
   [[nodiscard]] bool try_end_write_pause() {
-    const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
-    bool may_continue = std::erase_if(write_paused_groups_, has_room) != 0;
+    const auto can_forward_more_writes = [this](GroupId group) {
+      return !request_forwarder_.should_delay_writes(group);
+    };
+    bool has_pause_ended = std::erase_if(write_paused_groups_, can_forward_more_writes) != 0;
     for (const auto& shard : environment_.groups.shards())
-      may_continue = shard->try_end_write_pause() || may_continue;
+      has_pause_ended = shard->try_end_write_pause() || has_pause_ended;
     if (version_wait_deadline_ms_ != 0 && !pause_if_version_bump_pending())
-      may_continue = std::exchange(is_version_upgrade_pending_, false) || may_continue;
-    return pending_elections_.take_wait_ended_flag() || may_continue;
+      has_pause_ended = std::exchange(is_version_upgrade_pending_, false) || has_pause_ended;
+    return pending_elections_.take_wait_ended_flag() || has_pause_ended;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
   // notify_when_readable(), this does not depend on client.follower_reads.
   void notify_when_caught_up(GroupId group, Waiter& waiter) {
-    if (can_forward_to_leader(group)) return forwarding_.request_read_index(group, 0, waiter);
+    if (can_forward_to_leader(group))
+      return request_forwarder_.request_read_index(group, 0, waiter);
     environment_.groups.replica(group).start_linearizable_read({}, waiter);
   }
 
@@ -142,20 +150,23 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (placement().leader(group) == NodeId{}) return std::nullopt;
     return environment_.groups[group].raft().is_leader();
   }
-  // Returns whether this node may have led the group within the last `ms` milliseconds. Always
+  // Returns whether this node may have led the group within the last `window_ms` milliseconds. Always
   // returns true on the group's preferred leader, which may have led before it restarted.
-  [[nodiscard]] bool was_announced_master_within(GroupId group, std::uint64_t ms) const override {
+  [[nodiscard]] bool was_announced_master_within(GroupId group,
+                                                 std::uint64_t window_ms) const override {
     return routing_table().find_group(group)->preferred_leader == environment_.cluster.id() ||
-           environment_.groups[group].may_have_led_within_ms(ms);
+           environment_.groups[group].may_have_led_within_ms(window_ms);
   }
   [[nodiscard]] std::uint64_t replica_generation(GroupId group) const override {
     return placement().local_replica_generation(group);
   }
   // Sends an encoded read to the group's leader, which executes it.
-  void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
+  void read_remotely(GroupId group, WriteTicket last_write, std::string body,
+                     Waiter& waiter) override {
     if (!environment_.lifecycle.is_serving() || !should_forward_request(waiter))
       return waiter.on_failed(Refusal::kNotLeader);
-    forwarding_.forward_read_to_leader(group, after.forwarded_request_id, std::move(body), waiter);
+    request_forwarder_.forward_read_to_leader(group, last_write.forwarded_request_id,
+                                              std::move(body), waiter);
   }
   [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
     return pending_elections_.is_awaiting_leader(group);
@@ -170,12 +181,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       waiter.on_failed(Refusal::kRequestTooLarge);
       return {};
     }
-    const bool is_for_read = operation.type == OperationType::kAdvanceClock ||
-                             operation.type == OperationType::kTrackRemovals;
+    const bool is_triggered_by_read = operation.type == OperationType::kAdvanceClock ||
+                                      operation.type == OperationType::kTrackRemovals;
     if ((!environment_.lifecycle.is_stopping || is_transaction_cleanup_step(operation)) &&
-        can_forward_to_leader(group) && (is_for_read || should_forward_request(waiter))) {
+        can_forward_to_leader(group) && (is_triggered_by_read || should_forward_request(waiter))) {
       return {{},
-              forwarding_.forward_write(group, codec::encode(operation), waiter, operation.type)};
+              request_forwarder_.forward_write(group, codec::encode(operation), waiter,
+                                               operation.type)};
     }
     if (!placement().has_local_replica(group)) {
       waiter.on_failed(refusal_for_remote_group(group));
@@ -185,15 +197,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
-    Operation limited = operation;
-    if (!environment_.limits.try_fit_to_cluster_limits(limited))
+    Operation limited_operation = operation;
+    if (!environment_.limits.try_fit_to_cluster_limits(limited_operation))
       return waiter.on_failed(Refusal::kRequestTooLarge);
     // Postpone a retry while this node's shard map may be stale. With a stale map, each attempt
     // would lock keys in one shard and then be refused by another shard.
-    const raft::Raft& system = environment_.cluster.raft();
-    if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
+    const raft::Raft& system_raft = environment_.cluster.raft();
+    if (waited_ms != 0 &&
+        (system_raft.last_applied() < system_raft.commit_index() || system_raft.disk_stalled()))
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
-    coordinator_.try_commit(limited, waited_ms, waiter);
+    coordinator_.try_commit(limited_operation, waited_ms, waiter);
   }
   // Returns the last two-phase commit entry that this node has proposed to `group`.
   [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId group) const override {
@@ -211,12 +224,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.clock.now_ms() < moved_slots_expire_at_ms_ ? recently_moved_slots_
                                                                    : KeyUnitBitset{};
   }
-  [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
+  [[nodiscard]] bool can_read_now(GroupId group, WriteTicket last_write, bool read_only) override {
     ++read_count_;
-    return environment_.groups[group].replica().can_read_now(after.index) ||
-           (read_only && can_serve_stale_read(group, after));
+    return environment_.groups[group].replica().can_read_now(last_write.index) ||
+           (read_only && can_serve_stale_read(group, last_write));
   }
-  void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
+  void notify_when_readable(GroupId group, WriteTicket last_write, bool read_only,
                             Waiter& waiter) override {
     if (!placement().has_local_replica(group))
       return waiter.on_failed(refusal_for_remote_group(group));
@@ -224,9 +237,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         read_only && environment_.config.client.follower_reads != Config::FollowerReadMode::kOff;
     if (!environment_.lifecycle.is_stopping && can_forward_to_leader(group) &&
         (may_read_on_follower || should_forward_request(waiter))) {
-      return forwarding_.request_read_index(group, after.forwarded_request_id, waiter);
+      return request_forwarder_.request_read_index(group, last_write.forwarded_request_id, waiter);
     }
-    environment_.groups.replica(group).start_linearizable_read(after.index, waiter);
+    environment_.groups.replica(group).start_linearizable_read(last_write.index, waiter);
   }
   // Returns whether a follower forwards a client's requests to the leader instead of replying
   // MOVED. With several shards, client.on_follower = "auto" always forwards. This is needed because
@@ -255,7 +268,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
   // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
-    return environment_.storage.cached(group);
+    return environment_.storage.nonblocking_view(group);
   }
   // Returns each database's storage number: the number that identifies the database in row keys.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
@@ -269,10 +282,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId group, bool read_only) const override {
     if (group == kSystemGroup) return {};
     const Shard& shard = environment_.groups[group];
-    const std::uint64_t state_ms = shard.last_applied_time_ms();
-    if (shard.raft().is_leader()) return {state_ms, shard.leader_time_ms()};
-    const bool stale = read_only && allows_stale_reads();
-    return {state_ms, stale ? state_ms : forwarding_.last_seen_leader_clock_ms(group)};
+    const std::uint64_t applied_time_ms = shard.last_applied_time_ms();
+    if (shard.raft().is_leader()) return {applied_time_ms, shard.leader_time_ms()};
+    const bool is_stale_read = read_only && allows_stale_reads();
+    return {applied_time_ms,
+            is_stale_read ? applied_time_ms : request_forwarder_.last_seen_leader_clock_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
     return environment_.cluster.membership().cluster_version();
@@ -288,11 +302,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
          environment_.lifecycle.fatal_error.has_value()},
         slot, refusal, uses_tls);
   }
-  void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) override {
+  void send_admin_request(AdminRequest request,
+                          std::function<void(CallReply)> send_reply) override {
     if (request.action == AdminAction::kSnapshot)
-      return environment_.snapshot_exchange.snapshot_all_groups(done);
-    if (request.action == AdminAction::kCompact) return compact_storage(done);
-    environment_.cluster.route_admin_request(request, std::move(done));
+      return environment_.snapshot_exchange.snapshot_all_groups(send_reply);
+    if (request.action == AdminAction::kCompact) return compact_storage(send_reply);
+    environment_.cluster.route_admin_request(request, std::move(send_reply));
   }
   [[nodiscard]] bool has_sql() const override {
     const auto& record = environment_.cluster.membership().record();
@@ -311,18 +326,18 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         placement().has_local_replica(group)
             ? environment_.groups[group].raft().configuration().voters
             : routing_table().find_group(group)->replicas;
-    const auto voters_with_space = std::ranges::count_if(voters, [this](NodeId voter) {
+    const auto voter_with_space_count = std::ranges::count_if(voters, [this](NodeId voter) {
       return voter == environment_.cluster.id() ? !environment_.storage.disk_low()
                                                 : placement().has_disk_space(voter);
     });
     return !voters.empty() &&
-           static_cast<std::size_t>(voters_with_space) < raft::majority_of(voters.size());
+           static_cast<std::size_t>(voter_with_space_count) < raft::majority_of(voters.size());
   }
   // Pauses writes to the group if too many are pending, and returns whether it did. On a leader,
   // the limit is the log's size in memory. On a follower, the limit is on forwarded requests.
   [[nodiscard]] bool pause_if_backlog_full(GroupId group) override {
     Shard& shard = environment_.groups[group];
-    if (shard.raft().is_leader() || !forwarding_.should_delay_writes(group))
+    if (shard.raft().is_leader() || !request_forwarder_.should_delay_writes(group))
       return shard.pause_if_log_full();
     write_paused_groups_.insert(group);
     return true;
@@ -355,19 +370,20 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         [this](GroupId group) {
           return environment_.cluster.placement().leader_if_no_local_replica(group);
         },
-        [this](NodeId node, const std::string& step, Waiter& waiter) {
-          forwarding_.send_backup_request(node, step, BackupService::kClientIdleTimeoutMs, waiter);
+        [this](NodeId node, const std::string& encoded_request, Waiter& waiter) {
+          request_forwarder_.send_backup_request(node, encoded_request,
+                                                 BackupService::kClientIdleTimeoutMs, waiter);
         },
         environment_.cluster.routing(), &coordinator_});
   }
-  // Releases unused snapshots, compacts this node's storage, and passes the result to `done`.
-  void compact_storage(const std::function<void(CallReply)>& done) {
+  // Releases unused snapshots, compacts this node's storage, and passes the result to `send_reply`.
+  void compact_storage(const std::function<void(CallReply)>& send_reply) {
     environment_.snapshot_exchange.release_unused_snapshots();
-    environment_.storage.compact([this, done](const Result<void>& result) {
+    environment_.storage.compact([this, send_reply](const Result<void>& result) {
       CallReply reply{CallStatus::kAccepted};
       if (!result)
         reply = {CallStatus::kRefused, "the compaction is incomplete: " + result.error().text};
-      environment_.post([done, reply] { done(reply); });
+      environment_.post([send_reply, reply] { send_reply(reply); });
     });
   }
 
@@ -387,15 +403,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
 
   // ---- RequestForwarder::Host
   RequestForwarder::SendResult send_forwarding_message(NodeId to,
-                                                       ForwardedMessage forwarded) override {
+                                                       ForwardedMessage message) override {
     if (environment_.cluster.network() == nullptr ||
         !environment_.cluster.membership().peer_hello(to))
       return RequestForwarder::SendResult::kNotSent;
-    return to_send_result(environment_.cluster.network()->send_forwarded(to, std::move(forwarded)));
+    return to_send_result(environment_.cluster.network()->send_forwarded(to, std::move(message)));
   }
   // Decodes and proposes a write that another node has forwarded.
-  Index propose_forwarded_write(GroupId group, const std::string& bytes, Waiter& waiter) override {
-    Result<Operation> operation = codec::decode_operation(bytes);
+  Index propose_forwarded_write(GroupId group, const std::string& encoded_operation,
+                                Waiter& waiter) override {
+    Result<Operation> operation = codec::decode_operation(encoded_operation);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
     const kv::Limits limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
                             routing_table().database_count()};
@@ -425,18 +442,19 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                  Waiter& waiter) override {
     if (kind == EncodedMessageKind::kBackupRequest)
       return backup_service_->handle_peer_request(body, waiter);
-    remote_reader_ != nullptr ? remote_reader_->execute_read(group, body, waiter)
-                              : waiter.on_failed(Refusal::kNotLeader);
+    remote_read_handler_ != nullptr ? remote_read_handler_->execute_read(group, body, waiter)
+                                    : waiter.on_failed(Refusal::kNotLeader);
   }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
     return environment_.cluster.network()->queued_bytes(to, EncodedMessageKind::kRemoteReply) <
            8 << 20;
   }
 
-  [[nodiscard]] static RequestForwarder::SendResult to_send_result(PeerLink::PushResult pushed) {
-    if (pushed == PeerLink::PushResult::kQueued) return RequestForwarder::SendResult::kQueued;
-    return pushed == PeerLink::PushResult::kTooLarge ? RequestForwarder::SendResult::kTooLarge
-                                                     : RequestForwarder::SendResult::kNotSent;
+  [[nodiscard]] static RequestForwarder::SendResult to_send_result(
+      PeerLink::PushResult push_result) {
+    if (push_result == PeerLink::PushResult::kQueued) return RequestForwarder::SendResult::kQueued;
+    return push_result == PeerLink::PushResult::kTooLarge ? RequestForwarder::SendResult::kTooLarge
+                                                          : RequestForwarder::SendResult::kNotSent;
   }
   // Adds the CPU and memory limits to `operation` and proposes it. For a script, also records how
   // full the disks are.
@@ -462,8 +480,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.config.client.follower_reads == Config::FollowerReadMode::kStale;
   }
   // Returns whether this follower may serve a read from its own data under follower_reads =
-  // "stale". The data must include `after`, the last write of the same connection.
-  [[nodiscard]] bool can_serve_stale_read(GroupId group, WriteTicket after) const {
+  // "stale". The data must include `last_write`, the last write of the same connection.
+  [[nodiscard]] bool can_serve_stale_read(GroupId group, WriteTicket last_write) const {
     if (!allows_stale_reads()) return false;
     // Serve no stale reads until this replica has applied the latest move of keys between shards.
     // Before that, the moved keys may be incomplete here.
@@ -475,11 +493,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                     !environment_.cluster.is_joining() &&
                                     !environment_.snapshot_exchange.has_incoming_snapshot(group) &&
                                     placement().has_local_replica(group);
-    const bool forwarded = after.forwarded_request_id != 0;
-    const Index last_write_index =
-        std::max(after.index, forwarded ? forwarding_.last_answered_write_index(group) : Index{});
+    const bool was_write_forwarded = last_write.forwarded_request_id != 0;
+    const Index last_write_index = std::max(
+        last_write.index,
+        was_write_forwarded ? request_forwarder_.last_answered_write_index(group) : Index{});
     return has_usable_replica && !raft.is_leader() && raft.last_applied() >= last_write_index &&
-           !(forwarded && forwarding_.has_write_in_flight(after.forwarded_request_id));
+           !(was_write_forwarded &&
+             request_forwarder_.has_write_in_flight(last_write.forwarded_request_id));
   }
   [[nodiscard]] bool should_forward_request(const Waiter& waiter) const {
     return waiter.must_be_forwarded() ||
@@ -499,7 +519,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
 
   const Environment environment_;
   TransactionCoordinator coordinator_;
-  RequestForwarder forwarding_;
+  RequestForwarder request_forwarder_;
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
   PendingElections pending_elections_{environment_.config, environment_.clock,
                                       environment_.cluster};
@@ -511,7 +531,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // The hash slots that have recently moved away from this node's shards.
   KeyUnitBitset recently_moved_slots_;
   std::uint64_t moved_slots_expire_at_ms_ = 0;
-  RemoteReadHandler* remote_reader_ = nullptr;
+  RemoteReadHandler* remote_read_handler_ = nullptr;
   bool knows_all_acl_users_ = false;
   // Whether requests may have to wait for a new cluster to raise its version; see
   // pause_if_version_bump_pending().

@@ -108,22 +108,22 @@ class ClusterMember final : public Group,
   // Logs which members have lost Raft log entries.
   void log_lost_entries() { lost_entries_logger_.log_losses_and_recoveries(replicas_); }
 
-  // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
-  void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& answer);
+  // Accepts or refuses a peer's handshake, and passes the reply to `send_reply`.
+  void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& send_reply);
   // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node does
   // not accept the peer in return.
   void on_peer_up(NodeId peer, const Hello& hello);
   // Handles a peer's refusal of this node's handshake.
   void on_peer_refused(NodeId peer, const HelloReply& refusal);
   // Handles a join or admin request from another node.
-  void handle_rpc(const CallRequest& request, std::function<void(CallReply)> answer);
+  void handle_rpc(const CallRequest& request, std::function<void(CallReply)> send_reply);
   void on_peer_status(NodeId peer, NodeStatus status) {
     placement_.on_peer_status(peer, status);
     peer_statuses_.on_peer_status(peer, std::move(status), environment_.clock.now_ms());
   }
-  // Handles an operator's request, such as removing a node, and passes the reply to `done`.
-  void route_admin_request(const AdminRequest& request, std::function<void(CallReply)> done) {
-    cluster_changes_->route_admin_request(request, std::move(done));
+  // Handles an operator's request, such as removing a node, and passes the reply to `send_reply`.
+  void route_admin_request(const AdminRequest& request, std::function<void(CallReply)> send_reply) {
+    cluster_changes_->route_admin_request(request, std::move(send_reply));
   }
 
   // ---- state
@@ -134,8 +134,8 @@ class ClusterMember final : public Group,
     return network_ != nullptr && network_->is_connected(node);
   }
   [[nodiscard]] std::ptrdiff_t connected_peer_count() const {
-    const auto& addrs = peer_statuses_.peer_addrs();
-    return std::count_if(addrs.begin(), addrs.end(),
+    const auto& peer_addrs = peer_statuses_.peer_addrs();
+    return std::count_if(peer_addrs.begin(), peer_addrs.end(),
                          [&](const auto& peer) { return is_connected(peer.first); });
   }
   // Returns whether `node` is this node, or is connected and has reported its status recently.
@@ -145,7 +145,7 @@ class ClusterMember final : public Group,
     const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
     const std::uint64_t now_ms = environment_.clock.now_ms();
     return is_connected(node) &&
-           (report == nullptr || now_ms - report->at_ms <= 2 * kStatusReportIntervalMs);
+           (report == nullptr || now_ms - report->received_at_ms <= 2 * kStatusReportIntervalMs);
   }
   // Returns whether `node` is known to have lost acknowledged log entries of this group. Returns
   // false again once `node` has caught up.
@@ -180,8 +180,8 @@ class ClusterMember final : public Group,
     return override_addr == dial_overrides_.end() ? membership_.peer_addr(member)
                                                   : override_addr->second;
   }
-  void set_dial_overrides(const config::DialOverrides& dial) {
-    dial_overrides_ = dial;
+  void set_dial_overrides(const config::DialOverrides& overrides) {
+    dial_overrides_ = overrides;
     refresh_peers();
   }
   // Returns the address to dial for each other member.
@@ -229,18 +229,20 @@ class ClusterMember final : public Group,
     if (!is_connected(node)) return std::nullopt;
     return peer_statuses_.recent_status_of(node, environment_.clock.now_ms());
   }
-  // Sends an RPC to `node`, and passes the reply to `answer` on the event loop.
-  void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) override {
-    const auto on_reply = [this, answer = std::move(answer)](Result<CallReply> reply) {
+  // Sends an RPC to `node`, and passes the reply to `on_rpc_reply` on the event loop.
+  void call(NodeId node, CallRequest request,
+            std::function<void(CallReply)> on_rpc_reply) override {
+    const auto post_reply = [this,
+                             on_rpc_reply = std::move(on_rpc_reply)](Result<CallReply> reply) {
       const CallStatus failure_status =
           network_ != nullptr ? CallStatus::kInProgress : CallStatus::kNotReady;
       if (!reply)
         reply =
             CallReply{failure_status, reply.error().text + "; it may have received the request"};
-      environment_.post([answer, reply = *std::move(reply)] { answer(reply); });
+      environment_.post([on_rpc_reply, reply = *std::move(reply)] { on_rpc_reply(reply); });
     };
-    if (network_ == nullptr) return on_reply(Error{"this node has no connection to other nodes"});
-    network_->send_rpc(dial_addr(node), request, kRpcTimeoutMs, on_reply);
+    if (network_ == nullptr) return post_reply(Error{"this node has no connection to other nodes"});
+    network_->send_rpc(dial_addr(node), request, kRpcTimeoutMs, post_reply);
   }
 
   // Returns whether all local Raft logs are empty, and whether any replica has voted for another
@@ -256,13 +258,13 @@ class ClusterMember final : public Group,
     return summary;
   }
   // Returns this node's handshake message for its peers.
-  [[nodiscard]] Hello own_hello() const {
+  [[nodiscard]] Hello make_local_hello() const {
     const LogAndVoteSummary summary = log_and_vote_summary();
     return membership_.make_hello(summary.log_is_empty, summary.voted_for_another);
   }
-  // Returns the groups in `map`. Omits the SQL group if SQL is disabled. Any thread may call it.
-  [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& map) const {
-    std::vector<GroupInfo> groups = all_groups_of(map);
+  // Returns the groups in `shard_map`. Omits the SQL group if SQL is disabled. Any thread may call it.
+  [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
+    std::vector<GroupInfo> groups = all_groups_of(shard_map);
     std::erase_if(groups, [this](const GroupInfo& group) {
       return group.kind == GroupKind::kSql && !environment_.config.sql.enabled;
     });
@@ -271,11 +273,11 @@ class ClusterMember final : public Group,
   // Switches to a new shard map and opens its groups. Ignores a map that is older than the current
   // one. A newly joined node gets the current map in the join reply, and then sees older maps while
   // it replays the log.
-  [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
-    if (map.epoch < routing_.shard_map().epoch) return {};
-    const RoutingTable before = std::exchange(routing_, RoutingTable(map));
+  [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& shard_map) {
+    if (shard_map.epoch < routing_.shard_map().epoch) return {};
+    const RoutingTable previous_routing = std::exchange(routing_, RoutingTable(shard_map));
     Result<void> opened = open_groups();
-    if (!opened) routing_ = before;
+    if (!opened) routing_ = previous_routing;
     return opened;
   }
   // Makes this node the only voter of the shards named by `seshat recover --shards`.
@@ -290,9 +292,9 @@ class ClusterMember final : public Group,
     for (const auto& [peer, addr] : peer_statuses_.peer_addrs()) {
       const auto hello = membership_.peer_hello(peer);
       if (!hello) continue;
-      if (const auto problem = membership_.why_peer_is_refused(*hello)) {
+      if (const auto refusal_reason = membership_.why_peer_is_refused(*hello)) {
         membership_.forget_peer(peer);
-        network_->disconnect(peer, *problem);
+        network_->disconnect(peer, *refusal_reason);
       }
     }
   }
@@ -305,31 +307,33 @@ class ClusterMember final : public Group,
   // Forgets the handshakes of peers that are neither connected nor sending status reports. Does
   // nothing once this node has stored data.
   void forget_silent_peers() {
-    if (!own_hello().empty) return;
-    const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusReportIntervalMs;
-    membership_.forget_silent_peers([this, since_ms](NodeId peer) {
+    if (!make_local_hello().empty) return;
+    const std::uint64_t silence_cutoff_ms =
+        environment_.clock.now_ms() - 2 * kStatusReportIntervalMs;
+    membership_.forget_silent_peers([this, silence_cutoff_ms](NodeId peer) {
       const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(peer);
-      return is_connected(peer) || (report != nullptr && report->at_ms > since_ms);
+      return is_connected(peer) ||
+             (report != nullptr && report->received_at_ms > silence_cutoff_ms);
     });
   }
-  void log_refused_peer(const Hello& peer, const std::string& problem) {
+  void log_refused_peer(const Hello& peer, const std::string& refusal_reason) {
     if (membership_.is_from_unlisted_new_member(peer)) {
       return logger_.debug("a peer is not in the list of members yet", {{"peer", peer.node_id}});
     }
-    if (!peer_statuses_.record_refusal_reason_if_new(peer.node_id, problem)) return;
+    if (!peer_statuses_.record_refusal_reason_if_new(peer.node_id, refusal_reason)) return;
     if (membership_.is_from_removed_member(peer)) {
       return logger_.info("told a node that it has left the cluster", {{"peer", peer.node_id}});
     }
-    logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
+    logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", refusal_reason}});
   }
   void check_join_addr();
   // Creates a new cluster with the members in `origin`, and stops trying to join one.
   void bootstrap_cluster(const NodeOrigin& origin);
   // Removes a member that has lost its disk, so that it can join again.
-  void remove_member_for_rejoin(NodeId node, const std::function<void(CallReply)>& answer);
+  void remove_member_for_rejoin(NodeId node, const std::function<void(CallReply)>& send_reply);
   void continue_joining() {
     if (!joiner_) return;
-    joiner_->tick(environment_.clock.now_ms(), own_hello());
+    joiner_->tick(environment_.clock.now_ms(), make_local_hello());
     if (joiner_->fatal_error())
       return environment_.stop_on_fatal_error(*joiner_->fatal_error(), kJoinFailedMessage);
     if (const FoundingDecider* decider = joiner_->founding_decider();
@@ -412,7 +416,7 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
 
                     .zone = environment_.config.node.zone,
                     .blocks_version_upgrade = !environment_.config.cluster.auto_upgrade},
-                   environment_.storage.is_new()},
+                   environment_.storage.is_new_node()},
                   {}),
       new_cluster_id_(to_padded_hex(environment_.random())) {
   new_cluster_id_ += to_padded_hex(environment_.random());  // a cluster id has 32 hex digits
@@ -442,20 +446,20 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  const StoredFoundingState stored{
-      identity.origin, identity.cluster_id, membership_.record(), storage.is_new(),
+  const StoredFoundingState stored_state{
+      identity.origin, identity.cluster_id, membership_.record(), storage.is_new_node(),
       routing_.has_shard_map() ? initial_shard_count(routing_.shard_map()) : 0};
-  const Result<ReconciledOrigin> resolved =
-      seshat::reconcile_origin_with_settings(stored, make_founding_settings(environment_.config));
-  if (!resolved) return resolved.error();
-  if (!resolved->warning.empty()) logger_.warn(resolved->warning);
-  if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
-  membership_.set_founders(resolved->origin.founders, resolved->origin.incarnations);
+  const Result<ReconciledOrigin> reconciled = seshat::reconcile_origin_with_settings(
+      stored_state, make_founding_settings(environment_.config));
+  if (!reconciled) return reconciled.error();
+  if (!reconciled->warning.empty()) logger_.warn(reconciled->warning);
+  if (Result<void> recorded = storage.record_origin(reconciled->origin); !recorded) return recorded;
+  membership_.set_founders(reconciled->origin.founders, reconciled->origin.incarnations);
   // Corrupt data should stop this node only if other nodes have a copy. Without a membership
   // record, check whether the node began as a cluster of one. Use its recorded origin for that,
   // because its settings may have changed since the first start.
   const bool was_alone =
-      !resolved->origin.has_join_address() && resolved->origin.founders.size() == 1;
+      !reconciled->origin.has_join_address() && reconciled->origin.founders.size() == 1;
   storage.set_stops_on_corruption(
       membership_.record() ? membership_.desired_configuration().voters.size() > 1 : !was_alone);
   return {};
@@ -493,23 +497,24 @@ inline Result<void> ClusterMember::open_groups() {
 // Returns an error if this node has peers but no peer port. Such a node would never find a leader.
 inline Result<void> ClusterMember::check_peer_port() const {
   if (network_ != nullptr) return {};
-  std::set<NodeId> others;
-  for (const auto& [member, addr] : membership_.member_addrs()) others.insert(member);
+  std::set<NodeId> other_members;
+  for (const auto& [member, addr] : membership_.member_addrs()) other_members.insert(member);
   for (const auto& [group, replica] : replicas_) {
     const raft::Configuration& configuration = replica->raft().configuration();
-    others.insert(configuration.voters.begin(), configuration.voters.end());
-    others.insert(configuration.learners.begin(), configuration.learners.end());
+    other_members.insert(configuration.voters.begin(), configuration.voters.end());
+    other_members.insert(configuration.learners.begin(), configuration.learners.end());
   }
-  others.erase(id());
-  if (others.empty() && !environment_.storage.identity().origin.has_join_address()) return {};
+  other_members.erase(id());
+  if (other_members.empty() && !environment_.storage.identity().origin.has_join_address())
+    return {};
   std::string peer_list;
-  for (const NodeId other : others) {
-    peer_list += (peer_list.empty() ? " with node " : ", ") + std::to_string(other.value);
+  for (const NodeId other_member : other_members) {
+    peer_list += (peer_list.empty() ? " with node " : ", ") + std::to_string(other_member.value);
   }
-  const std::string addr = membership_.peer_addr(id());
+  const std::string advertised_addr = membership_.peer_addr(id());
   return Error{"this node is in a cluster" + peer_list + ", but has no port for other nodes: set " +
                "node.internal_addr (--internal-addr)" +
-               (addr.empty() ? "" : "; the other nodes connect to " + addr) +
+               (advertised_addr.empty() ? "" : "; the other nodes connect to " + advertised_addr) +
                ". To run it alone again, start the cluster and remove the others (seshat leave), "
                "or use seshat recover if they are gone"};
 }
@@ -519,15 +524,15 @@ inline void ClusterMember::join() {
   if (membership_.record()) return check_join_addr();
   const NodeOrigin& origin = environment_.storage.identity().origin;
   if (!origin.has_join_address()) return;
-  const ClusterJoiner::SendRpc send_rpc = [this](const std::string& addr,
-                                                 const CallRequest& request,
-                                                 std::function<void(Result<CallReply>)> answer) {
+  const ClusterJoiner::SendRpc send_rpc = [this](
+                                              const std::string& addr, const CallRequest& request,
+                                              std::function<void(Result<CallReply>)> on_rpc_reply) {
     network_->send_rpc(addr, request, kRpcTimeoutMs,
-                       [this, answer = std::move(answer)](Result<CallReply> reply) {
-                         environment_.post([this, answer, reply = std::move(reply)] {
+                       [this, on_rpc_reply = std::move(on_rpc_reply)](Result<CallReply> reply) {
+                         environment_.post([this, on_rpc_reply, reply = std::move(reply)] {
                            // on_metadata_read() may have ended the join while this RPC was in
                            // flight.
-                           if (joiner_) answer(reply);
+                           if (joiner_) on_rpc_reply(reply);
                          });
                        });
   };
@@ -603,15 +608,16 @@ inline void ClusterMember::tick() {
 // that has a leader again, for example because its missing nodes have returned.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
-  std::vector<GroupId> shards = environment_.storage.identity().recovers;
+  std::vector<GroupId> shards_to_recover = environment_.storage.identity().recovers;
   const auto has_leader = [this](GroupId id) {
     return placement_.is_on_selected_nodes(id) && placement_.leader(id) != NodeId{};
   };
-  if (std::erase_if(shards, has_leader) != 0) environment_.storage.set_shards_to_recover(shards);
-  for (const GroupId id : shards) {
-    const bool is_due = environment_.clock.now_ms() >= started_at_ms_ + kRecoveryDelayMs &&
-                        placement_.is_on_selected_nodes(id);
-    if (!is_due || !placement_.try_recover_as_sole_voter(id)) continue;
+  if (std::erase_if(shards_to_recover, has_leader) != 0)
+    environment_.storage.set_shards_to_recover(shards_to_recover);
+  for (const GroupId id : shards_to_recover) {
+    const bool is_recovery_due = environment_.clock.now_ms() >= started_at_ms_ + kRecoveryDelayMs &&
+                                 placement_.is_on_selected_nodes(id);
+    if (!is_recovery_due || !placement_.try_recover_as_sole_voter(id)) continue;
     logger_.warn("continues a shard alone; the lost nodes are fenced", {{"group", id}});
   }
 }
@@ -634,12 +640,12 @@ inline void ClusterMember::refresh_hello_and_voting() {
                           !placement_.is_self_removed_from(group));
   }
   if (network_ == nullptr) return;
-  const HelloInputs inputs{log_and_vote_summary(),
-                           membership_.record() ? membership_.record()->membership_version : 0,
-                           !membership_.cluster_id().empty(), routing_.has_shard_map()};
-  if (inputs == last_hello_inputs_) return;
-  last_hello_inputs_ = inputs;
-  network_->set_hello(own_hello());
+  const HelloInputs hello_inputs{
+      log_and_vote_summary(), membership_.record() ? membership_.record()->membership_version : 0,
+      !membership_.cluster_id().empty(), routing_.has_shard_map()};
+  if (hello_inputs == last_hello_inputs_) return;
+  last_hello_inputs_ = hello_inputs;
+  network_->set_hello(make_local_hello());
 }
 
 // Returns whether `node` has lost acknowledged entries of this group. Checks the local Raft state
@@ -663,46 +669,50 @@ inline std::map<NodeId, std::string> ClusterMember::peer_dial_addrs() const {
 }
 
 inline void ClusterMember::handle_rpc(const CallRequest& request,
-                                      std::function<void(CallReply)> answer) {
+                                      std::function<void(CallReply)> send_reply) {
   const bool is_automatic = request.join && request.join->is_automatic;
-  const std::function<void(CallReply)> send = [this, is_automatic, from = request.from,
-                                               answer = std::move(answer)](CallReply reply) {
-    if (reply.membership) reply.map = routing_.shard_map();
-    FoundingDecider* decider = joiner_ ? joiner_->founding_decider() : nullptr;
-    if (is_automatic)
-      reply.founder = decider != nullptr ? decider->make_report_for(from)
-                                         : make_founder_report(environment_.storage.identity());
-    answer(std::move(reply));
-  };
+  const std::function<void(CallReply)> complete_and_send_reply =
+      [this, is_automatic, from = request.from,
+       send_reply = std::move(send_reply)](CallReply reply) {
+        if (reply.membership) reply.map = routing_.shard_map();
+        FoundingDecider* decider = joiner_ ? joiner_->founding_decider() : nullptr;
+        if (is_automatic)
+          reply.founder = decider != nullptr ? decider->make_report_for(from)
+                                             : make_founder_report(environment_.storage.identity());
+        send_reply(std::move(reply));
+      };
   const bool has_lost_disk =
       is_automatic && raft().is_leader() &&
       membership_.make_join_reply(request.join->hello).status == CallStatus::kDuplicateId &&
       membership_.peer_addr(request.from) == request.join->hello.addr;
-  if (has_lost_disk) return remove_member_for_rejoin(request.from, send);
-  cluster_changes_->handle_peer_request(request, send);
+  if (has_lost_disk) return remove_member_for_rejoin(request.from, complete_and_send_reply);
+  cluster_changes_->handle_peer_request(request, complete_and_send_reply);
 }
 
 // Removes a member that has lost its disk. That node then repeats its join request and is added.
-inline void ClusterMember::remove_member_for_rejoin(NodeId node,
-                                                    const std::function<void(CallReply)>& answer) {
+inline void ClusterMember::remove_member_for_rejoin(
+    NodeId node, const std::function<void(CallReply)>& send_reply) {
   const bool is_current = raft().is_current() && !is_reading_metadata_ &&
                           raft().last_applied() == raft().log().last_index();
-  if (!is_current) return answer({CallStatus::kNotReady, "the leader is busy with another change"});
-  const auto connected = [this](NodeId each) { return each == id() || is_connected(each); };
-  if (const auto why = why_cannot_replace_member(node, connected, placement_))
-    return answer({CallStatus::kNotReady, *why});
-  cluster_changes_->route_admin_request({AdminAction::kLeave, node}, [this, node, answer](
+  if (!is_current)
+    return send_reply({CallStatus::kNotReady, "the leader is busy with another change"});
+  const auto is_self_or_connected = [this](NodeId member) {
+    return member == id() || is_connected(member);
+  };
+  if (const auto refusal_reason = why_cannot_replace_member(node, is_self_or_connected, placement_))
+    return send_reply({CallStatus::kNotReady, *refusal_reason});
+  cluster_changes_->route_admin_request({AdminAction::kLeave, node}, [this, node, send_reply](
                                                                          const CallReply& reply) {
     if (reply.status == CallStatus::kAccepted)
       logger_.warn("removed a member that has lost its disk; it will join again", {{"peer", node}});
-    answer({CallStatus::kNotReady, "it first removes the former node " +
-                                       std::to_string(node.value) +
-                                       (reply.reason.empty() ? "" : ": " + reply.reason)});
+    send_reply({CallStatus::kNotReady, "it first removes the former node " +
+                                           std::to_string(node.value) +
+                                           (reply.reason.empty() ? "" : ": " + reply.reason)});
   });
 }
 
 inline void ClusterMember::answer_hello(const Hello& hello,
-                                        const std::function<void(HelloReply)>& answer) {
+                                        const std::function<void(HelloReply)>& send_reply) {
   // A joining node can't check the peer until it knows the cluster id, so the reply is deferred
   // until then. The reply must not wait for the end of the join, because the join may depend on a
   // connection to this peer.
@@ -712,26 +722,28 @@ inline void ClusterMember::answer_hello(const Hello& hello,
     if (hello.to == id()) joiner_->add_member_address(hello.addr);
     if (hello.to == id() && !hello.cluster_id.empty() && joiner_->founding_decider() != nullptr)
       joiner_->founding_decider()->note_cluster_exists();
-    deferred_handshakes_[hello.node_id] = [this, hello, answer] { answer_hello(hello, answer); };
+    deferred_handshakes_[hello.node_id] = [this, hello, send_reply] {
+      answer_hello(hello, send_reply);
+    };
     return;
   }
   HelloReply reply;
-  const auto problem = membership_.why_peer_is_refused(hello);
-  reply.accepted = !problem.has_value();
-  reply.reason = problem.value_or("");
-  reply.self = own_hello();
+  const auto refusal_reason = membership_.why_peer_is_refused(hello);
+  reply.accepted = !refusal_reason.has_value();
+  reply.reason = refusal_reason.value_or("");
+  reply.self = make_local_hello();
   reply.removed = membership_.is_from_removed_member(hello);
-  if (problem) log_refused_peer(hello, *problem);
-  if (!problem) membership_.on_peer_accepted(hello);
+  if (refusal_reason) log_refused_peer(hello, *refusal_reason);
+  if (!refusal_reason) membership_.on_peer_accepted(hello);
   refresh_peers();  // the peer may be a new member that this node does not dial yet
-  answer(std::move(reply));
+  send_reply(std::move(reply));
 }
 
 inline void ClusterMember::on_peer_up(NodeId peer, const Hello& hello) {
   // The peer has accepted this node. This node must also accept the peer.
-  if (const auto problem = membership_.why_peer_is_refused(hello)) {
-    log_refused_peer(hello, *problem);
-    network_->disconnect(peer, *problem);
+  if (const auto refusal_reason = membership_.why_peer_is_refused(hello)) {
+    log_refused_peer(hello, *refusal_reason);
+    network_->disconnect(peer, *refusal_reason);
     return;
   }
   membership_.on_peer_accepted(hello);
@@ -744,14 +756,14 @@ inline void ClusterMember::on_peer_refused(NodeId peer, const HelloReply& refusa
   if (refusal.self.node_id == peer) membership_.on_refused_by_peer(refusal.self);
   if (refusal.removed && !was_removed_) {
     was_removed_ = true;
-    environment_.storage.set_removed();
+    environment_.storage.mark_node_removed();
     logger_.info(
         "stopping: this node was removed from its cluster, which no longer needs its data "
         "directory",
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
     cluster_changes_->on_self_removed();
   }
-  if (!refusal.removed && membership_.peer_predates_our_join(refusal.self)) {
+  if (!refusal.removed && membership_.peer_record_predates_our_join(refusal.self)) {
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
   }
   if (refusal.removed || !peer_statuses_.record_refusal_reason_if_new(peer, refusal.reason)) return;
@@ -769,15 +781,15 @@ inline void ClusterMember::read_membership_and_shard_map() {
   }
   is_reading_metadata_ = true;
   environment_.storage.read_from_disk(
-      kSystemGroup, DiskReadKind::kManyLookups, [this](const OrderedMap& map) {
-        Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
+      kSystemGroup, DiskReadKind::kManyLookups, [this](const OrderedMap& system_rows) {
+        Result<std::optional<ShardMap>> shard_map = read_shard_map(system_rows);
         // Open new groups on this thread, so that the event loop does not wait for the disk.
         if (shard_map && *shard_map) {
           *shard_map = upgrade_legacy_shard_map(**shard_map);
           const Result<void> opened = environment_.storage.open_groups(enabled_groups(**shard_map));
           if (!opened) shard_map = opened.error();
         }
-        environment_.post([this, membership = read_membership(map), shard_map] {
+        environment_.post([this, membership = read_membership(system_rows), shard_map] {
           on_metadata_read(membership, shard_map);
         });
       });
@@ -794,11 +806,11 @@ inline void ClusterMember::on_metadata_read(
     return environment_.stop_on_fatal_error(shard_map.error().text, kDataUnsafeMessage);
   if (*shard_map && *shard_map != placement_.shard_map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
-      const GroupInfo* before = routing_.find_group(shard.id);
-      if (!shard.is_placed || before == nullptr || !raft().is_leader()) continue;
-      if (shard.is_abandoned && !before->is_abandoned)
+      const GroupInfo* previous_shard = routing_.find_group(shard.id);
+      if (!shard.is_placed || previous_shard == nullptr || !raft().is_leader()) continue;
+      if (shard.is_abandoned && !previous_shard->is_abandoned)
         logger_.warn("abandons a shard that has neither keys nor a leader", {{"group", shard.id}});
-      for (const NodeId node : before->replicas) {
+      for (const NodeId node : previous_shard->replicas) {
         if (!can_reach(node) && std::ranges::count(shard.replicas, node) == 0)
           logger_.info("replaces a dead replica", {{"group", shard.id}, {"peer", node}});
       }
@@ -831,8 +843,8 @@ inline void ClusterMember::on_metadata_read(
 inline bool ClusterMember::can_reach_majority(const Replica& replica) const {
   const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;
-  const raft::Configuration& members = raft.configuration();
-  for (const std::vector<NodeId>* voters : {&members.voters, &members.outgoing}) {
+  const raft::Configuration& configuration = raft.configuration();
+  for (const std::vector<NodeId>* voters : {&configuration.voters, &configuration.outgoing}) {
     const auto reachable_count = std::count_if(voters->begin(), voters->end(), [&](NodeId voter) {
       return can_reach(voter) && !has_lost_entries(voter, replica);
     });
@@ -840,7 +852,7 @@ inline bool ClusterMember::can_reach_majority(const Replica& replica) const {
         !voters->empty())
       return false;
   }
-  return !members.voters.empty();
+  return !configuration.voters.empty();
 }
 
 }  // namespace seshat

@@ -90,15 +90,15 @@ class TransactionCoordinator {
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     const auto attempt = std::make_shared<CommitAttempt>(next_transaction_id(), operation,
                                                          store_.routing_table(), waiter);
-    const auto& parts = attempt->split_operation.parts_by_shard();
+    const auto& shard_parts = attempt->split_operation.parts_by_shard();
     if (attempt->split_operation.is_broadcast()) {
       attempt->decision_shard = kFirstDataGroup;
       return lock_whole_shards(attempt, waited_ms);
     }
-    attempt->decision_shard = parts.rbegin()->first;
+    attempt->decision_shard = shard_parts.rbegin()->first;
     // A lock priority breaks deadlocks (node/lock_queue.hpp). A two-shard transaction locks its
     // shards in order and can't deadlock, so it gets a priority only after a long wait.
-    if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
+    if (operation.awaits_locks && (shard_parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
     prepare_participants(attempt);
   }
@@ -135,8 +135,9 @@ class TransactionCoordinator {
   }
 
   void tick(const std::vector<ShardWithOpenTransactions>& shards) {
-    for (auto& [decision_shard, ids] : std::exchange(finished_transactions_, {}))
-      propose_with_retries(decision_shard, {.kind = Kind::kForget, .forgotten = std::move(ids)});
+    for (auto& [decision_shard, transaction_ids] : std::exchange(finished_transactions_, {}))
+      propose_with_retries(decision_shard,
+                           {.kind = Kind::kForget, .forgotten = std::move(transaction_ids)});
     resolve_stalled_transactions(shards);
   }
   [[nodiscard]] bool is_idle() const {
@@ -150,12 +151,12 @@ class TransactionCoordinator {
 
   // One attempt to commit a multi-shard operation.
   struct CommitAttempt {
-    CommitAttempt(TransactionId transaction_id, const Operation& original,
+    CommitAttempt(TransactionId transaction_id, const Operation& original_operation,
                   const RoutingTable& routing, Waiter& result_waiter)
         : id(transaction_id),
-          encoded_operation(codec::encode(original)),
+          encoded_operation(codec::encode(original_operation)),
           operation(*codec::decode_operation(encoded_operation)),
-          split_operation(original, routing),
+          split_operation(original_operation, routing),
           waiter(result_waiter) {
       operation.arguments.clear();
     }
@@ -191,12 +192,12 @@ class TransactionCoordinator {
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation.awaits_locks = true;
     attempt->lock_priority = waited_ms + kTransactionTimeoutMs;
-    const auto unanswered =
+    const auto pending_reply_count =
         std::make_shared<std::size_t>(attempt->split_operation.parts_by_shard().size());
     for (const auto& [shard, part] : attempt->split_operation.parts_by_shard()) {
       Waiter& waiter = proposal_waiters_.create_waiter(
           [=, this](const Outcome&) {
-            if (--*unanswered == 0) prepare_participants(attempt);
+            if (--*pending_reply_count == 0) prepare_participants(attempt);
           },
           [=, this](Refusal refusal) { abort(*attempt, refusal); });
       (void)store_.propose(shard, {OperationType::kAdvanceClock, 0, {}}, waiter);
@@ -210,14 +211,16 @@ class TransactionCoordinator {
     for (const auto& part : attempt->split_operation.parts_by_shard()) {
       const GroupId shard = part.first;
       if (shard == attempt->decision_shard || attempt->phase != CommitPhase::kPreparing) continue;
-      const auto done = [=, this](const Outcome& outcome) { on_prepared(attempt, shard, outcome); };
-      const auto failed = [=, this](Refusal refusal) {
+      const auto on_prepare_done = [=, this](const Outcome& outcome) {
+        on_prepared(attempt, shard, outcome);
+      };
+      const auto on_prepare_failed = [=, this](Refusal refusal) {
         attempt->locked_shards.push_back(shard);
         abort(*attempt, refusal);
       };
       propose_shard_commands(*attempt, shard,
                              {.kind = Kind::kPrepare, .home = attempt->decision_shard},
-                             proposal_waiters_.create_waiter(done, failed));
+                             proposal_waiters_.create_waiter(on_prepare_done, on_prepare_failed));
     }
   }
 
@@ -244,16 +247,16 @@ class TransactionCoordinator {
                   "kCommit needs all participants");
     if (attempt->decision_shard == GroupId{}) return attempt->end_and_get_waiter().on_done({});
     attempt->phase = CommitPhase::kDeciding;
-    const auto failed = [=, this](Refusal refusal) {
+    const auto on_commit_failed = [=, this](Refusal refusal) {
       if (!may_have_run(refusal)) return abort(*attempt, refusal);
       resolve_in_doubt(attempt->id, attempt->decision_shard, attempt->locked_shards);
       attempt->end_and_get_waiter().on_failed(refusal);
     };
-    const auto done = [=, this](const Outcome& outcome) {
+    const auto on_commit_done = [=, this](const Outcome& outcome) {
       if (outcome.kind != Outcome::Kind::kReply)
         return abort(*attempt, outcome_after_abort(*attempt, outcome));
       if (!try_record_shard_replies(*attempt, attempt->decision_shard, outcome))
-        return failed(Refusal::kOutcomeUnknown);
+        return on_commit_failed(Refusal::kOutcomeUnknown);
       if (attempt->split_operation.should_abort_all_shards(outcome.reply))
         return abort(*attempt, outcome);
       on_committed(attempt);
@@ -262,7 +265,7 @@ class TransactionCoordinator {
         attempt->decision_shard,
         propose_shard_commands(*attempt, attempt->decision_shard,
                                {.kind = Kind::kCommit, .others = attempt->locked_shards},
-                               proposal_waiters_.create_waiter(done, failed)));
+                               proposal_waiters_.create_waiter(on_commit_done, on_commit_failed)));
   }
 
   // Tells all participants that the transaction has committed, and replies to the client. A
@@ -271,16 +274,17 @@ class TransactionCoordinator {
     const auto shard_has_writes = [&](GroupId shard) {
       return attempt->split_operation.parts_by_shard().at(shard).has_writes;
     };
-    const auto reply = [attempt](bool is_visible) {
-      if (!is_visible) return attempt->end_and_get_waiter().on_failed(Refusal::kOutcomeUnknown);
+    const auto reply_to_client = [attempt](bool is_commit_visible) {
+      if (!is_commit_visible)
+        return attempt->end_and_get_waiter().on_failed(Refusal::kOutcomeUnknown);
       attempt->end_and_get_waiter().on_done(attempt->split_operation.merged_outcome());
     };
     if (attempt->split_operation.is_broadcast())
       return finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
-                                 shard_has_writes, reply);
+                                 shard_has_writes, reply_to_client);
     finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
                         shard_has_writes);
-    reply(true);
+    reply_to_client(true);
   }
 
   // ---- kPreparing and kDeciding
@@ -365,14 +369,14 @@ class TransactionCoordinator {
       const std::function<void(bool)>& on_finished = [](bool) {}) {
     // Counts the outstanding replies of the participants, and records whether all succeeded.
     struct ParticipantReplyTally {
-      std::size_t pending_replies;
+      std::size_t pending_reply_count;
       bool ok = true;
     };
     const auto tally =
         std::make_shared<ParticipantReplyTally>(ParticipantReplyTally{participants.size() + 1});
     const auto on_participant_done = [=, this](bool ok) {
       tally->ok = tally->ok && ok;
-      if (--tally->pending_replies != 0) return;
+      if (--tally->pending_reply_count != 0) return;
       if (tally->ok) finished_transactions_[decision_shard].push_back(id);
       on_finished(tally->ok);
     };
@@ -402,23 +406,23 @@ class TransactionCoordinator {
   }
 
   // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionTimeoutMs.
-  // Calls `done` with the outcome, or with null if no attempt has succeeded.
+  // Calls `on_result` with the outcome, or with null if no attempt has succeeded.
   void propose_with_retries(
       GroupId shard, const CommitStep& step,
-      const CallbackWaiters::Callback& done = [](const Outcome*) {},
+      const CallbackWaiters::Callback& on_result = [](const Outcome*) {},
       std::uint64_t deadline_ms = 0) {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
     if (store_.routing_table().find_group(shard) == nullptr)
-      return done(nullptr);  // the shard map is stale
+      return on_result(nullptr);  // the shard map is stale
     // A shard that the cluster no longer uses has nothing to commit or unlock, so report success.
     if (const Outcome success; store_.routing_table().find_group(shard)->is_abandoned)
-      return done(&success);
+      return on_result(&success);
     Waiter& waiter = proposal_waiters_.create_waiter(
-        [done](const Outcome& outcome) { done(&outcome); },
+        [on_result](const Outcome& outcome) { on_result(&outcome); },
         [=, this](Refusal) {
-          if (clock_.now_ms() >= deadline_ms) return done(nullptr);
+          if (clock_.now_ms() >= deadline_ms) return on_result(nullptr);
           store_.run_on_shard_change_or_tick(
-              shard, [=, this] { propose_with_retries(shard, step, done, deadline_ms); });
+              shard, [=, this] { propose_with_retries(shard, step, on_result, deadline_ms); });
         });
     const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
     record_commit_step_ticket(
@@ -434,23 +438,26 @@ class TransactionCoordinator {
   // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const auto previously_seen = std::exchange(transaction_seen_at_ms_, {});
+    const auto previous_seen_at_ms = std::exchange(transaction_seen_at_ms_, {});
     for (const ShardWithOpenTransactions& shard : shards) {
-      const auto is_due = [&](TransactionId id) {
-        const auto known = previously_seen.find({shard.id, id});
-        const std::uint64_t since_ms = known == previously_seen.end() ? now_ms : known->second;
-        const bool due = shard.is_leader ? now_ms >= since_ms + kTransactionTimeoutMs
-                                         : shard.is_caught_up &&
-                                               now_ms >= since_ms + kTransactionTimeoutMs * 3 / 2;
-        transaction_seen_at_ms_[{shard.id, id}] = due ? now_ms : since_ms;
-        return due;
+      const auto restart_timer_if_expired = [&](TransactionId id) {
+        const auto found = previous_seen_at_ms.find({shard.id, id});
+        const std::uint64_t seen_at_ms =
+            found == previous_seen_at_ms.end() ? now_ms : found->second;
+        const bool has_timed_out =
+            shard.is_leader
+                ? now_ms >= seen_at_ms + kTransactionTimeoutMs
+                : shard.is_caught_up && now_ms >= seen_at_ms + kTransactionTimeoutMs * 3 / 2;
+        transaction_seen_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : seen_at_ms;
+        return has_timed_out;
       };
-      for (const auto& each : shard.access_state->prepared) {
-        if (is_due(each->step.id)) resolve_in_doubt(each->step.id, each->step.home, {shard.id});
+      for (const auto& transaction : shard.access_state->prepared) {
+        if (restart_timer_if_expired(transaction->step.id))
+          resolve_in_doubt(transaction->step.id, transaction->step.home, {shard.id});
       }
-      for (const auto& each : shard.access_state->committed) {
-        if (is_due(each->step.id))
-          finish_participants(each->step.id, shard.id, each->step.others,
+      for (const auto& transaction : shard.access_state->committed) {
+        if (restart_timer_if_expired(transaction->step.id))
+          finish_participants(transaction->step.id, shard.id, transaction->step.others,
                               [](GroupId) { return true; });
       }
     }

@@ -34,26 +34,28 @@ class ApplyLagTracker {
 
   // Samples the log's progress; call it every tick. `commit_index` is the highest known commit
   // index.
-  void record_sample(std::uint64_t now_ms, bool has_leader, Index commit_index, Index applied) {
+  void record_sample(std::uint64_t now_ms, bool has_leader, Index commit_index,
+                     Index applied_index) {
     if (!has_leader) {
       samples_.clear();
       has_caught_up_ = false;
       return;
     }
-    if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleIntervalMs) return;
+    if (!samples_.empty() && now_ms - samples_.back().sampled_at_ms < kSampleIntervalMs) return;
     if (samples_.empty()) catch_up_index_ = commit_index;
-    has_caught_up_ = has_caught_up_ || applied >= catch_up_index_;
+    has_caught_up_ = has_caught_up_ || applied_index >= catch_up_index_;
     samples_.push_back({now_ms, commit_index});
-    while (now_ms - samples_.front().at_ms > kSampleRetentionMs) samples_.pop_front();
+    while (now_ms - samples_.front().sampled_at_ms > kSampleRetentionMs) samples_.pop_front();
   }
   // Returns the apply lag. Returns kUnknownLagMs if this node knows no
   // leader, or has not caught up since it found a leader.
-  [[nodiscard]] std::uint64_t lag_ms(std::uint64_t now_ms, Index applied) const {
-    if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
-    const auto oldest_unapplied =
-        std::find_if(samples_.begin(), samples_.end(),
-                     [&](const CommitSample& sample) { return sample.commit_index > applied; });
-    return oldest_unapplied == samples_.end() ? 0 : now_ms - oldest_unapplied->at_ms;
+  [[nodiscard]] std::uint64_t lag_ms(std::uint64_t now_ms, Index applied_index) const {
+    if (samples_.empty() || (!has_caught_up_ && applied_index < catch_up_index_))
+      return kUnknownLagMs;
+    const auto oldest_unapplied = std::find_if(
+        samples_.begin(), samples_.end(),
+        [&](const CommitSample& sample) { return sample.commit_index > applied_index; });
+    return oldest_unapplied == samples_.end() ? 0 : now_ms - oldest_unapplied->sampled_at_ms;
   }
 
  private:
@@ -61,7 +63,7 @@ class ApplyLagTracker {
   static constexpr std::uint64_t kSampleRetentionMs = 2000;
 
   struct CommitSample {
-    std::uint64_t at_ms;
+    std::uint64_t sampled_at_ms;
     Index commit_index;
   };
   std::deque<CommitSample> samples_;  // recent samples of the commit index, oldest first
@@ -104,11 +106,11 @@ class RoundTripTimes {
   // Calls now() only if the round is new.
   template <class Now>
   void on_heartbeat_sent(GroupId id, Term term, std::uint64_t round, Now now) {
-    GroupHeartbeats& group = heartbeats_by_group_[id];
-    if (group.term != term) group = GroupHeartbeats{.term = term};
-    if (group.last_sent_round == round) return;
-    group.last_sent_round = round;
-    group.rounds[round % group.rounds.size()] = {round, now()};
+    GroupHeartbeats& heartbeats = heartbeats_by_group_[id];
+    if (heartbeats.term != term) heartbeats = GroupHeartbeats{.term = term};
+    if (heartbeats.last_sent_round == round) return;
+    heartbeats.last_sent_round = round;
+    heartbeats.recent_rounds[round % heartbeats.recent_rounds.size()] = {round, now()};
   }
   // Records a round-trip time if `message` is the peer's first reply to a heartbeat round.
   template <class Now>
@@ -120,10 +122,12 @@ class RoundTripTimes {
     std::uint64_t& last_answered_round = group->second.last_answered_round[from];
     if (reply->round <= last_answered_round) return;
     last_answered_round = reply->round;
-    const HeartbeatRound& round = group->second.rounds[reply->round % group->second.rounds.size()];
+    const HeartbeatRound& round =
+        group->second.recent_rounds[reply->round % group->second.recent_rounds.size()];
     if (round.number != reply->round) return;
-    const auto took = std::chrono::duration_cast<std::chrono::microseconds>(now() - round.sent_at);
-    histograms_by_peer_[from].add(static_cast<std::uint64_t>(took.count()));
+    const auto round_trip_time =
+        std::chrono::duration_cast<std::chrono::microseconds>(now() - round.sent_at);
+    histograms_by_peer_[from].add(static_cast<std::uint64_t>(round_trip_time.count()));
   }
 
   // Returns a histogram of round-trip times in microseconds for each peer.
@@ -142,7 +146,7 @@ class RoundTripTimes {
     Term term;
     std::uint64_t last_sent_round = 0;
     // Ring buffer of recent heartbeat rounds. Replies to older rounds are not measured.
-    std::array<HeartbeatRound, 64> rounds{};
+    std::array<HeartbeatRound, 64> recent_rounds{};
     std::map<NodeId, std::uint64_t> last_answered_round = {};
   };
 
@@ -165,9 +169,9 @@ class BatchingPolicy {
 
   // Positions in the leader's log.
   struct LogIndexes {
-    std::uint64_t committed;
-    std::uint64_t last_dispatched;  // last index passed to the disk and the network
-    std::uint64_t last;
+    std::uint64_t commit_index;
+    std::uint64_t last_dispatched_index;  // last index passed to the disk and the network
+    std::uint64_t last_index;
   };
 
   // The longest time that a write waits for its batch. The wait is also limited to twice the
@@ -184,23 +188,27 @@ class BatchingPolicy {
   // Returns true if new log entries should be held back to form a larger batch. Call it in each
   // iteration of the event loop, before sending entries. If it returns true, call it again by
   // deadline().
-  [[nodiscard]] bool should_wait_for_more_writes(const LogIndexes& log, Clock::time_point now) {
-    update_average_round_time(log.committed, now);
-    const std::uint64_t waiting_count = log.last - log.last_dispatched;
-    if (waiting_count == 0) {
+  [[nodiscard]] bool should_wait_for_more_writes(const LogIndexes& log_indexes,
+                                                 Clock::time_point now) {
+    update_average_round_time(log_indexes.commit_index, now);
+    const std::uint64_t waiting_write_count =
+        log_indexes.last_index - log_indexes.last_dispatched_index;
+    if (waiting_write_count == 0) {
       deadline_.reset();
       return false;
     }
-    expected_batch_size_ = std::max(expected_batch_size_, log.last - log.committed);
-    const bool all_arrived = expected_batch_size_ < kMinConcurrentWrites ||
-                             waiting_count >= expected_batch_size_ - expected_batch_size_ / 16;
+    expected_batch_size_ =
+        std::max(expected_batch_size_, log_indexes.last_index - log_indexes.commit_index);
+    const bool is_batch_full =
+        expected_batch_size_ < kMinConcurrentWrites ||
+        waiting_write_count >= expected_batch_size_ - expected_batch_size_ / 16;
     const bool is_new_wait = !deadline_;
     if (is_new_wait) deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
-    if (is_enabled_ && !all_arrived && now < *deadline_) {
+    if (is_enabled_ && !is_batch_full && now < *deadline_) {
       if (is_new_wait) ++delayed_round_count_;
       return true;
     }
-    begin_replication_round(log, now);
+    begin_replication_round(log_indexes, now);
     return false;
   }
   // Returns the time at which the held-back entries must be sent, or nullopt if there are none.
@@ -224,18 +232,18 @@ class BatchingPolicy {
   };
 
   // Updates the average replication time, if the batch that is being timed has now committed.
-  void update_average_round_time(std::uint64_t committed, Clock::time_point now) {
-    if (!round_being_timed_ || committed < round_being_timed_->last_index) return;
+  void update_average_round_time(std::uint64_t commit_index, Clock::time_point now) {
+    if (!round_being_timed_ || commit_index < round_being_timed_->last_index) return;
     average_round_time_ += (now - round_being_timed_->started_at - average_round_time_) / 8;
     round_being_timed_.reset();
   }
   // Ends the wait for a batch, and starts timing its replication. Also lets `expected_batch_size_`
   // decay, so that batches shrink when fewer clients write.
-  void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
-    const std::uint64_t uncommitted_count = log.last - log.committed;
+  void begin_replication_round(const LogIndexes& log_indexes, Clock::time_point now) {
+    const std::uint64_t uncommitted_count = log_indexes.last_index - log_indexes.commit_index;
     expected_batch_size_ -= (expected_batch_size_ - uncommitted_count + 7) / 8;
     deadline_.reset();
-    if (!round_being_timed_) round_being_timed_ = {log.last, now};
+    if (!round_being_timed_) round_being_timed_ = {log_indexes.last_index, now};
   }
 
   bool is_enabled_ = false;

@@ -56,26 +56,27 @@ struct DigestComparison {
 
 // Compares this replica's digests with those of the other voters. `is_voter` says whether this
 // replica counts towards the majority.
-[[nodiscard]] inline DigestComparison compare_digests(const std::vector<StateDigest>& own_digests,
-                                                      const std::vector<ReportedDigests>& others,
-                                                      std::size_t voter_count, bool is_voter) {
-  const std::size_t majority = raft::majority_of(voter_count);
+[[nodiscard]] inline DigestComparison compare_digests(
+    const std::vector<StateDigest>& own_digests, const std::vector<ReportedDigests>& peer_reports,
+    std::size_t voter_count, bool is_voter) {
+  const std::size_t majority_size = raft::majority_of(voter_count);
   DigestComparison comparison;
   for (const StateDigest& digest : own_digests) {
-    std::map<std::uint64_t, std::size_t> votes;  // number of voters for each hash
-    if (is_voter) ++votes[digest.hash];
+    std::map<std::uint64_t, std::size_t> voter_count_by_hash;  // number of voters for each hash
+    if (is_voter) ++voter_count_by_hash[digest.hash];
     DigestMismatch mismatch{digest, {}, false};
-    for (const ReportedDigests& other : others) {
-      const auto same_entries = std::ranges::find_if(other.digests, [&](const StateDigest& theirs) {
-        return theirs.first == digest.first && theirs.last == digest.last;
-      });
-      if (same_entries == other.digests.end()) continue;
-      const bool differs = same_entries->hash != digest.hash;
-      if (differs) mismatch.disagreeing_voters.push_back(other.node);
-      const bool has_majority = ++votes[same_entries->hash] >= majority;
-      mismatch.is_outvoted = mismatch.is_outvoted || (differs && has_majority);
+    for (const ReportedDigests& peer_report : peer_reports) {
+      const auto peer_digest =
+          std::ranges::find_if(peer_report.digests, [&](const StateDigest& candidate) {
+            return candidate.first == digest.first && candidate.last == digest.last;
+          });
+      if (peer_digest == peer_report.digests.end()) continue;
+      const bool hash_differs = peer_digest->hash != digest.hash;
+      if (hash_differs) mismatch.disagreeing_voters.push_back(peer_report.node);
+      const bool has_majority = ++voter_count_by_hash[peer_digest->hash] >= majority_size;
+      mismatch.is_outvoted = mismatch.is_outvoted || (hash_differs && has_majority);
     }
-    if (votes[digest.hash] >= majority) comparison.confirmed_index = digest.last;
+    if (voter_count_by_hash[digest.hash] >= majority_size) comparison.confirmed_index = digest.last;
     if (!mismatch.disagreeing_voters.empty()) comparison.mismatch = mismatch;
     if (mismatch.is_outvoted) break;
   }
@@ -92,14 +93,15 @@ class DivergenceDetector {
   // majority contradicts this node's data, and nullopt otherwise. Skips a group while its
   // membership is changing.
   [[nodiscard]] std::optional<std::string> find_divergence(
-      const NodeStatus& own_status, const ClusterMember& cluster,
+      const NodeStatus& own_status, const ClusterMember& local_member,
       const std::map<GroupId, Replica*>& replicas, std::uint64_t now_ms) {
     for (const GroupStatus& status : own_status.groups) {
-      const raft::Configuration& members = replicas.at(status.group)->raft().configuration();
-      if (members.is_joint()) continue;
+      const raft::Configuration& configuration = replicas.at(status.group)->raft().configuration();
+      if (configuration.is_joint()) continue;
       const DigestComparison comparison = compare_digests(
-          status.digests, fresh_peer_digests(status.group, members.voters, cluster, now_ms),
-          members.voters.size(), members.is_voter(cluster.id()));
+          status.digests,
+          fresh_peer_digests(status.group, configuration.voters, local_member, now_ms),
+          configuration.voters.size(), configuration.is_voter(local_member.id()));
       ComparisonProgress& group = progress_by_group_[status.group];
       group.confirmed_index = std::max(group.confirmed_index, comparison.confirmed_index);
       if (!comparison.mismatch) continue;
@@ -134,13 +136,13 @@ class DivergenceDetector {
   // Returns the recent digests of the other connected voters. Old reports are left out, because a
   // node that has stopped must not help to outvote a running node.
   [[nodiscard]] static std::vector<ReportedDigests> fresh_peer_digests(
-      GroupId group, const std::vector<NodeId>& voters, const ClusterMember& cluster,
+      GroupId group, const std::vector<NodeId>& voters, const ClusterMember& local_member,
       std::uint64_t now_ms) {
     std::vector<ReportedDigests> recent_digests;
     for (const NodeId voter : voters) {
-      if (voter == cluster.id() || !cluster.is_connected(voter)) continue;
+      if (voter == local_member.id() || !local_member.is_connected(voter)) continue;
       const std::optional<NodeStatus> status =
-          cluster.peer_statuses().recent_status_of(voter, now_ms);
+          local_member.peer_statuses().recent_status_of(voter, now_ms);
       if (!status) continue;
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       if (found != status->groups.end()) recent_digests.push_back({voter, found->digests});
@@ -155,18 +157,19 @@ class DivergenceDetector {
     ++mismatch_count_;
     if (mismatch.is_outvoted || now_ms < next_warning_at_ms_) return;
     next_warning_at_ms_ = now_ms + kWarningIntervalMs;
-    std::string nodes;
+    std::string node_list;
     for (const NodeId node : mismatch.disagreeing_voters) {
-      nodes += (nodes.empty() ? "" : ",") + std::to_string(node.value);
+      node_list += (node_list.empty() ? "" : ",") + std::to_string(node.value);
     }
     const bool is_own_data_confirmed =
         progress_by_group_[group].confirmed_index >= mismatch.own_digest.last;
-    logger_.warn(
-        is_own_data_confirmed
-            ? "the data of another node is wrong: a majority has written something else"
-            : "nodes have different data, and no majority says which is right: find "
-              "out which node is wrong, and rebuild it from the others",
-        {{"group", group}, {"entries", entry_range_text(mismatch.own_digest)}, {"nodes", nodes}});
+    logger_.warn(is_own_data_confirmed
+                     ? "the data of another node is wrong: a majority has written something else"
+                     : "nodes have different data, and no majority says which is right: find "
+                       "out which node is wrong, and rebuild it from the others",
+                 {{"group", group},
+                  {"entries", entry_range_text(mismatch.own_digest)},
+                  {"nodes", node_list}});
   }
   [[nodiscard]] static std::string entry_range_text(const StateDigest& digest) {
     return std::to_string(digest.first.value) + " to " + std::to_string(digest.last.value);

@@ -26,25 +26,26 @@ namespace seshat {
 // failing.
 class PendingElections {
  public:
-  PendingElections(const Config& config, const Clock& clock, const ClusterMember& cluster)
-      : config_(config), clock_(clock), cluster_(cluster) {}
+  PendingElections(const Config& config, const Clock& clock, const ClusterMember& local_member)
+      : config_(config), clock_(clock), local_member_(local_member) {}
 
   // Finds the groups whose requests should wait for an election. Returns true if there is such a
   // group. `may_wait` is false if the node is stopping.
   [[nodiscard]] bool update(const LocalGroups& groups, bool may_wait) {
     // Check each leader's connection only once: this runs in every iteration of the event loop.
-    connected_leaders_.assign(1, cluster_.id());
+    connected_leaders_.assign(1, local_member_.id());
     std::uint64_t electing_mask = 0;
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
-      const std::optional<Leadership> remote =
-          cluster_.placement().leader_if_no_local_replica(shard->id());
+      const std::optional<Leadership> remote_leadership =
+          local_member_.placement().leader_if_no_local_replica(shard->id());
       const bool may_forward =
-          !cluster_.routing().is_unsharded_cluster() ||
+          !local_member_.routing().is_unsharded_cluster() ||
           config_.client.on_follower != Config::FollowerRequestPolicy::kRedirect;
-      if (remote ? remote->leader != NodeId{} : has_usable_leader(replica.raft(), may_forward)) {
+      if (remote_leadership ? remote_leadership->leader != NodeId{}
+                            : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
-      } else if (may_wait && expects_leader_soon(replica, remote)) {
+      } else if (may_wait && expects_leader_soon(replica, remote_leadership)) {
         electing_mask |= group_mask_bit(shard->id());
       }
     }
@@ -78,24 +79,25 @@ class PendingElections {
     if (leader == NodeId{} || raft.transferring()) return false;
     if (!may_forward || std::ranges::find(connected_leaders_, leader) != connected_leaders_.end())
       return true;
-    if (!cluster_.is_connected(leader)) return false;
+    if (!local_member_.is_connected(leader)) return false;
     connected_leaders_.push_back(leader);
     return true;
   }
-  [[nodiscard]] bool expects_leader_soon(const Replica& replica, std::optional<Leadership> remote) {
+  [[nodiscard]] bool expects_leader_soon(const Replica& replica,
+                                         std::optional<Leadership> remote_leadership) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const std::uint64_t since_ms =
+    const std::uint64_t leader_lost_at_ms =
         leaderless_since_ms_.try_emplace(replica.group(), now_ms).first->second;
-    const bool has_majority = remote
-                                  ? !remote->lacks_quorum
-                                  : !replica.lacks_quorum() || cluster_.can_reach_majority(replica);
-    return has_majority &&
-           now_ms - since_ms < kElectionTimeoutsToWait * config_.raft.election_timeout_max_ms;
+    const bool has_majority =
+        remote_leadership ? !remote_leadership->lacks_quorum
+                          : !replica.lacks_quorum() || local_member_.can_reach_majority(replica);
+    return has_majority && now_ms - leader_lost_at_ms <
+                               kElectionTimeoutsToWait * config_.raft.election_timeout_max_ms;
   }
 
   const Config& config_;
   const Clock& clock_;
-  const ClusterMember& cluster_;
+  const ClusterMember& local_member_;
   // Caches the successful connection checks of one update().
   std::vector<NodeId> connected_leaders_;
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;

@@ -36,14 +36,14 @@ class LostEntriesLogger {
       if (groups_with_pending_warning_.erase(group) != 0 && !raft.has_forgotten())
         members_with_loss.push_back(raft.id());
       if (members_with_loss.empty() && members_with_logged_loss_.empty()) continue;
-      const std::vector<NodeId> previously_logged =
+      const std::vector<NodeId> previously_logged_members =
           std::exchange(members_with_logged_loss_[group], members_with_loss);
       if (members_with_loss.empty()) members_with_logged_loss_.erase(group);
       for (const NodeId member : members_with_loss) {
-        if (std::ranges::count(previously_logged, member) == 0)
+        if (std::ranges::count(previously_logged_members, member) == 0)
           warn_of_lost_entries(group, member, raft);
       }
-      for (const NodeId member : previously_logged) {
+      for (const NodeId member : previously_logged_members) {
         if (std::ranges::count(members_with_loss, member) != 0) continue;
         if (member == raft.id()) {
           logger_.info("this node has caught up, and votes again", {{"group", group}});

@@ -73,22 +73,23 @@ class LocalGroups final : public LogStore {
   void probe_disk_if_stalled(bool is_reading_metadata) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool has_pending_disk_work = is_reading_metadata;
-    std::uint64_t progress = 0;
+    std::uint64_t progress_total = 0;
     for (const Group* group : groups_) {
       const raft::Raft& raft = group->raft();
       has_pending_disk_work =
           has_pending_disk_work || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
-      progress += raft.last_applied().value + raft.durable_index().value;
+      progress_total += raft.last_applied().value + raft.durable_index().value;
     }
-    if (std::exchange(previous_progress_total_, progress) != progress || !has_pending_disk_work)
+    if (std::exchange(previous_progress_total_, progress_total) != progress_total ||
+        !has_pending_disk_work)
       last_disk_progress_at_ms_ = clock_.now_ms();
     if (clock_.now_ms() < last_disk_progress_at_ms_ + kStallBeforeProbeMs) return;
     last_disk_progress_at_ms_ = clock_.now_ms();
     for (Group* group : groups_) group->replica().probe_disk_for_stall();
   }
   void end_loop_iteration() {
-    const bool holds_proposals = should_delay_proposals();
-    for (Group* group : groups_) group->end_loop_iteration(holds_proposals);
+    const bool may_delay_proposals = should_delay_proposals();
+    for (Group* group : groups_) group->end_loop_iteration(may_delay_proposals);
   }
   // Returns the time at which delayed proposals are due. Call end_loop_iteration() by then to send
   // them. Returns nullopt if no proposal is delayed.
@@ -121,9 +122,9 @@ class LocalGroups final : public LogStore {
       const raft::Raft& raft = shard->raft();
       if (!raft.is_leader() || is_stopping_) continue;
       led_shards_mask |= std::uint64_t{1} << shard->id().value;
-      log.committed += raft.commit_index().value;
-      log.last_dispatched += raft.handed_out_index().value;
-      log.last += raft.log().last_index().value;
+      log.commit_index += raft.commit_index().value;
+      log.last_dispatched_index += raft.handed_out_index().value;
+      log.last_index += raft.log().last_index().value;
     }
     if (std::exchange(locally_led_shards_mask_, led_shards_mask) != led_shards_mask)
       batching_policy_.reset();
@@ -131,12 +132,12 @@ class LocalGroups final : public LogStore {
            batching_policy_.should_wait_for_more_writes(log, clock_.steady_now());
   }
   // Warns the groups of a large write, so that they do not mistake the busy disk for a stalled one.
-  // `except` names a group to skip.
-  void warn_groups_of_large_write(std::size_t size_bytes, std::optional<GroupId> except) {
+  // `skipped_group` names a group to skip.
+  void warn_groups_of_large_write(std::size_t size_bytes, std::optional<GroupId> skipped_group) {
     constexpr std::size_t kLargeWriteBytes = 1 << 20;
     if (size_bytes < kLargeWriteBytes) return;
     for (const auto& [id, replica] : replicas_) {
-      if (id != except) replica->on_disk_write_by_other_group(size_bytes);
+      if (id != skipped_group) replica->on_disk_write_by_other_group(size_bytes);
     }
   }
 

@@ -35,7 +35,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     PubSubRelay& pubsub_relay;
     ShardChangeNotifier& shard_change_notifier;
     RoundTripTimes& round_trip_times;
-    SqlGroup* sql;  // null if SQL is disabled
+    SqlGroup* sql_group;  // null if SQL is disabled
     Logger logger;
     std::function<void()> refresh_placement;
     decltype(ClusterMember::Environment::stop_on_fatal_error) stop_on_fatal_error;
@@ -49,11 +49,12 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.groups.replica(group).on_log_write_synced(write_id);
     });
   }
-  void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) override {
-    environment_.mailbox.push_without_wake([this, group, last, outcomes = std::move(outcomes)] {
-      environment_.groups.replica(group).on_applied(last, outcomes);
-      environment_.groups.find(group)->on_state_machine_changed();
-    });
+  void on_applied(GroupId group, Index last_applied_index, std::vector<Outcome> outcomes) override {
+    environment_.mailbox.push_without_wake(
+        [this, group, last_applied_index, outcomes = std::move(outcomes)] {
+          environment_.groups.replica(group).on_applied(last_applied_index, outcomes);
+          environment_.groups.find(group)->on_state_machine_changed();
+        });
   }
   // Makes the event loop process the queued storage events. If the calling thread has time to spare
   // (`may_run_long`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's own
@@ -80,9 +81,9 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.refresh_placement();
     });
   }
-  void on_storage_failed(std::string what) override {
-    environment_.mailbox.push([this, what = std::move(what)] {
-      environment_.stop_on_fatal_error("storage failure: " + what,
+  void on_storage_failed(std::string error_text) override {
+    environment_.mailbox.push([this, error_text = std::move(error_text)] {
+      environment_.stop_on_fatal_error("storage failure: " + error_text,
                                        ClusterMember::kDataUnsafeMessage);
     });
   }
@@ -94,8 +95,9 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // waiting requests on both nodes. SQL messages have their own limits and are never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
-      if (!is_sql_message(message) || (environment_.sql != nullptr &&
-                                       environment_.sql->try_receive_off_event_loop(from, message)))
+      if (!is_sql_message(message) ||
+          (environment_.sql_group != nullptr &&
+           environment_.sql_group->try_receive_off_event_loop(from, message)))
         continue;
       environment_.mailbox.push_without_wake(
           [this, from, incarnation, message = std::move(message)] {
@@ -107,11 +109,11 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     if (!has_messages_or_status(frame)) return;
     const bool has_forwarded_messages =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
-    const bool accepted = environment_.mailbox.push_droppable_without_wake(
+    const bool was_queued = environment_.mailbox.push_droppable_without_wake(
         [this, from, incarnation, frame = std::move(frame)]() mutable {
           dispatch(from, incarnation, frame);
         });
-    if (accepted || !has_forwarded_messages) return;
+    if (was_queued || !has_forwarded_messages) return;
     environment_.mailbox.push([this, from] {
       environment_.logger.warn(
           "disconnecting a peer that forwards more requests than this node can process",
@@ -123,9 +125,9 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   void on_batch_end() override {
     if (environment_.mailbox.try_claim_wake_up()) environment_.callbacks.run_loop_iteration();
   }
-  void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
-    environment_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
-      environment_.cluster.answer_hello(hello, answer);
+  void on_hello(Hello hello, std::function<void(HelloReply)> send_reply) override {
+    environment_.mailbox.push([this, hello = std::move(hello), send_reply = std::move(send_reply)] {
+      environment_.cluster.answer_hello(hello, send_reply);
     });
   }
   void on_peer_up(NodeId peer, Hello hello) override {
@@ -141,24 +143,27 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     environment_.mailbox.push(
         [this, peer, reason = std::move(reason)] { handle_peer_down(peer, reason); });
   }
-  void on_call(CallRequest request, std::function<void(CallReply)> answer) override {
-    environment_.mailbox.push([this, request = std::move(request), answer = std::move(answer)] {
-      environment_.cluster.handle_rpc(request, answer);
-    });
+  void on_call(CallRequest request, std::function<void(CallReply)> send_reply) override {
+    environment_.mailbox.push(
+        [this, request = std::move(request), send_reply = std::move(send_reply)] {
+          environment_.cluster.handle_rpc(request, send_reply);
+        });
   }
   void on_snapshot_offer(SnapshotOffer offer,
-                         std::function<void(SnapshotOfferDecision)> answer) override {
-    environment_.mailbox.push([this, offer = std::move(offer), answer = std::move(answer)] {
-      if (!environment_.lifecycle.fatal_error)
-        environment_.snapshot_exchange.on_snapshot_offered(offer, answer);
-    });
+                         std::function<void(SnapshotOfferDecision)> send_decision) override {
+    environment_.mailbox.push(
+        [this, offer = std::move(offer), send_decision = std::move(send_decision)] {
+          if (!environment_.lifecycle.fatal_error)
+            environment_.snapshot_exchange.on_snapshot_offered(offer, send_decision);
+        });
   }
   void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
-                            std::function<void(SnapshotReply)> done) override {
-    environment_.mailbox.push([this, group, writer = std::move(writer), done = std::move(done)] {
-      if (!environment_.lifecycle.fatal_error)
-        environment_.snapshot_exchange.on_snapshot_received(group, writer, done);
-    });
+                            std::function<void(SnapshotReply)> send_reply) override {
+    environment_.mailbox.push(
+        [this, group, writer = std::move(writer), send_reply = std::move(send_reply)] {
+          if (!environment_.lifecycle.fatal_error)
+            environment_.snapshot_exchange.on_snapshot_received(group, writer, send_reply);
+        });
   }
   void on_snapshot_interrupted(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                                std::string reason) override {
@@ -194,8 +199,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     for (ForwardedReply& reply : frame.forwarded_replies) {
       environment_.forwarding.receive(from, std::move(reply));
     }
-    for (Published& each : frame.published)
-      environment_.pubsub_relay.receive(from, std::move(each));
+    for (Published& message : frame.published)
+      environment_.pubsub_relay.receive(from, std::move(message));
     for (const EncodedMessage& message : frame.encoded) dispatch(from, message);
     if (!frame.status) return;
     environment_.shard_change_notifier.update_listening_nodes(from, *frame.status);
@@ -209,14 +214,14 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       replica->on_peer_unreachable(peer);
     environment_.forwarding.on_peer_down(peer);
     environment_.pubsub_relay.on_peer_down(peer);
-    if (environment_.sql != nullptr) environment_.sql->on_peer_down(peer);
+    if (environment_.sql_group != nullptr) environment_.sql_group->on_peer_down(peer);
     environment_.refresh_placement();
   }
   void dispatch(NodeId from, const EncodedMessage& message) {
     if (message.kind == EncodedMessageKind::kShardReport)
       return environment_.shard_change_notifier.receive_report(message.bytes);
     if (!is_sql_message(message)) return environment_.forwarding.receive(from, message);
-    if (environment_.sql != nullptr) environment_.sql->receive(from, message);
+    if (environment_.sql_group != nullptr) environment_.sql_group->receive(from, message);
   }
   [[nodiscard]] static bool is_sql_message(const EncodedMessage& message) {
     return message.kind == EncodedMessageKind::kSqlReport ||

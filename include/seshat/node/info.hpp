@@ -43,15 +43,16 @@ struct NodeComponents {
   const RoundTripTimes& round_trip_times;
   const DivergenceDetector& divergence_detector;
 
-  [[nodiscard]] bool has_replica(GroupId group) const {
+  [[nodiscard]] bool has_local_replica(GroupId group) const {
     return cluster.placement().has_local_replica(group);
   }
   // Returns whether this node has a replica of the group, and Redis clients need that group.
   // Clients need neither the SQL group nor the shards that own no keys.
   [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
-    const GroupInfo* info = cluster.routing().find_group(group);
-    const bool is_empty_shard = info != nullptr && info->is_placed && !info->owns_keys();
-    return groups.replica(group).group_kind() != GroupKind::kSql && has_replica(group) &&
+    const GroupInfo* group_info = cluster.routing().find_group(group);
+    const bool is_empty_shard =
+        group_info != nullptr && group_info->is_placed && !group_info->owns_keys();
+    return groups.replica(group).group_kind() != GroupKind::kSql && has_local_replica(group) &&
            !is_empty_shard;
   }
 };
@@ -63,37 +64,37 @@ inline std::string format_node_ids(const std::vector<NodeId>& nodes) {
 }
 
 // Appends the lines about one group to the INFO section "raft".
-inline void append_raft_group_fields(std::string& out, const Replica& replica, const LogStats& log,
-                                     std::uint64_t now_ms) {
+inline void append_raft_group_fields(std::string& out, const Replica& replica,
+                                     const LogStats& log_stats, std::uint64_t now_ms) {
   const raft::Raft& raft = replica.raft();
   const bool lease = raft.has_lease(now_ms);
   const std::string prefix = "raft_group_" + std::to_string(replica.group().value) + "_";
-  const auto add = [&](std::string_view key, std::uint64_t value) {
+  const auto append_group_field = [&](std::string_view key, std::uint64_t value) {
     append_field(out, prefix + std::string(key), value);
   };
   append_field(out, prefix + "role", raft::role_name(raft.role()));
-  add("term", raft.current_term().value);
-  add("leader", raft.leader().value);
-  add("vote", raft.voted_for().value);
+  append_group_field("term", raft.current_term().value);
+  append_group_field("leader", raft.leader().value);
+  append_group_field("vote", raft.voted_for().value);
   append_field(out, prefix + "voters", format_node_ids(raft.configuration().voters));
   append_field(out, prefix + "outgoing", format_node_ids(raft.configuration().outgoing));
   append_field(out, prefix + "learners", format_node_ids(raft.configuration().learners));
   append_field(out, prefix + "members_that_forgot", format_node_ids(raft.members_that_forgot()));
-  add("configuration_index", raft.configuration_index().value);
-  add("first_index", log.first_index.value);
-  add("last_index", raft.log().last_index().value);
-  add("commit_index", raft.commit_index().value);
-  add("durable_index", raft.durable_index().value);
-  add("applied_index", raft.last_applied().value);
-  add("applied_durable_index", log.durable_applied_index.value);
-  add("apply_lag", raft.commit_index() - raft.last_applied());
-  add("compactable_index", raft.compactable_index().value);
-  add("log_disk_bytes", log.size_bytes);
-  add("log_memory_bytes", raft.log().size_bytes());
-  add("waiting_requests", replica.pending_request_count());
-  add("lease", lease ? 1 : 0);
-  const bool has_time_left = lease && raft.lease_until_ms() > now_ms;
-  add("lease_left_ms", has_time_left ? raft.lease_until_ms() - now_ms : 0);
+  append_group_field("configuration_index", raft.configuration_index().value);
+  append_group_field("first_index", log_stats.first_index.value);
+  append_group_field("last_index", raft.log().last_index().value);
+  append_group_field("commit_index", raft.commit_index().value);
+  append_group_field("durable_index", raft.durable_index().value);
+  append_group_field("applied_index", raft.last_applied().value);
+  append_group_field("applied_durable_index", log_stats.durable_applied_index.value);
+  append_group_field("apply_lag", raft.commit_index() - raft.last_applied());
+  append_group_field("compactable_index", raft.compactable_index().value);
+  append_group_field("log_disk_bytes", log_stats.size_bytes);
+  append_group_field("log_memory_bytes", raft.log().size_bytes());
+  append_group_field("waiting_requests", replica.pending_request_count());
+  append_group_field("lease", lease ? 1 : 0);
+  const bool has_lease_time_left = lease && raft.lease_until_ms() > now_ms;
+  append_group_field("lease_left_ms", has_lease_time_left ? raft.lease_until_ms() - now_ms : 0);
   if (!raft.is_leader()) return;
   for (const raft::PeerStatus& peer : raft.peers()) {
     append_field(out, prefix + "peer_" + std::to_string(peer.id.value),
@@ -108,7 +109,7 @@ inline void append_raft_group_fields(std::string& out, const Replica& replica, c
 // replica is used.
 inline void append_replication_section(std::string& out, const NodeComponents& node) {
   std::vector<GroupId> shards = node.cluster.routing().shards();
-  std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
+  std::erase_if(shards, [&](GroupId id) { return !node.has_local_replica(id); });
   if (shards.empty()) shards = {kFirstDataGroup};
   const auto led_shard =
       std::ranges::find_if(shards, [&](GroupId id) { return node.groups[id].raft().is_leader(); });
@@ -130,11 +131,11 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
   }
   // Add a line "slaveN:ip=...,port=...,state=...,offset=..." for each connected member. The offset
   // is a log index.
-  std::size_t number = 0;
+  std::size_t replica_number = 0;
   for (const raft::PeerStatus& peer : raft.peers()) {
     const auto address = split_host_port(cluster.membership().client_addr(peer.id));
     if (!address || !cluster.is_connected(peer.id)) continue;
-    append_field(out, "slave" + std::to_string(number++),
+    append_field(out, "slave" + std::to_string(replica_number++),
                  "ip=" + address->host + ",port=" + std::to_string(address->port) +
                      ",state=" + (peer.needs_snapshot ? "wait_bgsave" : "online") +
                      ",offset=" + std::to_string(peer.match_index.value));
@@ -145,21 +146,21 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
 inline void append_keyspace_section(std::string& out, const NodeComponents& node) {
   std::map<std::uint32_t, DatabaseState> databases;
   for (const GroupId shard : node.cluster.routing().shards()) {
-    if (!node.has_replica(shard)) continue;
+    if (!node.has_local_replica(shard)) continue;
     const Result<MachineState> state =
-        detail::read_machine_state(node.storage.cached(shard), kMachineStateRowKey);
+        detail::read_machine_state(node.storage.nonblocking_view(shard), kMachineStateRowKey);
     if (!state) return;
-    state->databases.for_each([&](std::uint32_t i, const DatabaseState&) {
-      const DatabaseState counts = database_state_of(*state, i);
-      databases[i].key_count += counts.key_count;
-      databases[i].expiring_count += counts.expiring_count;
+    state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
+      const DatabaseState database_state = database_state_of(*state, database);
+      databases[database].key_count += database_state.key_count;
+      databases[database].expiring_count += database_state.expiring_count;
     });
   }
-  for (const auto& [i, counts] : databases) {
-    if (counts.key_count == 0) continue;
-    append_field(out, "db" + std::to_string(i),
-                 "keys=" + std::to_string(counts.key_count) +
-                     ",expires=" + std::to_string(counts.expiring_count) + ",avg_ttl=0");
+  for (const auto& [database, database_state] : databases) {
+    if (database_state.key_count == 0) continue;
+    append_field(out, "db" + std::to_string(database),
+                 "keys=" + std::to_string(database_state.key_count) +
+                     ",expires=" + std::to_string(database_state.expiring_count) + ",avg_ttl=0");
   }
 }
 
@@ -182,22 +183,22 @@ inline void append_memory_fields(std::string& out, const NodeComponents& node) {
 }
 
 // Appends the lines about the disk to the INFO section "persistence".
-inline void append_storage_fields(std::string& out, const StoreStats& stats, bool disk_low) {
+inline void append_storage_fields(std::string& out, const StoreStats& stats, bool is_disk_low) {
   append_field(out, "store_size_bytes", stats.size_bytes);
   append_field(out, "store_live_bytes", stats.live_bytes);
   append_field(out, "store_dead_bytes", stats.dead_bytes);
-  append_field(out, "store_skipped_rows", stats.skipped_rows);
+  append_field(out, "store_skipped_rows", stats.skipped_row_count);
   append_field(out, "store_free_disk_bytes", stats.free_disk_bytes);
-  append_field(out, "store_disk_low", disk_low ? 1 : 0);
+  append_field(out, "store_disk_low", is_disk_low ? 1 : 0);
   append_field(out, "store_unsynced_age_ms", stats.oldest_unsynced_write_age_ms);
-  append_field(out, "store_batches", stats.log_write_batches);
-  append_field(out, "store_syncs", stats.wal_syncs);
-  append_field(out, "store_written_rows", stats.written_rows);
+  append_field(out, "store_batches", stats.log_write_batch_count);
+  append_field(out, "store_syncs", stats.wal_sync_count);
+  append_field(out, "store_written_rows", stats.written_row_count);
   append_field(out, "store_row_cache_bytes", stats.row_cache_bytes);
-  append_field(out, "store_log_cuts", stats.log_compactions);
-  append_field(out, "store_snapshots_built", stats.snapshots_built);
-  append_field(out, "store_snapshots_received", stats.snapshots_received);
-  append_field(out, "store_snapshots_installed", stats.snapshots_installed);
+  append_field(out, "store_log_cuts", stats.log_compaction_count);
+  append_field(out, "store_snapshots_built", stats.built_snapshot_count);
+  append_field(out, "store_snapshots_received", stats.received_snapshot_count);
+  append_field(out, "store_snapshots_installed", stats.installed_snapshot_count);
   append_field(out, "store_last_snapshot_ms", stats.last_snapshot_build_duration_ms);
 }
 
@@ -216,7 +217,7 @@ inline void append_raft_section(std::string& out, const NodeComponents& node) {
   append_field(out, "raft_short_of_cpu", batching.is_enabled() ? 1 : 0);
   append_field(out, "raft_delayed_batches", batching.delayed_round_count());
   for (const auto& [group, replica] : node.groups.replicas()) {
-    if (!node.has_replica(group)) continue;
+    if (!node.has_local_replica(group)) continue;
     append_raft_group_fields(out, *replica, node.storage.log_stats(group), node.clock.now_ms());
     append_field(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
                  node.divergence_detector.confirmed_index(group).value);
@@ -231,32 +232,35 @@ inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
 }
 
 inline void append_persistence_section(std::string& out, const NodeComponents& node) {
-  const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
+  const bool is_restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
     return node.hosts_group_needed_by_clients(group.first) &&
            node.snapshot_exchange.has_incoming_snapshot(group.first);
   });
-  append_field(out, "loading", restoring ? 1 : 0);
+  append_field(out, "loading", is_restoring ? 1 : 0);
   append_field(out, "last_backup_time", last_backup_unix_secs(node));
   append_storage_fields(out, node.storage.stats(), node.storage.disk_low());
-  const BgsaveStatus& save = node.background_save.status();
-  const auto seconds = [](bool is_known, std::uint64_t took_ms) {
-    return is_known ? std::to_string(took_ms / 1000) : "-1";
+  const BgsaveStatus& save_status = node.background_save.status();
+  const auto format_seconds = [](bool is_known, std::uint64_t duration_ms) {
+    return is_known ? std::to_string(duration_ms / 1000) : "-1";
   };
-  append_field(out, "rdb_bgsave_in_progress", save.is_running ? 1 : 0);
-  append_field(out, "rdb_current_bgsave_time_sec",
-               seconds(save.is_running, node.clock.now_ms() - save.started_at_ms));
+  append_field(out, "rdb_bgsave_in_progress", save_status.is_running ? 1 : 0);
+  append_field(
+      out, "rdb_current_bgsave_time_sec",
+      format_seconds(save_status.is_running, node.clock.now_ms() - save_status.started_at_ms));
   append_field(out, "rdb_last_bgsave_time_sec",
-               seconds(save.last_duration_ms.has_value(), save.last_duration_ms.value_or(0)));
-  append_field(out, "rdb_last_save_time", save.last_saved_at_secs);
-  append_field(out, "rdb_last_bgsave_status", save.last_error.empty() ? "ok" : "err");
+               format_seconds(save_status.last_duration_ms.has_value(),
+                              save_status.last_duration_ms.value_or(0)));
+  append_field(out, "rdb_last_save_time", save_status.last_saved_at_secs);
+  append_field(out, "rdb_last_bgsave_status", save_status.last_error.empty() ? "ok" : "err");
   append_field(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
 }
 
 // Returns the shard's key count, size and write rate. If this node has no replica of the shard,
 // uses the values that another node has reported.
 inline ShardUsage shard_usage(const NodeComponents& node, GroupId shard) {
-  if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
-  const auto state = detail::read_machine_state(node.storage.cached(shard), kMachineStateRowKey);
+  if (!node.has_local_replica(shard)) return node.cluster.placement().reported_usage(shard);
+  const auto state =
+      detail::read_machine_state(node.storage.nonblocking_view(shard), kMachineStateRowKey);
   return {state ? state->key_count : 0, node.storage.size_bytes(shard),
           node.groups[shard].applied_entries_per_sec()};
 }
@@ -295,18 +299,18 @@ inline ClusterStatus cluster_status_of(const NodeComponents& node) {
   ClusterStatus status;
   if (!cluster.membership().record()) return status;
   for (const auto& [member, info] : cluster.membership().record()->members) {
-    MemberStatus& entry = status.members.emplace_back();
-    entry.info = info;
+    MemberStatus& member_status = status.members.emplace_back();
+    member_status.info = info;
     const bool is_draining =
         info.state == MemberState::kActive && cluster.placement().is_node_leaving(member);
-    if (is_draining) entry.info.state = MemberState::kLeaving;
-    entry.is_self = member == cluster.id();
-    entry.connected = entry.is_self || cluster.is_connected(member);
-    if (entry.is_self) entry.status = node_status_of(node);
+    if (is_draining) member_status.info.state = MemberState::kLeaving;
+    member_status.is_self = member == cluster.id();
+    member_status.is_connected = member_status.is_self || cluster.is_connected(member);
+    if (member_status.is_self) member_status.status = node_status_of(node);
     const PeerStatuses::StatusReport* report = cluster.peer_statuses().last_status_report(member);
     if (report == nullptr) continue;
-    entry.status = report->status;
-    entry.status_age_ms = node.clock.now_ms() - report->at_ms;
+    member_status.status = report->status;
+    member_status.status_age_ms = node.clock.now_ms() - report->received_at_ms;
   }
   return status;
 }
@@ -318,12 +322,12 @@ inline Topology topology_of(const ClusterMember& cluster, const Config& config) 
   for (const auto& [member, addr] : cluster.membership().member_addrs()) {
     ClusterNode node;
     node.id = member;
-    if (const auto client = split_host_port(cluster.membership().client_addr(member))) {
-      node.host = client->host;
-      node.port = client->port;
+    if (const auto client_address = split_host_port(cluster.membership().client_addr(member))) {
+      node.host = client_address->host;
+      node.port = client_address->port;
       node.tls_port = cluster.membership().client_tls_port(member);
     }
-    if (const auto peer = split_host_port(addr)) node.peer_port = peer->port;
+    if (const auto peer_address = split_host_port(addr)) node.peer_port = peer_address->port;
     node.http_addr = cluster.membership().http_addr(member);
     node.connected = cluster.is_connected(member);
     topology.nodes.push_back(std::move(node));
@@ -346,9 +350,9 @@ inline GroupMetrics group_metrics(const NodeComponents& node, const Replica& rep
   group.applied_index = raft.last_applied().value;
   group.log_size_bytes = node.storage.log_stats(group.id).size_bytes;
   group.log_memory_bytes = raft.log().size_bytes();
-  group.pending_proposals = replica.pending_proposal_count();
-  group.failed_proposals = replica.failed_proposal_count();
-  group.leader_changes = replica.leader_change_count();
+  group.pending_proposal_count = replica.pending_proposal_count();
+  group.failed_proposal_count = replica.failed_proposal_count();
+  group.leader_change_count = replica.leader_change_count();
   if (const std::uint64_t now_ms = node.clock.now_ms(); raft.has_lease(now_ms)) {
     group.lease_left_ms = std::max(raft.lease_until_ms(), now_ms) - now_ms;
   }
@@ -359,11 +363,11 @@ inline GroupMetrics group_metrics(const NodeComponents& node, const Replica& rep
 // Returns a text such as "no majority of group 1 answers; missing nodes: 2, 3", or an empty string
 // if this node reaches a majority.
 inline std::string why_no_majority(const ClusterMember& cluster, const Replica& replica) {
-  const raft::Configuration& members = replica.raft().configuration();
+  const raft::Configuration& configuration = replica.raft().configuration();
   if (cluster.can_reach_majority(replica)) return {};
   std::string text = "no majority of group " + std::to_string(replica.group().value) + " answers";
-  std::vector<NodeId> voters = members.voters;
-  voters.insert(voters.end(), members.outgoing.begin(), members.outgoing.end());
+  std::vector<NodeId> voters = configuration.voters;
+  voters.insert(voters.end(), configuration.outgoing.begin(), configuration.outgoing.end());
   std::string_view separator = "; missing nodes: ";
   for (const NodeId voter : voters) {
     if (cluster.can_reach(voter)) continue;
@@ -378,16 +382,16 @@ inline std::string why_no_majority(const ClusterMember& cluster, const Replica& 
 }
 
 inline std::string why_not_serving(const NodeComponents& node, const Replica& replica) {
-  const std::string name = "group " + std::to_string(replica.group().value);
+  const std::string group_name = "group " + std::to_string(replica.group().value);
   if (node.cluster.is_joining() || !node.cluster.routing().has_shard_map())
     return "this node is joining the cluster";
   if (node.snapshot_exchange.has_incoming_snapshot(replica.group())) {
-    return "this node is restoring a snapshot of " + name;
+    return "this node is restoring a snapshot of " + group_name;
   }
   if (replica.raft().has_forgotten()) {
-    return "this node has forgotten entries of " + name + " and must catch up";
+    return "this node has forgotten entries of " + group_name + " and must catch up";
   }
-  if (replica.raft().leader() == NodeId{}) return name + " has no leader";
+  if (replica.raft().leader() == NodeId{}) return group_name + " has no leader";
   // Report a shard that can't commit. If the shard is on a subset of the nodes, only its leader
   // reports the problem. Its followers pass the readiness check, and so keep serving their other
   // shards.
@@ -395,7 +399,7 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
       node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
       node.cluster.can_reach_majority(replica)) {
-    return name + " can't commit its writes: check the disks of its nodes";
+    return group_name + " can't commit its writes: check the disks of its nodes";
   }
   // A group can have a leader and still be unable to commit: members that have lost log entries
   // answer heartbeats, but do not count towards a commit. Check that the other members form a
@@ -511,23 +515,26 @@ class LiveNodeView final : public NodeView {
              cluster.placement().leader(group.first) == NodeId{};
     };
     if (std::ranges::any_of(components_.groups.replicas(), lacks_leader)) {
-      const std::string missing = format_unreachable_members(cluster);
+      const std::string unreachable_members = format_unreachable_members(cluster);
       const bool has_majority =
           cluster.can_reach_majority(*components_.groups.replicas().at(kSystemGroup));
-      return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
+      return has_majority || unreachable_members.empty()
+                 ? "an election"
+                 : "a majority; missing: " + unreachable_members;
     }
     const auto state = cluster.membership().member_state(cluster.id());
     const bool awaits_promotion =
         state ? *state == MemberState::kJoining && components_.config.cluster.auto_promote
               : components_.storage.identity().origin.has_join_address();
-    const bool is_behind =
+    const bool is_any_group_behind =
         std::ranges::any_of(components_.groups.replicas(), [&](const auto& group) {
           return components_.hosts_group_needed_by_clients(group.first) &&
                  !why_not_serving(components_, *group.second).empty();
         });
     const std::string leader =
         "node " + std::to_string(components_.groups[kFirstDataGroup].raft().leader().value);
-    if (is_behind || (awaits_promotion && !state)) return "the data of " + leader + ", the leader";
+    if (is_any_group_behind || (awaits_promotion && !state))
+      return "the data of " + leader + ", the leader";
     return awaits_promotion ? leader + ", the leader, to make this node a voter" : "";
   }
   [[nodiscard]] NodeMetrics metrics() const override {
@@ -535,7 +542,7 @@ class LiveNodeView final : public NodeView {
     metrics.id = components_.cluster.id();
     const Topology topology = topology_of(components_.cluster, components_.config);
     metrics.shard_count = topology.shards.size();
-    metrics.shards_with_leader =
+    metrics.shard_with_leader_count =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::has_leader));
     for (const auto& [id, replica] : components_.groups.replicas()) {
       if (!components_.hosts_group_needed_by_clients(id)) continue;
@@ -543,7 +550,7 @@ class LiveNodeView final : public NodeView {
       // Ignore a leaderless shard while other shards have leaders. Otherwise a single shard could
       // make every node fail its readiness probe.
       const bool is_leaderless = replica->raft().leader() == NodeId{};
-      if (replica->is_on_selected_nodes() && is_leaderless && metrics.shards_with_leader > 0)
+      if (replica->is_on_selected_nodes() && is_leaderless && metrics.shard_with_leader_count > 0)
         continue;
       if (id != kSystemGroup) {
         const Shard& shard = components_.groups[id];
@@ -566,11 +573,11 @@ class LiveNodeView final : public NodeView {
     metrics.move_status = topology.moves;
     metrics.last_backup_unix_secs = last_backup_unix_secs(components_);
     for (const Shard* shard : components_.groups.shards())
-      metrics.prepared_transactions += shard->access_state().current()->prepared.size();
+      metrics.prepared_transaction_count += shard->access_state().current()->prepared.size();
     metrics.reachable_member_count = static_cast<std::size_t>(std::ranges::count_if(
         topology.nodes,
         [&](const ClusterNode& member) { return components_.cluster.can_reach(member.id); }));
-    metrics.keys_expired = components_.groups.sum_over_shards(&Shard::expired_key_count);
+    metrics.expired_key_count = components_.groups.sum_over_shards(&Shard::expired_key_count);
     metrics.digest_mismatch_count = components_.divergence_detector.mismatch_count();
     metrics.store_stats = components_.storage.stats();
     metrics.disk_low = components_.storage.disk_low();

@@ -112,8 +112,8 @@ class LocalNode {
   [[nodiscard]] virtual bool try_end_write_pause() = 0;
 
   // Sets the handler for remote reads, which come from nodes that have no replica of a shard.
-  // Without a handler, these reads are refused. `reader` must outlive the node's requests.
-  virtual void set_remote_reader(RemoteReadHandler* reader) = 0;
+  // Without a handler, these reads are refused. `handler` must outlive the node's requests.
+  virtual void set_remote_read_handler(RemoteReadHandler* handler) = 0;
 
   // Returns the SQL group, or null if sql.enabled is off.
   [[nodiscard]] virtual sql::RaftGroup* sql_group() = 0;
@@ -131,11 +131,11 @@ class LocalNode {
   // Applies new values of limits.max_steps_per_write and limits.max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;
   // Sets the rate limit for moving keys between shards. With 0, the rate adapts to client latency
-  // (cluster/move_throttle.hpp). `latencies` returns the histogram of all requests so far.
+  // (cluster/move_throttle.hpp). `get_latencies` returns the histogram of all requests so far.
   virtual void set_move_rate_limit(std::uint64_t mb_per_sec,
-                                   std::function<Histogram()> latencies) = 0;
+                                   std::function<Histogram()> get_latencies) = 0;
   // Sets cluster.dial: the addresses to dial instead of those that members advertise.
-  virtual void set_dial_overrides(const config::DialOverrides& dial) = 0;
+  virtual void set_dial_overrides(const config::DialOverrides& overrides) = 0;
 
   // ---- stopping
   // Begins a graceful shutdown: refuses new proposals, and transfers leadership once the pending

@@ -58,13 +58,13 @@ class LockQueue {
         operation.routing_epoch,
         &waiter,
         clock_.now_ms() + kMaxWaitMs};
-    const ShardAccessState::AccessDecision verdict = check_key_access(queued, queue_.end());
-    if (verdict == ShardAccessState::AccessDecision::kAllowed)
+    const ShardAccessState::AccessDecision access_decision = check_key_access(queued, queue_.end());
+    if (access_decision == ShardAccessState::AccessDecision::kAllowed)
       return append_to_log(std::move(operation), queued);
     queued.encoded_operation = codec::encode(operation);
-    const bool waits = verdict == ShardAccessState::AccessDecision::kWait &&
-                       operation.awaits_locks && queue_.size() < kMaxQueuedOperations;
-    if (waits) {
+    const bool should_enqueue = access_decision == ShardAccessState::AccessDecision::kWait &&
+                                operation.awaits_locks && queue_.size() < kMaxQueuedOperations;
+    if (should_enqueue) {
       queue_.push_back(std::move(queued));
     } else {
       reply_with_retry(queued);
@@ -74,20 +74,21 @@ class LockQueue {
 
   // Appends the queued operations that can run now, and fails those that can't wait any longer.
   // Call it in each iteration of the event loop, unless is_idle().
-  void recheck_queued_operations(bool leads, Index applied) {
-    if (!leads) {
+  void recheck_queued_operations(bool is_leader, Index applied_index) {
+    if (!is_leader) {
       unapplied_lock_entries_.clear();
-      for (QueuedOperation& each : std::exchange(queue_, {}))
-        each.take_waiter().on_failed(Refusal::kNotLeader);
+      for (QueuedOperation& queued : std::exchange(queue_, {}))
+        queued.take_waiter().on_failed(Refusal::kNotLeader);
       return;
     }
-    for (; !unapplied_lock_entries_.empty() && unapplied_lock_entries_.front().index <= applied;
+    for (;
+         !unapplied_lock_entries_.empty() && unapplied_lock_entries_.front().index <= applied_index;
          unapplied_lock_entries_.pop_front())
       have_locks_changed_ = true;
     const std::uint64_t version = access_state_.current()->version;
-    const bool is_due = std::exchange(last_access_state_version_, version) != version ||
-                        (!queue_.empty() && queue_.front().deadline_ms <= clock_.now_ms());
-    if (std::exchange(have_locks_changed_, false) || is_due) process_queue();
+    const bool needs_recheck = std::exchange(last_access_state_version_, version) != version ||
+                               (!queue_.empty() && queue_.front().deadline_ms <= clock_.now_ms());
+    if (std::exchange(have_locks_changed_, false) || needs_recheck) process_queue();
   }
 
  private:
@@ -119,50 +120,53 @@ class LockQueue {
   [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& queued,
                                                                   Queue::iterator position) const {
     const ShardAccessState& access_state = *access_state_.current();
-    const ShardAccessState::AccessDecision verdict =
+    const ShardAccessState::AccessDecision access_decision =
         queued.is_move_step
             ? ShardAccessState::AccessDecision::kAllowed
             : access_state.check_ownership(queued.read_write_set, queued.routing_epoch);
     queued.waits_for_lock = false;
     // Avoid a deadlock: a transaction that locks all shards must not wait for a move of keys. The
     // move can't finish while its target shard is locked.
-    if (verdict == ShardAccessState::AccessDecision::kWait && queued.commit_step &&
+    if (access_decision == ShardAccessState::AccessDecision::kWait && queued.commit_step &&
         queued.commit_step->is_broadcast)
       return ShardAccessState::AccessDecision::kReroute;
-    if (verdict != ShardAccessState::AccessDecision::kAllowed) return verdict;
-    bool gives_up = false;
-    const auto check_conflict = [&](const ReadWriteSet& read_write_set, const CommitStep* other) {
+    if (access_decision != ShardAccessState::AccessDecision::kAllowed) return access_decision;
+    bool must_give_up = false;
+    const auto check_conflict = [&](const ReadWriteSet& read_write_set,
+                                    const CommitStep* other_step) {
       if (!read_write_set.conflicts_with(queued.read_write_set) ||
-          (other != nullptr && has_pending_unlock(other->id)))
+          (other_step != nullptr && has_pending_unlock(other_step->id)))
         return;
       queued.waits_for_lock = true;
-      gives_up = gives_up || (other != nullptr && queued.commit_step &&
-                              has_higher_priority(*other, *queued.commit_step));
+      must_give_up = must_give_up || (other_step != nullptr && queued.commit_step &&
+                                      has_higher_priority(*other_step, *queued.commit_step));
     };
-    for (const OpenTransaction& other : unapplied_lock_entries_)
-      check_conflict(other.locks, &other.step);
-    for (const auto& other : access_state.prepared) check_conflict(other->locks, &other->step);
+    for (const OpenTransaction& transaction : unapplied_lock_entries_)
+      check_conflict(transaction.locks, &transaction.step);
+    for (const auto& transaction : access_state.prepared)
+      check_conflict(transaction->locks, &transaction->step);
     const bool takes_locks =
         queued.commit_step && queued.commit_step->kind == CommitStep::Kind::kPrepare;
-    for (auto other = queue_.begin(); takes_locks && other != position; ++other) {
-      if (other->waits_for_lock)
-        check_conflict(other->read_write_set, other->commit_step ? &*other->commit_step : nullptr);
+    for (auto earlier = queue_.begin(); takes_locks && earlier != position; ++earlier) {
+      if (earlier->waits_for_lock)
+        check_conflict(earlier->read_write_set,
+                       earlier->commit_step ? &*earlier->commit_step : nullptr);
     }
-    if (gives_up) return ShardAccessState::AccessDecision::kReroute;
+    if (must_give_up) return ShardAccessState::AccessDecision::kReroute;
     return queued.waits_for_lock ? ShardAccessState::AccessDecision::kWait
                                  : ShardAccessState::AccessDecision::kAllowed;
   }
 
   // Returns whether the first transaction has priority over the second in a lock conflict. The
   // higher rank wins, then the lower id. Rank 0 never wins.
-  [[nodiscard]] static bool has_higher_priority(const CommitStep& one, const CommitStep& other) {
-    return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
+  [[nodiscard]] static bool has_higher_priority(const CommitStep& first, const CommitStep& second) {
+    return first.rank != 0 && std::tie(first.rank, second.id) > std::tie(second.rank, first.id);
   }
 
   // Returns whether the log has an unapplied entry that releases the locks of transaction `id`.
   [[nodiscard]] bool has_pending_unlock(TransactionId id) const {
-    return std::ranges::any_of(unapplied_lock_entries_, [&](const auto& each) {
-      return each.step.id == id && each.step.kind == CommitStep::Kind::kFinish;
+    return std::ranges::any_of(unapplied_lock_entries_, [&](const auto& entry) {
+      return entry.step.id == id && entry.step.kind == CommitStep::Kind::kFinish;
     });
   }
   // Appends the operation to the Raft log, and returns the entry's index. Returns 0 if the
@@ -185,15 +189,17 @@ class LockQueue {
   // Appends each queued operation that can run now, and refuses those that must be retried or have
   // timed out. The operations' callbacks may add to the queue during the loop.
   void process_queue() {
-    for (auto at = queue_.begin(); at != queue_.end();) {
-      const ShardAccessState::AccessDecision verdict = check_key_access(*at, at);
-      if (verdict == ShardAccessState::AccessDecision::kWait && clock_.now_ms() < at->deadline_ms) {
-        ++at;
+    for (auto position = queue_.begin(); position != queue_.end();) {
+      const ShardAccessState::AccessDecision access_decision =
+          check_key_access(*position, position);
+      if (access_decision == ShardAccessState::AccessDecision::kWait &&
+          clock_.now_ms() < position->deadline_ms) {
+        ++position;
         continue;
       }
-      QueuedOperation queued = std::move(*at);
-      at = queue_.erase(at);
-      if (verdict == ShardAccessState::AccessDecision::kAllowed) {
+      QueuedOperation queued = std::move(*position);
+      position = queue_.erase(position);
+      if (access_decision == ShardAccessState::AccessDecision::kAllowed) {
         append_to_log(*codec::decode_operation(queued.encoded_operation), queued);
       } else {
         reply_with_retry(queued);

@@ -38,23 +38,25 @@ class ClusterMetadataWriter {
 
   explicit ClusterMetadataWriter(Environment environment) : environment_(std::move(environment)) {}
 
-  void set_sql_replica(Replica& sql) { sql_replica_ = &sql; }
+  void set_sql_replica(Replica& replica) { sql_replica_ = &replica; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it
   // every tick on the system group's leader. Do not call it while newer records are being read from
   // disk.
   void propose_next_change() {
     const raft::Raft& raft = environment_.system_replica.raft();
     if (is_proposal_in_flight_ || raft.last_applied() != raft.log().last_index()) return;
-    std::optional<ClusterMembership> next =
+    std::optional<ClusterMembership> next_record =
         membership_.next_record_to_propose(environment_.new_cluster_id, next_timestamp_ms());
-    if (next && environment_.config.sql.is_restored) next->has_restored_sql = true;
+    if (next_record && environment_.config.sql.is_restored) next_record->has_restored_sql = true;
     // The first shard map must exist before any node joins.
-    if (!next && !environment_.placement.shard_map()) return propose_shard_map_if_changed();
-    if (!next) next = membership_.record_with_upgraded_version(environment_.can_reach);
-    if (!next) next = environment_.cluster_changes.next_membership_record(next_timestamp_ms());
-    if (!next) next = sql_founder_proposal();
-    if (!next) return propose_shard_map_if_changed();
-    propose_record(OperationType::kSetMembership, codec::encode(*next));
+    if (!next_record && !environment_.placement.shard_map()) return propose_shard_map_if_changed();
+    if (!next_record)
+      next_record = membership_.record_with_upgraded_version(environment_.can_reach);
+    if (!next_record)
+      next_record = environment_.cluster_changes.next_membership_record(next_timestamp_ms());
+    if (!next_record) next_record = sql_founder_proposal();
+    if (!next_record) return propose_shard_map_if_changed();
+    propose_record(OperationType::kSetMembership, codec::encode(*next_record));
   }
   // Bootstraps the SQL Raft group if the membership record names this node as the group's first
   // voter. All other members must also report empty SQL logs. Otherwise a node started from an old
@@ -62,7 +64,7 @@ class ClusterMetadataWriter {
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&
-        others_have_empty_sql_log())
+        all_peers_have_empty_sql_log())
       sql_replica_->bootstrap_as_sole_voter();
   }
 
@@ -71,18 +73,19 @@ class ClusterMetadataWriter {
     Placement::OperatorOverrides overrides = environment_.cluster_changes.placement_overrides();
     overrides.wants_sql =
         environment_.config.sql.enabled && membership_.have_all_founders_started();
-    const ShardMap wanted = environment_.placement.desired_shard_map(overrides);
-    if (environment_.placement.shard_map() != wanted)
-      propose_record(OperationType::kSetShardMap, codec::encode(wanted));
+    const ShardMap desired_map = environment_.placement.desired_shard_map(overrides);
+    if (environment_.placement.shard_map() != desired_map)
+      propose_record(OperationType::kSetShardMap, codec::encode(desired_map));
   }
   // Returns whether every other member has recently reported that its SQL group's log is empty.
-  [[nodiscard]] bool others_have_empty_sql_log() const {
+  [[nodiscard]] bool all_peers_have_empty_sql_log() const {
     return std::ranges::all_of(membership_.member_addrs(), [this](const auto& member) {
       if (member.first == membership_.self().node_id) return true;
       const NodeStatus status =
           environment_.other_nodes.recent_status_of(member.first).value_or(NodeStatus{});
-      const auto sql = std::ranges::find(status.groups, sql_replica_->group(), &GroupStatus::group);
-      return sql != status.groups.end() && sql->last_index == Index{};
+      const auto sql_status =
+          std::ranges::find(status.groups, sql_replica_->group(), &GroupStatus::group);
+      return sql_status != status.groups.end() && sql_status->last_index == Index{};
     });
   }
   // Returns whether the SQL Raft group has no voters yet. Returns false until the membership record
@@ -94,15 +97,16 @@ class ClusterMetadataWriter {
   // Returns a membership record that names this node as the founder (first voter) of the SQL group.
   // Returns nullopt if the current founder is still a member, or if the SQL log might not be empty.
   [[nodiscard]] std::optional<ClusterMembership> sql_founder_proposal() const {
-    if (!sql_group_lacks_voters() || !others_have_empty_sql_log()) return std::nullopt;
-    ClusterMembership next = *membership_.record();
-    for (const auto& [member, info] : next.members) {
-      const bool is_founder = next.sql_founder != 0 && info.incarnation == next.sql_founder;
+    if (!sql_group_lacks_voters() || !all_peers_have_empty_sql_log()) return std::nullopt;
+    ClusterMembership next_record = *membership_.record();
+    for (const auto& [member, info] : next_record.members) {
+      const bool is_founder =
+          next_record.sql_founder != 0 && info.incarnation == next_record.sql_founder;
       if (is_founder && info.state != MemberState::kRemoved) return std::nullopt;
     }
-    next.sql_founder = membership_.self().incarnation;
-    ++next.membership_version;
-    return next;
+    next_record.sql_founder = membership_.self().incarnation;
+    ++next_record.membership_version;
+    return next_record;
   }
   // Proposes the encoded `record` to the system group's Raft log.
   void propose_record(OperationType type, const std::string& record) {

@@ -31,21 +31,22 @@ struct GroupMetrics {
   std::uint64_t applied_index = 0;
   std::uint64_t log_size_bytes = 0;  // size of the log on disk
   std::uint64_t log_memory_bytes = 0;
-  std::uint64_t pending_proposals = 0;
-  std::uint64_t failed_proposals = 0;
-  std::uint64_t leader_changes = 0;
+  std::uint64_t pending_proposal_count = 0;
+  std::uint64_t failed_proposal_count = 0;
+  std::uint64_t leader_change_count = 0;
   std::uint64_t lease_left_ms = 0;
   std::uint64_t key_count = 0;
 
   // Adds the metrics of another group. Keeps the higher term, and leaves lease_left_ms unchanged.
   void add(const GroupMetrics& other) {
     term = std::max(term, other.term);
-    for (const auto value : {&GroupMetrics::is_leader, &GroupMetrics::has_leader,
-                             &GroupMetrics::commit_index, &GroupMetrics::applied_index,
-                             &GroupMetrics::log_size_bytes, &GroupMetrics::log_memory_bytes,
-                             &GroupMetrics::pending_proposals, &GroupMetrics::failed_proposals,
-                             &GroupMetrics::leader_changes, &GroupMetrics::key_count}) {
-      this->*value += other.*value;
+    for (const auto field :
+         {&GroupMetrics::is_leader, &GroupMetrics::has_leader, &GroupMetrics::commit_index,
+          &GroupMetrics::applied_index, &GroupMetrics::log_size_bytes,
+          &GroupMetrics::log_memory_bytes, &GroupMetrics::pending_proposal_count,
+          &GroupMetrics::failed_proposal_count, &GroupMetrics::leader_change_count,
+          &GroupMetrics::key_count}) {
+      this->*field += other.*field;
     }
   }
 };
@@ -57,10 +58,10 @@ struct NodeMetrics {
   std::size_t member_count = 0;
   std::size_t reachable_member_count = 0;  // members that this node reaches, including itself
   std::size_t shard_count = 0;             // number of shards that own keys
-  std::size_t shards_with_leader = 0;
+  std::size_t shard_with_leader_count = 0;
   MoveStatus move_status;
-  std::size_t prepared_transactions = 0;
-  std::uint64_t keys_expired = 0;
+  std::size_t prepared_transaction_count = 0;
+  std::uint64_t expired_key_count = 0;
   // Mismatches between replicas (node/divergence_detector.hpp).
   std::uint64_t digest_mismatch_count = 0;
   // The round-trip times to each peer.

@@ -46,7 +46,7 @@ class MoveHost {
   // Returns the rate limit for moves (cluster.move_mb_per_sec). 0 means that the rate adapts.
   [[nodiscard]] virtual std::uint64_t rate_limit_mb_per_sec() const = 0;
   // Returns whether the system group has a known leader.
-  [[nodiscard]] virtual bool has_cluster_leader() const = 0;
+  [[nodiscard]] virtual bool has_system_group_leader() const = 0;
   // Returns how many bytes of moved keys fit on the disks of a majority of the shard's replicas.
   [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
@@ -91,7 +91,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // is busy, paused or stopped, so the owner must call this function repeatedly.
   void run_next_step() {
     if (is_step_in_flight_ || is_stopped_ || now_ms() < paused_until_ms_) return;
-    pending_step_.empty() ? start_next_action() : propose_pending_step();
+    encoded_pending_step_.empty() ? start_next_action() : propose_pending_step();
   }
 
  protected:
@@ -104,19 +104,20 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   virtual bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
-  void pause_for_ms(std::uint64_t ms) { paused_until_ms_ = now_ms() + ms; }
+  void pause_for_ms(std::uint64_t duration_ms) { paused_until_ms_ = now_ms() + duration_ms; }
   // Returns the record of which keys `shard` owns.
   [[nodiscard]] const Ownership& key_ownership_of(GroupId shard) const {
     return *store_.access_state(shard).current()->ownership;
   }
   // Proposes `step` to the log of `shard`. The previous step must have completed.
   void propose_step(GroupId shard, MoveStep step) {
-    raft::require(!is_step_in_flight_ && pending_step_.empty(), "a move has two steps under way");
+    raft::require(!is_step_in_flight_ && encoded_pending_step_.empty(),
+                  "a move has two steps under way");
     step.move = move_number_;
     pending_step_shard_ = shard;
     step_may_wait_for_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
-    pending_step_ = protobuf::encode<proto::MoveStep>(step);
-    throttle_.record_sent_bytes(pending_step_.size());
+    encoded_pending_step_ = protobuf::encode<proto::MoveStep>(step);
+    throttle_.record_sent_bytes(encoded_pending_step_.size());
     propose_pending_step();
   }
   // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
@@ -135,8 +136,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     is_step_in_flight_ = true;
     store_.read_from_disk(
         shard, read_kind,
-        [self = shared_from_this(), work = std::move(work)](const OrderedMap& map) {
-          self->store_.post([self, ok = work(map)] {
+        [self = shared_from_this(), work = std::move(work)](const OrderedMap& shard_rows) {
+          self->store_.post([self, ok = work(shard_rows)] {
             self->has_read_failed_ = !ok;
             self->is_step_in_flight_ = false;
             self->run_next_step();
@@ -156,7 +157,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   bool has_read_failed_ = false;
 
  private:
-  // Proposes `pending_step_` to the shard's log. Retries after a pause if try_accept_step_outcome()
+  // Proposes `encoded_pending_step_` to the shard's log. Retries after a pause if try_accept_step_outcome()
   // returns false.
   void propose_pending_step() {
     constexpr std::uint64_t kRetryDelayMs = 50;
@@ -167,7 +168,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           self->is_step_in_flight_ = false;
           if (self->is_stopped_) return;
           if (self->try_accept_step_outcome(self->pending_step_shard_, outcome)) {
-            self->pending_step_.clear();
+            self->encoded_pending_step_.clear();
           } else {
             self->pause_for_ms(kRetryDelayMs);
           }
@@ -175,15 +176,16 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
         });
     (void)store_.propose(pending_step_shard_,
                          {.type = OperationType::kMoveStep,
-                          .arguments = {pending_step_},
+                          .arguments = {encoded_pending_step_},
                           .awaits_locks = step_may_wait_for_locks_},
                          waiter);
   }
 
   const std::uint64_t move_number_;
   GroupId pending_step_shard_;
-  std::string pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
-  // Whether the leader may delay `pending_step_` until key locks are released.
+  std::string
+      encoded_pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
+  // Whether the leader may delay `encoded_pending_step_` until key locks are released.
   bool step_may_wait_for_locks_ = false;
   // Whether a proposal or a disk read is in flight.
   bool is_step_in_flight_ = false;
@@ -219,9 +221,9 @@ class MoveSender final : public MoveTask {
     if (ownership.move == move_number() && ownership.token != process_token_)
       return fail("its sender has restarted");
     const std::uint64_t stuck_ms = now_ms() - last_progress_at_ms_;
-    const bool may_be_blocked = moving_keys_state_ != MovingKeysState::kOpen ||
-                                (ownership.move == move_number() && ownership.is_closed);
-    if (may_be_blocked && stuck_ms > kMaxKeysBlockedMs)
+    const bool may_keys_be_blocked = moving_keys_state_ != MovingKeysState::kOpen ||
+                                     (ownership.move == move_number() && ownership.is_closed);
+    if (may_keys_be_blocked && stuck_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
     if (stuck_ms > kMaxStuckMs && store_.is_leader_of(move_.from) == false)
       fail("its sender was stuck");
@@ -242,7 +244,7 @@ class MoveSender final : public MoveTask {
   enum class MovingKeysState : std::uint8_t { kOpen, kBlocked, kComplete };
 
   void start_next_action() override {
-    if (const std::string_view why = failure_reason(); !why.empty()) return fail(why);
+    if (const std::string_view reason = failure_reason(); !reason.empty()) return fail(reason);
     // Before the move starts, wait for disk space on the target. The size estimate is rough, so
     // only half of it is required.
     if (last_sequence_by_shard_[move_.to] == 0 &&
@@ -261,20 +263,21 @@ class MoveSender final : public MoveTask {
     if (moving_keys_state_ == MovingKeysState::kComplete)
       return finish(MoveReport::State::kComplete, {});
     if (!is_source_caught_up()) return;
-    const bool is_blocked = moving_keys_state_ == MovingKeysState::kBlocked;
-    if (!is_blocked && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
-    const std::size_t backlog_chunks = change_recorder_.size_bytes() / chunk_size_bytes_;
-    if (!is_blocked && backlog_chunks >= kMaxBacklogChunks) return set_keys_blocked(true);
+    const bool are_keys_blocked = moving_keys_state_ == MovingKeysState::kBlocked;
+    if (!are_keys_blocked && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
+    const std::size_t backlog_chunk_count = change_recorder_.size_bytes() / chunk_size_bytes_;
+    if (!are_keys_blocked && backlog_chunk_count >= kMaxBacklogChunks)
+      return set_keys_blocked(true);
     if (unsent_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
     if (!unsent_rows_.empty())
       return propose_sequenced_step(move_.to,
                                     {.kind = Kind::kRows, .rows = take_encoded_rows(unsent_rows_)});
     if (!lua_code_scanner_.is_finished()) return read_scripts_and_functions();
     if (!row_scanner_.has_read_all_values() || !row_scanner_.has_read_all_pages()) {
-      if (is_blocked) return set_keys_blocked(false);
+      if (are_keys_blocked) return set_keys_blocked(false);
       if (!is_rate_limited(host_.rate_limit_mb_per_sec())) return read_next_rows();
-      has_queued_changed_rows_ = backlog_chunks == 0;
-    } else if (is_blocked) {
+      has_queued_changed_rows_ = backlog_chunk_count == 0;
+    } else if (are_keys_blocked) {
       raft::require(key_ownership_of(move_.from).is_closed ||
                         !key_ownership_of(move_.from).has_undecided_move(),
                     "a move is completed while its keys are open");
@@ -284,10 +287,10 @@ class MoveSender final : public MoveTask {
           move_.to, {.kind = Kind::kComplete,
                      .keys = move_.keys,
                      .time_ms = store_.expiry_check_times(move_.from, false).applied_time_ms});
-    } else if (backlog_chunks != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
+    } else if (backlog_chunk_count != 0 && ++catch_up_round_count_ < kMaxCatchUpRounds) {
       has_queued_changed_rows_ = false;
       start_next_action();
-    } else if (host_.has_cluster_leader()) {
+    } else if (host_.has_system_group_leader()) {
       set_keys_blocked(true);
     }
   }
@@ -342,11 +345,11 @@ class MoveSender final : public MoveTask {
     if (outcome != nullptr && moving_keys_state_ != MovingKeysState::kComplete)
       last_progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
-      const char* why = last_sequence_by_shard_[shard] == 1
-                            ? " is busy with `seshat import --follow`, or deletes old keys"
-                            : " has locked keys";
-      progress_report_.problem =
-          "shard " + std::to_string(shard.value) + (outcome == nullptr ? " does not answer" : why);
+      const char* retry_reason = last_sequence_by_shard_[shard] == 1
+                                     ? " is busy with `seshat import --follow`, or deletes old keys"
+                                     : " has locked keys";
+      progress_report_.problem = "shard " + std::to_string(shard.value) +
+                                 (outcome == nullptr ? " does not answer" : retry_reason);
       return false;
     }
     if (outcome->kind != Outcome::Kind::kOk)
@@ -372,10 +375,13 @@ class MoveSender final : public MoveTask {
   void read_next_rows() {
     progress_report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
-    read_in_background(move_.from, DiskReadKind::kSnapshotScan, [this](const OrderedMap& map) {
-      return row_scanner_.read_next_chunk(map, kChunksPerScan * chunk_size_bytes_, unsent_rows_) &&
-             row_scanner_.read_page_deletion_lists(map, unsent_rows_, page_deletion_markers_);
-    });
+    read_in_background(move_.from, DiskReadKind::kSnapshotScan,
+                       [this](const OrderedMap& shard_rows) {
+                         return row_scanner_.read_next_chunk(
+                                    shard_rows, kChunksPerScan * chunk_size_bytes_, unsent_rows_) &&
+                                row_scanner_.read_page_deletion_lists(shard_rows, unsent_rows_,
+                                                                      page_deletion_markers_);
+                       });
   }
   // Adds the changed rows to `unsent_rows_`, followed by the page deletion markers. A large
   // collection is stored in linked pages, and a marker tells the target shard which obsolete pages
@@ -391,14 +397,14 @@ class MoveSender final : public MoveTask {
       row_scanner_.queue_renamed_collection(collection);
   }
   void read_scripts_and_functions() {
-    read_in_background(move_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& map) {
-      return lua_code_scanner_.read_next_chunk(map, kChunksPerScan * chunk_size_bytes_,
+    read_in_background(move_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& shard_rows) {
+      return lua_code_scanner_.read_next_chunk(shard_rows, kChunksPerScan * chunk_size_bytes_,
                                                unsent_rows_);
     });
   }
 
-  void fail(std::string_view why) {
-    finish(MoveReport::State::kFailed, "an attempt has failed, because " + std::string(why));
+  void fail(std::string_view reason) {
+    finish(MoveReport::State::kFailed, "an attempt has failed, because " + std::string(reason));
   }
   // Stops copying, and records the result in the progress report. Only the first result counts.
   void finish(MoveReport::State state, std::string problem) {
@@ -422,7 +428,7 @@ class MoveSender final : public MoveTask {
   MoveReport progress_report_{move_.number};
   std::uint64_t last_progress_at_ms_ = now_ms();
   // The number of passes over the rows that clients changed during the copy.
-  int catch_up_rounds_ = 0;
+  int catch_up_round_count_ = 0;
   // Whether queue_changed_rows() has run for the current batch of rows. Blocking access to the
   // moving keys also resets this flag.
   bool has_queued_changed_rows_ = false;

@@ -62,10 +62,10 @@ class MoveFinisher final : public MoveTask {
     if (!store_.routing_table().find_group(shard)->is_abandoned) {
       if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
         return false;
-      const auto old_rows = is_fallback_ ? Outcome::UnownedRowsState::kGone
-                                         : outcome->detail_as<Outcome::UnownedRowsState>();
-      if (old_rows == Outcome::UnownedRowsState::kPurging ||
-          (old_rows == Outcome::UnownedRowsState::kKept &&
+      const auto old_rows_state = is_fallback_ ? Outcome::UnownedRowsState::kGone
+                                               : outcome->detail_as<Outcome::UnownedRowsState>();
+      if (old_rows_state == Outcome::UnownedRowsState::kPurging ||
+          (old_rows_state == Outcome::UnownedRowsState::kKept &&
            now_ms() < wait_started_at_ms_ + kMaxLaggingNodeWaitMs))
         return false;
     }
@@ -116,9 +116,9 @@ class MovedRowsRetentionTask final : public MoveTask {
     // After `seshat recover --shards`, this shard may still wait for a move that the shard map no
     // longer lists. Cancel that move. Its keys can't have moved, or the recovery would have refused
     // to run.
-    const bool has_ended =
+    const bool has_move_ended =
         map.epoch > move_number() && (!map.move || map.move->number != move_number());
-    if (has_ended) propose_step(shard_, {.kind = Kind::kFinish});
+    if (has_move_ended) propose_step(shard_, {.kind = Kind::kFinish});
   }
 
   // Finishes a move of keys on its source shard, which the cluster no longer uses. The move counts
@@ -165,11 +165,12 @@ class UnownedRowsPurger final : public MoveTask {
     // Passing 0 selects the adaptive rate limit. A fixed limit in MB/s would have little effect,
     // because deleting rows sends only their keys.
     if (is_rate_limited(0)) return;
-    read_in_background(
-        shard_, scanner_.has_begun() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
-        [this](const OrderedMap& map) {
-          return scanner_.read_next_chunk(map, kChunksPerScan * chunk_size_bytes_, rows_to_delete_);
-        });
+    read_in_background(shard_,
+                       scanner_.has_read_once() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
+                       [this](const OrderedMap& shard_rows) {
+                         return scanner_.read_next_chunk(
+                             shard_rows, kChunksPerScan * chunk_size_bytes_, rows_to_delete_);
+                       });
   }
   bool try_accept_step_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr && outcome->kind != Outcome::Kind::kOk) stop();
@@ -203,9 +204,9 @@ class MoveRunner final : private MoveHost {
         process_token_(process_token) {}
 
   // Sets the rate limit for moves; see LocalNode::set_move_rate_limit.
-  void set_rate_limit(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
+  void set_rate_limit(std::uint64_t mb_per_sec, std::function<Histogram()> get_latencies) {
     rate_limit_mb_per_sec_ = mb_per_sec;
-    get_client_latencies_ = std::move(latencies);
+    get_client_latencies_ = std::move(get_latencies);
   }
 
   [[nodiscard]] bool is_idle() const {
@@ -231,14 +232,15 @@ class MoveRunner final : private MoveHost {
     for (const Shard* shard : environment_.groups.shards()) {
       const std::shared_ptr<const ShardAccessState> access_state = shard->access_state().current();
       const Ownership& ownership = *access_state->ownership;
-      const bool leads = shard->raft().is_leader();
-      reconcile_task(purgers_, *shard, leads && ownership.role == Ownership::Role::kPurging);
-      reconcile_task(
-          row_retention_tasks_, *shard,
-          leads && (ownership.role == Ownership::Role::kKeeping || ownership.has_undecided_move()),
-          [this, shard, move = ownership.move](GroupId target) {
-            return any_node_lacks_moved_keys(*shard, target, move);
-          });
+      const bool is_shard_leader = shard->raft().is_leader();
+      reconcile_task(purgers_, *shard,
+                     is_shard_leader && ownership.role == Ownership::Role::kPurging);
+      reconcile_task(row_retention_tasks_, *shard,
+                     is_shard_leader && (ownership.role == Ownership::Role::kKeeping ||
+                                         ownership.has_undecided_move()),
+                     [this, shard, move = ownership.move](GroupId target) {
+                       return any_node_lacks_moved_keys(*shard, target, move);
+                     });
     }
   }
 
@@ -247,35 +249,39 @@ class MoveRunner final : private MoveHost {
   [[nodiscard]] bool run_move_tasks() {
     const Move& move = shard_map().move ? *shard_map().move : default_instance<Move>();
     const bool is_undecided = move.decision == Move::Decision::kNone;
-    const std::uint64_t move_to_send =
+    const std::uint64_t outgoing_move_number =
         is_undecided && move.sender == environment_.cluster.id() ? move.number : 0;
-    if (sender_ && sender_->move_number() != move_to_send) sender_->stop_recording_changes();
-    run_or_stop_task(sender_, move_to_send, move, process_token_);
-    const bool leads = environment_.cluster.raft().is_leader();
-    run_or_stop_task(finisher_, !is_undecided && leads ? move.number : 0, shard_map(), false);
-    const bool needs_fallback =
-        !is_undecided && !leads &&
+    if (sender_ && sender_->move_number() != outgoing_move_number)
+      sender_->stop_recording_changes();
+    run_or_stop_task(sender_, outgoing_move_number, move, process_token_);
+    const bool is_system_leader = environment_.cluster.raft().is_leader();
+    run_or_stop_task(finisher_, !is_undecided && is_system_leader ? move.number : 0, shard_map(),
+                     false);
+    const bool needs_fallback_finisher =
+        !is_undecided && !is_system_leader &&
         (is_awaiting_move_result(move.from, move) || is_awaiting_move_result(move.to, move));
-    run_or_stop_task(fallback_finisher_, needs_fallback ? move.number : 0, shard_map(), true);
-    if (leads && std::exchange(announced_map_epoch_, shard_map().epoch) != shard_map().epoch)
+    run_or_stop_task(fallback_finisher_, needs_fallback_finisher ? move.number : 0, shard_map(),
+                     true);
+    if (is_system_leader &&
+        std::exchange(announced_map_epoch_, shard_map().epoch) != shard_map().epoch)
       announce_shard_map(move);
     if (finisher_ && finisher_->is_done())
       environment_.cluster.placement().on_move_finished(move.number);
     for (const auto& [shard, purger] : purgers_) purger->run_next_step();
-    const bool has_received =
+    const bool has_received_keys =
         move.decision == Move::Decision::kMoved &&
         environment_.groups[move.to].last_received_move_number() == move.number;
-    if (has_received && std::exchange(last_received_move_number_, move.number) != move.number)
+    if (has_received_keys && std::exchange(last_received_move_number_, move.number) != move.number)
       return true;
     if (!sender_) return false;
     const MoveReport& report = sender_->progress_report();
     environment_.cluster.placement().on_move_report(report);
     if (report.state == MoveReport::State::kCopying ||
-        std::exchange(last_reported_move_number_, move_to_send) == move_to_send)
+        std::exchange(last_reported_move_number_, outgoing_move_number) == outgoing_move_number)
       return false;
     if (!report.problem.empty())
       environment_.logger.warn("a move will be repeated",
-                               {{"move", move_to_send}, {"reason", report.problem}});
+                               {{"move", outgoing_move_number}, {"reason", report.problem}});
     return true;
   }
 
@@ -290,14 +296,14 @@ class MoveRunner final : private MoveHost {
     const Histogram latencies = get_client_latencies_ ? get_client_latencies_() : Histogram();
     ClientActivity activity{store_.read_count(), latencies.count(), latencies.sum_us()};
     for (const Shard* shard : environment_.groups.shards())
-      activity.requests += shard->raft().last_applied().value;
+      activity.request_count += shard->raft().last_applied().value;
     return activity;
   }
   // Returns the rate limit for moving keys (cluster.move_mb_per_sec).
   [[nodiscard]] std::uint64_t rate_limit_mb_per_sec() const override {
     return rate_limit_mb_per_sec_;
   }
-  [[nodiscard]] bool has_cluster_leader() const override {
+  [[nodiscard]] bool has_system_group_leader() const override {
     return environment_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
   // Returns how many bytes of moved keys fit on the disks of a majority of the shard's replicas. A
@@ -305,16 +311,17 @@ class MoveRunner final : private MoveHost {
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing_table().find_group(shard)->replicas;
     if (nodes.empty()) nodes = environment_.cluster.raft().configuration().voters;
-    std::vector<std::uint64_t> room_per_node;
+    std::vector<std::uint64_t> usable_bytes_per_node;
     for (const NodeId node : nodes) {
       const PeerStatuses::StatusReport* last_report =
           environment_.cluster.peer_statuses().last_status_report(node);
-      std::uint64_t bytes = last_report != nullptr ? last_report->status.move_room_bytes : 0;
-      if (node == environment_.cluster.id()) bytes = local_usable_disk_bytes();
-      room_per_node.push_back(bytes != 0 ? bytes : UINT64_MAX);
+      std::uint64_t usable_bytes = last_report != nullptr ? last_report->status.move_room_bytes : 0;
+      if (node == environment_.cluster.id()) usable_bytes = local_usable_disk_bytes();
+      usable_bytes_per_node.push_back(usable_bytes != 0 ? usable_bytes : UINT64_MAX);
     }
-    std::ranges::sort(room_per_node, std::greater<>());
-    return room_per_node.empty() ? 0 : room_per_node[room_per_node.size() / 2];
+    std::ranges::sort(usable_bytes_per_node, std::greater<>());
+    return usable_bytes_per_node.empty() ? 0
+                                         : usable_bytes_per_node[usable_bytes_per_node.size() / 2];
   }
   // Estimates the size of `keys` on disk. Assumes that keys are of equal size and spread evenly
   // over the slots.
@@ -354,28 +361,29 @@ class MoveRunner final : private MoveHost {
   // Returns whether some node still lacks the moved keys in its replica of `target`. `shard` is the
   // move's source. Only this node and the source's reachable followers are checked.
   [[nodiscard]] bool any_node_lacks_moved_keys(const Shard& shard, GroupId target,
-                                               std::uint64_t move) const {
+                                               std::uint64_t move_number) const {
     if (environment_.groups.find(target) == nullptr) return true;
     if (environment_.cluster.placement().has_local_replica(target) &&
-        environment_.groups[target].last_received_move_number() < move)
+        environment_.groups[target].last_received_move_number() < move_number)
       return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
       const PeerStatuses::StatusReport* last_report =
           environment_.cluster.peer_statuses().last_status_report(peer.id);
       if (last_report == nullptr || !environment_.cluster.can_reach(peer.id)) return false;
-      const auto found = std::ranges::find(last_report->status.groups, target, &GroupStatus::group);
-      return found == last_report->status.groups.end() ||
-             (!found->lacks_replica && found->received_move < move);
+      const auto target_status =
+          std::ranges::find(last_report->status.groups, target, &GroupStatus::group);
+      return target_status == last_report->status.groups.end() ||
+             (!target_status->lacks_replica && target_status->received_move < move_number);
     });
   }
 
-  // Runs `task` for the key move with the id `move`, and creates the task if needed. First stops
-  // and removes a task that belongs to another move. If `move` is 0, only removes the task.
+  // Runs `task` for the key move with the id `move_number`, and creates the task if needed. First stops
+  // and removes a task that belongs to another move. If `move_number` is 0, only removes the task.
   template <class Task, class... Arguments>
-  void run_or_stop_task(std::shared_ptr<Task>& task, std::uint64_t move,
+  void run_or_stop_task(std::shared_ptr<Task>& task, std::uint64_t move_number,
                         const Arguments&... arguments) {
-    if (task && task->move_number() != move) std::exchange(task, nullptr)->stop();
-    if (!task && move != 0) task = std::make_shared<Task>(task_environment_, arguments...);
+    if (task && task->move_number() != move_number) std::exchange(task, nullptr)->stop();
+    if (!task && move_number != 0) task = std::make_shared<Task>(task_environment_, arguments...);
     if (task) task->run_next_step();
   }
   // Runs the task in `tasks` that handles the shard's latest key move. If `is_wanted` is false,

@@ -113,13 +113,13 @@ struct RequestTimes {
   std::vector<RequestStep> steps = {};
 
   [[nodiscard]] bool have_all_peers_replied() const {
-    const auto have_answered = [](const std::vector<PeerRoundTrip>& peers) {
+    const auto have_all_answered = [](const std::vector<PeerRoundTrip>& peers) {
       return std::ranges::all_of(
           peers, [](const PeerRoundTrip& peer) { return peer.answered_at_us != 0; });
     };
-    return have_answered(entry.peers) && std::ranges::all_of(steps, [&](const RequestStep& step) {
-             return have_answered(step.peers);
-           });
+    return have_all_answered(entry.peers) &&
+           std::ranges::all_of(
+               steps, [&](const RequestStep& step) { return have_all_answered(step.peers); });
   }
 };
 
@@ -162,28 +162,30 @@ class TraceBuilder {
     add_step(request.command, self, 0, request.began_at_us, request.ended_at_us);
   }
 
-  // Adds a top-level step to the trace, from the end of the previous top-level step to `until_us`.
-  // If `until_us` is 0 (unknown), the step has length 0.
-  void add_top_level_step(std::string_view name, std::uint64_t until_us) {
-    const std::uint64_t end_us = std::clamp(until_us, last_step_ended_at_us_, request_.ended_at_us);
-    add_step(name, own_node_id_, 1, last_step_ended_at_us_, end_us);
-    last_step_ended_at_us_ = end_us;
+  // Adds a top-level step to the trace, from the end of the previous top-level step to `end_at_us`.
+  // If `end_at_us` is 0 (unknown), the step has length 0.
+  void add_top_level_step(std::string_view name, std::uint64_t end_at_us) {
+    const std::uint64_t clamped_end_at_us =
+        std::clamp(end_at_us, last_step_ended_at_us_, request_.ended_at_us);
+    add_step(name, own_node_id_, 1, last_step_ended_at_us_, clamped_end_at_us);
+    last_step_ended_at_us_ = clamped_end_at_us;
   }
   // Adds a step that ran on this node, as a child of the last top-level step.
-  void add_local_child_step(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
-    add_step(name, own_node_id_, 2, from_us, to_us);
+  void add_local_child_step(std::string_view name, std::uint64_t began_at_us,
+                            std::uint64_t ended_at_us) {
+    add_step(name, own_node_id_, 2, began_at_us, ended_at_us);
   }
   void add_peer_round_trip(const PeerRoundTrip& peer);
-  void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_us);
+  void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_at_us);
 
   [[nodiscard]] std::vector<TraceStep> take_steps() { return std::move(steps_); }
 
  private:
   // Appends a step (a timed span) to the trace.
-  void add_step(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t from_us,
-                std::uint64_t to_us) {
-    steps_.push_back(
-        {std::string(name), node, depth, from_us - request_.began_at_us, to_us - from_us});
+  void add_step(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t began_at_us,
+                std::uint64_t ended_at_us) {
+    steps_.push_back({std::string(name), node, depth, began_at_us - request_.began_at_us,
+                      ended_at_us - began_at_us});
   }
 
   const AnsweredRequest& request_;
@@ -205,46 +207,48 @@ inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& peer) {
   const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower_times.held_us, round_trip_us);
   const std::uint64_t sync_us = std::min<std::uint64_t>(peer.follower_times.sync_us, held_us);
   if (sync_us == 0) return;
-  const std::uint64_t from_us =
+  const std::uint64_t began_at_us =
       peer.sent_at_us + (round_trip_us - held_us) / 2 + (held_us - sync_us) / 2;
-  add_step("write and fsync", peer.id, 3, from_us, from_us + sync_us);
+  add_step("write and fsync", peer.id, 3, began_at_us, began_at_us + sync_us);
 }
 
 // Adds the leader's trace as children of the last top-level step. The children are clamped to fit
 // inside their parent, because they were timed by another clock.
 inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
-                                           std::uint64_t sent_us) {
+                                           std::uint64_t sent_at_us) {
   constexpr std::uint32_t kMaxDepth = 8;
   if (steps.empty()) return;
-  const std::uint64_t round_trip_us = last_step_ended_at_us_ - sent_us;
+  const std::uint64_t round_trip_us = last_step_ended_at_us_ - sent_at_us;
   const std::uint64_t time_on_leader_us = std::min(steps.front().took_us, round_trip_us);
-  const std::uint64_t from_us = sent_us + (round_trip_us - time_on_leader_us) / 2;
+  const std::uint64_t leader_began_at_us = sent_at_us + (round_trip_us - time_on_leader_us) / 2;
   for (const TraceStep& step : steps) {
     const std::uint64_t begin_us = std::min(step.begin_us, time_on_leader_us);
     const std::uint64_t took_us = std::min(step.took_us, time_on_leader_us - begin_us);
-    add_step(step.name, step.node, 2 + std::min(step.depth, kMaxDepth), from_us + begin_us,
-             from_us + begin_us + took_us);
+    add_step(step.name, step.node, 2 + std::min(step.depth, kMaxDepth),
+             leader_began_at_us + begin_us, leader_began_at_us + begin_us + took_us);
   }
 }
 
 // Adds a write request's steps to its trace. The first step is "execute", and the last is "reply".
-inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::uint64_t ended_us) {
+inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times,
+                            std::uint64_t ended_at_us) {
   steps.add_top_level_step("execute", times.proposed_at_us);
-  std::uint64_t sent_us = times.write_started_at_us;
+  std::uint64_t first_sent_at_us = times.write_started_at_us;
   for (const PeerRoundTrip& peer : times.peers) {
-    sent_us = sent_us == 0 ? peer.sent_at_us : std::min(sent_us, peer.sent_at_us);
+    first_sent_at_us =
+        first_sent_at_us == 0 ? peer.sent_at_us : std::min(first_sent_at_us, peer.sent_at_us);
   }
-  steps.add_top_level_step("wait for other writes", sent_us);
+  steps.add_top_level_step("wait for other writes", first_sent_at_us);
   steps.add_top_level_step("replicate", times.committed_at_us);
   if (times.synced_at_us != 0) {
     steps.add_local_child_step("write and fsync", times.write_started_at_us, times.synced_at_us);
   } else if (times.write_started_at_us != 0) {
     steps.add_local_child_step("write and fsync (not complete yet)", times.write_started_at_us,
-                               std::max(times.write_started_at_us, ended_us));
+                               std::max(times.write_started_at_us, ended_at_us));
   }
   for (const PeerRoundTrip& peer : times.peers) steps.add_peer_round_trip(peer);
   steps.add_top_level_step("apply", times.applied_at_us);
-  steps.add_top_level_step("reply", ended_us);
+  steps.add_top_level_step("reply", ended_at_us);
 }
 
 }  // namespace trace_detail
@@ -257,16 +261,17 @@ inline std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, 
     return steps.take_steps();
   }
   if (times.steps.empty()) {
-    const bool was_read = request.is_read && !request.has_failed;
-    steps.add_top_level_step(was_read ? "read from memory" : "execute", request.ended_at_us);
+    const bool is_successful_read = request.is_read && !request.has_failed;
+    steps.add_top_level_step(is_successful_read ? "read from memory" : "execute",
+                             request.ended_at_us);
     return steps.take_steps();
   }
   steps.add_top_level_step("execute", times.steps.front().began_at_us);
   for (std::size_t i = 0; i < times.steps.size(); ++i) {
     const RequestStep& step = times.steps[i];
-    const bool is_last = i + 1 == times.steps.size();
+    const bool is_last_step = i + 1 == times.steps.size();
     steps.add_top_level_step(trace_detail::step_name(step.kind),
-                             is_last ? request.ended_at_us : times.steps[i + 1].began_at_us);
+                             is_last_step ? request.ended_at_us : times.steps[i + 1].began_at_us);
     for (const PeerRoundTrip& peer : step.peers) steps.add_peer_round_trip(peer);
     steps.add_leader_steps(step.leader_steps, step.began_at_us);
   }
@@ -301,14 +306,15 @@ class RaftRecorder final : public RaftListener {
   // ---- Requests
   // Returns a new id for a traced request (TraceHandle::id).
   [[nodiscard]] std::uint64_t new_trace_id() { return next_trace_id_++; }
-  [[nodiscard]] RequestTimes recorded_times(std::uint64_t id, const AnsweredRequest& request) const;
+  [[nodiscard]] RequestTimes recorded_times(std::uint64_t trace_id,
+                                            const AnsweredRequest& request) const;
   [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request,
                                                          const RequestTimes& times) const {
     return seshat::build_trace_steps(request, own_node_id_, times);
   }
   // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the
   // last event of the request.
-  void discard_trace(std::uint64_t id) { traced_requests_.erase(id); }
+  void discard_trace(std::uint64_t trace_id) { traced_requests_.erase(trace_id); }
 
   // ---- Other listeners
   // Forwards all Raft events to `listener` as well. Null ends the forwarding.
@@ -330,14 +336,14 @@ class RaftRecorder final : public RaftListener {
   }
   void on_message_received(GroupId group, const raft::Message& message) override;
   void before_message_sent(GroupId group, raft::Message& message) override;
-  [[nodiscard]] TraceHandle begin_forwarded_trace(std::uint32_t min_us) override {
+  [[nodiscard]] TraceHandle begin_forwarded_trace(std::uint32_t min_duration_us) override {
     start_recording();
-    const TraceHandle request{new_trace_id(), min_us};
-    traced_requests_[request.id].began_at_us = now_us();
-    return request;
+    const TraceHandle trace{new_trace_id(), min_duration_us};
+    traced_requests_[trace.id].began_at_us = now_us();
+    return trace;
   }
-  [[nodiscard]] std::vector<TraceStep> end_forwarded_trace(const TraceHandle& request,
-                                                           GroupId group, Index index) override;
+  [[nodiscard]] std::vector<TraceStep> end_forwarded_trace(const TraceHandle& trace, GroupId group,
+                                                           Index index) override;
 
  private:
   // The maximum number of received AppendEntries for which a follower keeps timings.
@@ -450,17 +456,17 @@ inline void RaftRecorder::before_message_sent(GroupId group, raft::Message& mess
   }
   auto* append = std::get_if<raft::AppendEntries>(&message.body);
   if (append == nullptr || active_recording_count_ == 0) return;
-  RecordedEvent sent{.kind = RaftEvent::Kind::kSent,
-                     .at_us = now_us(),
-                     .group = group,
-                     .peer = message.to,
-                     .round = append->round};
+  RecordedEvent sent_event{.kind = RaftEvent::Kind::kSent,
+                           .at_us = now_us(),
+                           .group = group,
+                           .peer = message.to,
+                           .round = append->round};
   if (!append->entries.empty()) {
     append->asks_for_times = true;
-    sent.first = append->entries.front().index;
-    sent.last = append->entries.back().index;
+    sent_event.first = append->entries.front().index;
+    sent_event.last = append->entries.back().index;
   }
-  record_event(sent);
+  record_event(sent_event);
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
@@ -481,8 +487,8 @@ inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
 // each kind counts. `write_id` remembers, between calls, which disk write contains the entry.
 inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index index,
                                              std::uint64_t& write_id, EntryTimes& times) {
-  const auto set_once_if = [&](std::uint64_t& at_us, bool covers_entry) {
-    if (at_us == 0 && covers_entry) at_us = event.at_us;
+  const auto set_once_if = [&](std::uint64_t& at_us, bool is_match) {
+    if (at_us == 0 && is_match) at_us = event.at_us;
   };
   const bool covers_entry = event.first <= index && index <= event.last;
   const auto peer = std::ranges::find(times.peers, event.peer, &PeerRoundTrip::id);
@@ -529,13 +535,13 @@ inline void RaftRecorder::on_request_event(const RequestEvent& event) {
   }
 }
 
-inline RequestTimes RaftRecorder::recorded_times(std::uint64_t id,
+inline RequestTimes RaftRecorder::recorded_times(std::uint64_t trace_id,
                                                  const AnsweredRequest& request) const {
   RequestTimes times;
   if (request.index != Index{}) {
     times.entry = recorded_times(request.group, request.index, request.began_at_us);
   }
-  const auto found = traced_requests_.find(id);
+  const auto found = traced_requests_.find(trace_id);
   if (found == traced_requests_.end()) return times;
   times.steps = found->second.steps;
   for (RequestStep& step : times.steps) {
@@ -566,24 +572,24 @@ inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const Request
 }
 
 // Ends the trace of a forwarded request and returns the trace's steps. If the request took less
-// than `request.min_duration_us`, returns only its total time.
-inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& request,
+// than `trace.min_duration_us`, returns only its total time.
+inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& trace,
                                                                 GroupId group, Index index) {
   const AnsweredRequest answered{.command = "on the leader",
-                                 .began_at_us = traced_requests_[request.id].began_at_us,
+                                 .began_at_us = traced_requests_[trace.id].began_at_us,
                                  .ended_at_us = now_us(),
                                  .group = group,
                                  .index = index};
   const std::uint64_t took_us = answered.ended_at_us - answered.began_at_us;
-  const bool has_steps = index != Index{} || !traced_requests_[request.id].steps.empty();
+  const bool has_steps = index != Index{} || !traced_requests_[trace.id].steps.empty();
   std::vector<TraceStep> steps;
-  if (has_steps && took_us >= request.min_duration_us &&
+  if (has_steps && took_us >= trace.min_duration_us &&
       trace_rate_limiter_.try_acquire(answered.ended_at_us)) {
-    steps = build_trace_steps(answered, recorded_times(request.id, answered));
+    steps = build_trace_steps(answered, recorded_times(trace.id, answered));
   } else {
     steps.push_back({std::string(answered.command), own_node_id_, 0, 0, took_us});
   }
-  discard_trace(request.id);
+  discard_trace(trace.id);
   stop_recording();
   return steps;
 }
@@ -593,19 +599,19 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandl
 inline void RaftRecorder::update_append_times(const RaftEvent& event) {
   if (event.kind == RaftEvent::Kind::kLeaderChanged) {
     std::erase_if(append_timings_,
-                  [&](const AppendEntriesTiming& each) { return each.group == event.group; });
+                  [&](const AppendEntriesTiming& timing) { return timing.group == event.group; });
     return update_is_listening();
   }
-  for (AppendEntriesTiming& rpc : append_timings_) {
-    if (rpc.group != event.group) continue;
-    if (event.kind == RaftEvent::Kind::kWriting && rpc.write_started_at_us == 0 &&
-        event.last >= rpc.last) {
-      rpc.write_started_at_us = now_us();
-      rpc.write_id = event.write_id;
+  for (AppendEntriesTiming& timing : append_timings_) {
+    if (timing.group != event.group) continue;
+    if (event.kind == RaftEvent::Kind::kWriting && timing.write_started_at_us == 0 &&
+        event.last >= timing.last) {
+      timing.write_started_at_us = now_us();
+      timing.write_id = event.write_id;
     }
-    if (event.kind == RaftEvent::Kind::kSynced && rpc.write_started_at_us != 0 &&
-        rpc.synced_at_us == 0 && event.write_id >= rpc.write_id) {
-      rpc.synced_at_us = now_us();
+    if (event.kind == RaftEvent::Kind::kSynced && timing.write_started_at_us != 0 &&
+        timing.synced_at_us == 0 && event.write_id >= timing.write_id) {
+      timing.synced_at_us = now_us();
     }
   }
 }
@@ -614,20 +620,21 @@ inline void RaftRecorder::update_append_times(const RaftEvent& event) {
 // `match_index`. Removes the timings of that message and of all earlier ones.
 inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(GroupId group,
                                                                             Index match_index) {
-  std::optional<raft::FollowerTimes> times;
-  const std::uint64_t now = now_us();
-  const auto duration = [](std::uint64_t begin_us, std::uint64_t end_us) {
+  std::optional<raft::FollowerTimes> follower_times;
+  const std::uint64_t replied_at_us = now_us();
+  const auto elapsed_us = [](std::uint64_t begin_us, std::uint64_t end_us) {
     return static_cast<std::uint32_t>(std::min<std::uint64_t>(end_us - begin_us, UINT32_MAX));
   };
-  std::erase_if(append_timings_, [&](const AppendEntriesTiming& rpc) {
-    if (rpc.group != group || rpc.last > match_index) return false;
-    times.emplace();
-    times->held_us = std::max(duration(rpc.received_at_us, now), 1U);
-    if (rpc.synced_at_us != 0) times->sync_us = duration(rpc.write_started_at_us, rpc.synced_at_us);
+  std::erase_if(append_timings_, [&](const AppendEntriesTiming& timing) {
+    if (timing.group != group || timing.last > match_index) return false;
+    follower_times.emplace();
+    follower_times->held_us = std::max(elapsed_us(timing.received_at_us, replied_at_us), 1U);
+    if (timing.synced_at_us != 0)
+      follower_times->sync_us = elapsed_us(timing.write_started_at_us, timing.synced_at_us);
     return true;
   });
   update_is_listening();
-  return times;
+  return follower_times;
 }
 
 }  // namespace seshat

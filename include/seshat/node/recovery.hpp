@@ -32,18 +32,19 @@ namespace recovery_detail {
                                                               const NodeIdentity& identity,
                                                               const std::string& cluster_id,
                                                               std::uint64_t now_ms) {
-  NodeInfo self = record.members[identity.id];
+  NodeInfo local_member = record.members[identity.id];
   const auto founder = identity.origin.founders.find(identity.id);
-  if (self.addr.empty() && founder != identity.origin.founders.end()) self.addr = founder->second;
-  self.id = identity.id;
-  self.incarnation = identity.incarnation;
-  self.state = MemberState::kActive;
-  if (self.joined_at_ms == 0) self.joined_at_ms = now_ms;
-  if (self.promoted_at_ms == 0) self.promoted_at_ms = now_ms;
-  self.max_record_version = kNewestRecordVersion;
-  self.capabilities = kThisBuildCapabilities;
+  if (local_member.addr.empty() && founder != identity.origin.founders.end())
+    local_member.addr = founder->second;
+  local_member.id = identity.id;
+  local_member.incarnation = identity.incarnation;
+  local_member.state = MemberState::kActive;
+  if (local_member.joined_at_ms == 0) local_member.joined_at_ms = now_ms;
+  if (local_member.promoted_at_ms == 0) local_member.promoted_at_ms = now_ms;
+  local_member.max_record_version = kNewestRecordVersion;
+  local_member.capabilities = kThisBuildCapabilities;
 
-  record.members = {{identity.id, std::move(self)}};
+  record.members = {{identity.id, std::move(local_member)}};
   record.recovered_from = identity.cluster_id.empty() ? record.cluster_id : identity.cluster_id;
   record.cluster_id = cluster_id;
   ++record.membership_version;
@@ -84,13 +85,13 @@ namespace recovery_detail {
   if (has_one_shard) return {};
 
   ShardReconciler reconciler(map, plan);
-  Result<void> done;
+  Result<void> result;
   for (const GroupInfo& info : all_groups_of(map)) {
-    if (done && info.kind == GroupKind::kData && has_replica(info.id))
-      done = reconciler.load_and_replay_shard(info.id, survivor.groups.at(info.id));
+    if (result && info.kind == GroupKind::kData && has_replica(info.id))
+      result = reconciler.load_and_replay_shard(info.id, survivor.groups.at(info.id));
   }
-  if (done) done = reconciler.resolve_transactions();
-  if (done) done = reconciler.assign_keys_to_shards();
+  if (result) result = reconciler.resolve_transactions();
+  if (result) result = reconciler.assign_keys_to_shards();
   for (const GroupInfo& shard : map.shards) {
     if (!has_replica(shard.id)) map.retired.push_back(shard.id);
   }
@@ -100,7 +101,7 @@ namespace recovery_detail {
     map.plan->is_cancelled = true;
     map.move.reset();
   }
-  return done;
+  return result;
 }
 
 // Plans the recovery of the SQL group. Keeps the group's Raft log if it matches this node's
@@ -108,39 +109,41 @@ namespace recovery_detail {
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
-  const Result<sql::LocalCopyMetadata> copy =
+  const Result<sql::LocalCopyMetadata> local_copy =
       sql::decode<sql::LocalCopyMetadata>(survivor.sql_metadata);
-  const bool has_copy = copy && copy->kind != sql::LocalCopyMetadata::Kind::kNone;
+  const bool has_copy = local_copy && local_copy->kind != sql::LocalCopyMetadata::Kind::kNone;
   record.has_restored_sql = has_copy;
-  const auto found = survivor.groups.find(id);
-  const bool has_log = found != survivor.groups.end() && found->second.has_replica();
-  sql::WalMetadata wal;
+  const auto sql_group = survivor.groups.find(id);
+  const bool has_log = sql_group != survivor.groups.end() && sql_group->second.has_replica();
+  sql::WalMetadata wal_metadata;
   std::optional<DryRunBatch> rows;
   if (has_log) {
-    const SurvivingNode::Group& group = found->second;
-    SqlStateMachine machine([&](const sql::WalMetadata& applied_wal, Term) { wal = applied_wal; });
+    const SurvivingNode::Group& group = sql_group->second;
+    SqlStateMachine machine(
+        [&](const sql::WalMetadata& applied_wal, Term) { wal_metadata = applied_wal; });
     if (const auto state = machine.restore(*group.rows); !state) return state.error();
     machine.on_batch_visible();
-    if (Result<void> done = replay_log_entries(
+    if (Result<void> replayed = replay_log_entries(
             machine, group.log.entries, group.state.applied_index, rows.emplace(*group.rows));
-        !done)
-      return done;
+        !replayed)
+      return replayed;
   }
-  const sql::CopyRole role = has_copy ? eligible_role(*copy, wal) : sql::CopyRole::kNone;
-  if (role == sql::CopyRole::kReplica || role == sql::CopyRole::kPrimary) return {};
+  const sql::CopyRole copy_role =
+      has_copy ? eligible_role(*local_copy, wal_metadata) : sql::CopyRole::kNone;
+  if (copy_role == sql::CopyRole::kReplica || copy_role == sql::CopyRole::kPrimary) return {};
   if (has_copy) {
-    if (role != sql::CopyRole::kUnknown)
-      plan.losses.sql = RecoveryLosses::SqlLossExtent::kLaterCommits;
+    if (copy_role != sql::CopyRole::kUnknown)
+      plan.losses.sql_loss = RecoveryLosses::SqlLossExtent::kLaterCommits;
     const sql::RandomId token = fnv1a(record.cluster_id) | 1;
     plan.sql_metadata =
         sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary, token, token});
-  } else if (had_database || wal.is_established) {
-    plan.losses.sql = RecoveryLosses::SqlLossExtent::kAll;
+  } else if (had_database || wal_metadata.is_established) {
+    plan.losses.sql_loss = RecoveryLosses::SqlLossExtent::kAll;
   }
 
   if (!has_log) return {};
-  SqlStateMachine::reset_wal(*rows, wal);
-  plan.recovered_groups[id] = {found->second.state, rows->take_changes()};
+  SqlStateMachine::reset_wal(*rows, wal_metadata);
+  plan.recovered_groups[id] = {sql_group->second.state, rows->take_changes()};
   return {};
 }
 
@@ -150,14 +153,14 @@ inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group
                                           RecoveryPlan& plan) {
   const raft::Configuration sole_voter{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};
-  const auto recovered = plan.recovered_groups.find(id);
-  if (recovered == plan.recovered_groups.end()) {
+  const auto recovered_group = plan.recovered_groups.find(id);
+  if (recovered_group == plan.recovered_groups.end()) {
     raft::Entry& entry = plan.entries_to_append[id] = {term, group.last_index() + 1,
                                                        raft::EntryType::kConfigChange, nullptr};
     entry.configuration = std::make_shared<const raft::Configuration>(sole_voter);
     return;
   }
-  auto& [state, rows] = recovered->second;
+  auto& [state, rows] = recovered_group->second;
   state.applied_index = state.configuration_index =
       std::max(state.applied_index, group.last_index()) + 1;
   state.applied_term = term;
@@ -171,14 +174,14 @@ inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group
 template <class>
 Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::string& cluster_id,
                                    std::uint64_t now_ms) {
-  const SurvivingNode::Group& system = survivor.groups.at(kSystemGroup);
-  DryRunBatch system_rows(*system.rows);
+  const SurvivingNode::Group& system_group = survivor.groups.at(kSystemGroup);
+  DryRunBatch system_rows(*system_group.rows);
   SystemStateMachine machine;
   if (const auto state = machine.restore(system_rows); !state) return state.error();
-  if (Result<void> done =
-          replay_log_entries(machine, system.log.entries, system.state.applied_index, system_rows);
-      !done)
-    return done.error();
+  if (Result<void> replayed = replay_log_entries(machine, system_group.log.entries,
+                                                 system_group.state.applied_index, system_rows);
+      !replayed)
+    return replayed.error();
   const auto old_membership = read_membership(system_rows);
   Result<ShardMap> map = newest_shard_map(survivor);
   if (!old_membership || !map) return old_membership ? map.error() : old_membership.error();
@@ -191,12 +194,13 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
   plan.identity.origin = {{{self, record.members.at(self).addr}}, {}};
   plan.identity.removed = false;
 
-  map->epoch = system.last_index().value + 1;
-  const auto sql = std::ranges::find(map->other_groups, GroupKind::kSql, &GroupInfo::kind);
-  Result<void> done = recovery_detail::plan_sql_recovery(
-      survivor, sql == map->other_groups.end() ? GroupId{kMaxGroups} : sql->id, record, plan);
-  if (done) done = recovery_detail::plan_shard_recovery(survivor, *map, plan);
-  if (!done) return done.error();
+  map->epoch = system_group.last_index().value + 1;
+  const auto sql_group = std::ranges::find(map->other_groups, GroupKind::kSql, &GroupInfo::kind);
+  Result<void> result = recovery_detail::plan_sql_recovery(
+      survivor, sql_group == map->other_groups.end() ? GroupId{kMaxGroups} : sql_group->id, record,
+      plan);
+  if (result) result = recovery_detail::plan_shard_recovery(survivor, *map, plan);
+  if (!result) return result.error();
   // Report all keys as lost if the node had only just joined and has no shard map yet.
   if (const auto stored_map = read_shard_map(system_rows);
       survivor.identity.origin.has_join_address() && stored_map && !*stored_map)
@@ -206,7 +210,7 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
     shard.replicas = {self};
     if (shard.preferred_leader != NodeId{}) shard.preferred_leader = self;
   }
-  plan.recovered_groups[kSystemGroup] = {system.state,
+  plan.recovered_groups[kSystemGroup] = {system_group.state,
                                          {{std::string(kMembershipKey), codec::encode(record)},
                                           {std::string(kShardMapKey), codec::encode(*map)}}};
   plan.recovered_groups[kSystemGroup].state.applied_index = Index{map->epoch - 1};

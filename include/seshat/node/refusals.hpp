@@ -33,9 +33,9 @@ inline std::string moved_error_text(const Membership& membership,
 
 inline std::string not_voting_error_text(const Membership& membership) {
   std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
-  const std::optional<NodeId> vote_blocked_by = membership.peer_blocking_our_vote();
-  if (!vote_blocked_by) return text + ": the cluster has not accepted it";
-  return text + ": it is new, and node " + std::to_string(vote_blocked_by->value) +
+  const std::optional<NodeId> blocking_peer = membership.peer_blocking_our_vote();
+  if (!blocking_peer) return text + ": the cluster has not accepted it";
+  return text + ": it is new, and node " + std::to_string(blocking_peer->value) +
          " has data; if you do not need that data, start that node with an empty data directory";
 }
 
@@ -74,7 +74,7 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
       return "ERR request too large for another node: it needs the cluster version 1.1, and more "
              "limits.max_memory_per_write_mb on all nodes; nothing was done";
     case Refusal::kRetry:
-      return std::string(kv::kTryAgain);
+      return std::string(kv::kTryAgainError);
     case Refusal::kNoQuorum:
       if (placement.has_local_replica(group)
               ? !context.cluster.can_reach_majority(context.replica)
@@ -82,10 +82,10 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
         // Send NOQUORUM only if this node knows which peers are alive. The error must be certain,
         // because clients do not retry after it.
         if (!context.cluster.knows_peer_liveness()) break;
-        const std::string nodes = !placement.is_on_selected_nodes(group)
-                                      ? "nodes"
-                                      : "nodes of shard " + std::to_string(group.value);
-        return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
+        const std::string nodes_phrase = !placement.is_on_selected_nodes(group)
+                                             ? "nodes"
+                                             : "nodes of shard " + std::to_string(group.value);
+        return "NOQUORUM a majority of the " + nodes_phrase + " can't be reached; nothing was done";
       }
       if (!context.cluster.may_vote()) return not_voting_error_text(context.cluster.membership());
       break;
@@ -93,10 +93,10 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
       break;
   }
   const NodeId leader = placement.leader(group);
-  std::string moved = slot ? moved_error_text(context.cluster.membership(), context.moved_format,
-                                              *slot, leader, uses_tls)
-                           : "";
-  if (!moved.empty()) return moved;
+  std::string moved_error = slot ? moved_error_text(context.cluster.membership(),
+                                                    context.moved_format, *slot, leader, uses_tls)
+                                 : "";
+  if (!moved_error.empty()) return moved_error;
   if (placement.has_local_replica(group) && context.is_restoring_snapshot) {
     return "LOADING this node is restoring a snapshot and does not know the leader";
   }

@@ -65,10 +65,10 @@ class Shard final : public Group {
     // If this shard is on selected nodes only, a joining node must start from a snapshot. An old
     // configuration in the log may list a former voter with the same node id. Replaying that entry
     // could wrongly make this node a voter.
-    const bool is_new = options.restored.base_index == Index{} &&
-                        options.restored.entries.empty() && options.is_joining;
+    const bool is_new_member = options.restored.base_index == Index{} &&
+                               options.restored.entries.empty() && options.is_joining;
     options.restored.is_empty = state_machine_.is_replica_dropped() ||
-                                (is_new && options.dependencies.is_on_selected_nodes);
+                                (is_new_member && options.dependencies.is_on_selected_nodes);
     Group::start(std::move(options));
     last_index_at_startup_ = raft().log().last_index();
     started_at_ms_ = caught_up_at_ms_ = apply_rate_sampled_at_ms_ = environment_.clock.now_ms();
@@ -96,12 +96,12 @@ class Shard final : public Group {
     start_expiry_scan_if_due();
     update_apply_rate();
   }
-  void end_loop_iteration(bool holds_proposals) override {
+  void end_loop_iteration(bool may_delay_proposals) override {
     if (!lock_queue_.is_idle()) update_lock_queue();
-    replica_->process_ready(holds_proposals);
+    replica_->process_ready(may_delay_proposals);
     if (!lock_queue_.is_idle()) {  // process_ready() may have applied entries that release locks
       update_lock_queue();
-      replica_->process_ready(holds_proposals);
+      replica_->process_ready(may_delay_proposals);
     }
     if (expiry_scheduler_.has_more_expired_keys()) start_expiry_scan_if_due();
     if (raft().is_leader()) last_term_as_leader_ = raft().current_term();
@@ -132,17 +132,18 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
-  // had data when this node stepped down, `ms` is raised to at least kMaxScanDurationMs. That lets
+  // Returns whether this node may have led the shard in the last `window_ms` milliseconds. If the shard
+  // had data when this node stepped down, `window_ms` is raised to at least kMaxScanDurationMs. That lets
   // clients finish a SCAN on the former leader.
-  [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
-    const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
+  [[nodiscard]] bool may_have_led_within_ms(std::uint64_t window_ms) const {
+    const std::uint64_t since_step_down_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.
     const bool may_have_led_before_restart =
         last_index_at_startup_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
     return was_leader_last_iteration_ || may_have_led_before_restart ||
            (leadership_ended_at_ms_ != 0 &&
-            ago_ms <= std::max(ms, had_data_at_step_down_ ? kMaxScanDurationMs : 0));
+            since_step_down_ms <=
+                std::max(window_ms, had_data_at_step_down_ ? kMaxScanDurationMs : 0));
   }
 
   // ---- clients
@@ -197,17 +198,18 @@ class Shard final : public Group {
   // Pauses writes and returns true if the in-memory log is full. See try_end_write_pause().
   [[nodiscard]] bool pause_if_log_full() {
     if (!raft().log_is_full()) return false;
-    writes_paused_ = true;
+    are_writes_paused_ = true;
     return true;
   }
   // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns true
   // if writes have resumed. A quarter of the log's memory must be free, so that the next write does
   // not cause another pause.
   [[nodiscard]] bool try_end_write_pause() {
-    if (!writes_paused_) return false;
-    writes_paused_ = raft().is_leader() &&
-                     raft().log().size_bytes() > raft().config().max_log_memory_size_bytes / 4 * 3;
-    return !writes_paused_;
+    if (!are_writes_paused_) return false;
+    are_writes_paused_ =
+        raft().is_leader() &&
+        raft().log().size_bytes() > raft().config().max_log_memory_size_bytes / 4 * 3;
+    return !are_writes_paused_;
   }
   // Returns the size of the largest change by a single log entry since this function last ran.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
@@ -246,9 +248,9 @@ class Shard final : public Group {
   // Passes key events to Environment::on_key_events. Skips the events of entries that were already
   // in the log at startup. The node may have published those events before it restarted.
   void publish_key_events(const std::vector<KeyEvent>& events) const {
-    const auto first =
+    const auto first_new_event =
         std::ranges::upper_bound(events, last_index_at_startup_, {}, &KeyEvent::index);
-    environment_.on_key_events(id_, {first, events.end()});
+    environment_.on_key_events(id_, {first_new_event, events.end()});
   }
   // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
   Index stamp_and_propose(Operation&& operation, Waiter& waiter);
@@ -261,8 +263,10 @@ class Shard final : public Group {
     const std::uint64_t elapsed_ms = environment_.clock.now_ms() - apply_rate_sampled_at_ms_;
     if (elapsed_ms < 1000) return;
     apply_rate_sampled_at_ms_ += elapsed_ms;
-    const Index before = std::exchange(last_sampled_applied_index_, raft().last_applied());
-    applied_entries_per_sec_ = (last_sampled_applied_index_ - before) * 1000 / elapsed_ms;
+    const Index previous_applied_index =
+        std::exchange(last_sampled_applied_index_, raft().last_applied());
+    applied_entries_per_sec_ =
+        (last_sampled_applied_index_ - previous_applied_index) * 1000 / elapsed_ms;
   }
   void start_expiry_scan_if_due() {
     if (!raft().is_leader() || is_stopping_ || !state_machine_.may_have_expiring_keys()) return;
@@ -274,16 +278,19 @@ class Shard final : public Group {
         expiry_scheduler_.begin_scan_if_due(environment_.clock.now_ms(), leader_time_ms());
     if (!scan) return;
     environment_.storage.read_from_disk(
-        id_, scan->disk_read_kind, [this, scan = *scan](const OrderedMap& map) {
-          environment_.post(
-              [this, found = find_expired_keys(map, scan)] { propose_expired_key_removal(found); });
+        id_, scan->disk_read_kind, [this, scan = *scan](const OrderedMap& shard_rows) {
+          environment_.post([this, expired_keys = find_expired_keys(shard_rows, scan)] {
+            propose_expired_key_removal(expired_keys);
+          });
         });
   }
-  void propose_expired_key_removal(const ExpiredKeys& found) {
-    expiry_scheduler_.on_scan_result(found);
+  void propose_expired_key_removal(const ExpiredKeys& expired_keys) {
+    expiry_scheduler_.on_scan_result(expired_keys);
     std::vector<std::string> number_buffers;
-    for (std::size_t entry = 0; entry < found.removal_entry_count(); ++entry)
-      (void)propose(make_removal_operation(found, number_buffers, entry), expiry_scheduler_);
+    for (std::size_t entry_number = 0; entry_number < expired_keys.removal_entry_count();
+         ++entry_number)
+      (void)propose(make_removal_operation(expired_keys, number_buffers, entry_number),
+                    expiry_scheduler_);
   }
 
   const GroupId id_;
@@ -310,7 +317,7 @@ class Shard final : public Group {
   bool was_leader_last_iteration_ = false;
   // Whether the shard had ever applied a write when this node last lost its leadership.
   bool had_data_at_step_down_ = false;
-  bool writes_paused_ = false;
+  bool are_writes_paused_ = false;
 };
 
 // =================================================================================================
@@ -340,13 +347,13 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
 // changes. So while this node lags, it reports all keys as changed every
 // kMaxClientCacheStalenessMs, which keeps client caches from going stale.
 inline ChangedKeys Shard::take_changed_keys() {
-  ChangedKeys changed =
+  ChangedKeys changed_keys =
       state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (now_ms - caught_up_at_ms_ <= kMaxClientCacheStalenessMs) return changed;
+  if (now_ms - caught_up_at_ms_ <= kMaxClientCacheStalenessMs) return changed_keys;
   caught_up_at_ms_ = now_ms;
-  changed.mark_all_changed();
-  return changed;
+  changed_keys.mark_all_changed();
+  return changed_keys;
 }
 
 // ---- Replication --------------------------------------------------------------------------------
@@ -359,15 +366,15 @@ inline std::optional<std::size_t> Shard::caught_up_replica_count() const {
   const auto count_caught_up = [&](const std::vector<NodeId>& voters) {
     return static_cast<std::size_t>(
         std::count_if(peers.begin(), peers.end(), [&](const raft::PeerStatus& peer) {
-          const bool votes = std::find(voters.begin(), voters.end(), peer.id) != voters.end();
-          return votes && peer.id != raft().id() && peer.match_index >= raft().commit_index();
+          const bool is_voter = std::find(voters.begin(), voters.end(), peer.id) != voters.end();
+          return is_voter && peer.id != raft().id() && peer.match_index >= raft().commit_index();
         }));
   };
   const raft::Configuration& configuration = raft().configuration();
-  const std::size_t current_count = count_caught_up(configuration.voters);
+  const std::size_t caught_up_voter_count = count_caught_up(configuration.voters);
   return configuration.outgoing.empty()
-             ? current_count
-             : std::min(current_count, count_caught_up(configuration.outgoing));
+             ? caught_up_voter_count
+             : std::min(caught_up_voter_count, count_caught_up(configuration.outgoing));
 }
 
 }  // namespace seshat

@@ -70,12 +70,12 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Creates the notifier for `groups`. Set `redirects_clients` if clients use the Redis Cluster protocol.
   // Such clients subscribe on every master. To avoid duplicates, only a shard's leader then
   // delivers the keyspace events of a sharded database.
-  ShardChangeNotifier(LocalGroups& groups, ClusterMember& cluster, PubSubRelay& pubsub_relay,
+  ShardChangeNotifier(LocalGroups& groups, ClusterMember& local_member, PubSubRelay& pubsub_relay,
                       const Clock& clock, bool redirects_clients)
       : groups_(groups),
-        placement_(cluster.placement()),
+        placement_(local_member.placement()),
         pubsub_relay_(pubsub_relay),
-        cluster_(cluster),
+        local_member_(local_member),
         clock_(clock),
         redirects_clients_(redirects_clients) {}
 
@@ -88,7 +88,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // in effect, so that no change will be missed.
   [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
     ShardReportingState& state = state_of(id);
-    if (!state.wanted_locally.changed_keys && !placement_.has_local_replica(id)) {
+    if (!state.locally_wanted_reports.changed_keys && !placement_.has_local_replica(id)) {
       state.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
     set_report_wanted(id, &WantedReports::changed_keys, true);
@@ -96,7 +96,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   }
   void stop_tracking_changed_keys(GroupId id) override {
     ShardReportingState& state = state_of(id);
-    if (state.wanted_locally.changed_keys) state.changed_keys = {};
+    if (state.locally_wanted_reports.changed_keys) state.changed_keys = {};
     set_report_wanted(id, &WantedReports::changed_keys, false);
     const auto wants_changed_keys = [](const auto& listener) {
       return listener.second.wanted_reports.changed_keys;
@@ -132,7 +132,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
       state.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
     must_resend_status_ =
-        must_resend_status_ || (generation == 0 && state.wanted_locally != WantedReports{});
+        must_resend_status_ || (generation == 0 && state.locally_wanted_reports != WantedReports{});
   }
   void tick();
   // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
@@ -147,9 +147,9 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   void add_wanted_reports_to(NodeStatus& own_status) {
     for (GroupStatus& status : own_status.groups) {
       status.wants_gained_keys =
-          status.lacks_replica && state_of(status.group).wanted_locally.ready_keys;
+          status.lacks_replica && state_of(status.group).locally_wanted_reports.ready_keys;
       status.wants_changed_keys =
-          status.lacks_replica && state_of(status.group).wanted_locally.changed_keys;
+          status.lacks_replica && state_of(status.group).locally_wanted_reports.changed_keys;
     }
   }
   // Returns whether this node's status must be sent again, and clears that flag.
@@ -182,9 +182,9 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   };
   // The state of the reports about one shard's ready keys and changed keys.
   struct ShardReportingState {
-    WantedReports wanted_locally;  // the reports that the clients of this node need
-    ReadyKeys ready_keys;          // collected for take_ready_keys()
-    ChangedKeys changed_keys;      // collected for take_changed_keys()
+    WantedReports locally_wanted_reports;  // the reports that the clients of this node need
+    ReadyKeys ready_keys;                  // collected for take_ready_keys()
+    ChangedKeys changed_keys;              // collected for take_changed_keys()
     bool has_missed_reports = false;
     std::uint64_t replica_generation = 1;  // changes when this node gains or loses its replica
     Index last_delivered_index;            // keyspace events were delivered up to this log index
@@ -204,7 +204,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // replica of the shard announces the change in its next status.
   void set_report_wanted(GroupId id, bool WantedReports::* report_kind, bool is_wanted) {
     const bool has_changed =
-        std::exchange(state_of(id).wanted_locally.*report_kind, is_wanted) != is_wanted;
+        std::exchange(state_of(id).locally_wanted_reports.*report_kind, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_local_replica(id)) return;
     must_resend_status_ = true;
     state_of(id).last_report_at_ms = clock_.now_ms();
@@ -215,34 +215,38 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& state) const {
     return clock_.now_ms() < state.first_report_deadline_ms;
   }
-  // Makes the shard track the kinds of key changes in `wants`. Returns false if some changes may be
+  // Makes the shard track the kinds of key changes in `wanted_reports`. Returns false if some changes may be
   // missed because log entries are already being applied.
-  [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wants) {
-    const bool tracks_ready_keys = !wants.ready_keys || groups_[id].start_tracking_ready_keys();
-    return (!wants.changed_keys || groups_[id].start_tracking_changed_keys()) && tracks_ready_keys;
+  [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wanted_reports) {
+    const bool tracks_ready_keys =
+        !wanted_reports.ready_keys || groups_[id].start_tracking_ready_keys();
+    return (!wanted_reports.changed_keys || groups_[id].start_tracking_changed_keys()) &&
+           tracks_ready_keys;
   }
   // Takes the key changes that the shard has collected, and passes them to the nodes that want
   // them.
   void distribute_collected_keys(GroupId id);
-  [[nodiscard]] static ShardReport make_key_report(const ReadyKeys& gained,
-                                                   const ChangedKeys& changed, WantedReports wants);
+  [[nodiscard]] static ShardReport make_key_report(const ReadyKeys& ready_keys,
+                                                   const ChangedKeys& changed_keys,
+                                                   WantedReports wanted_reports);
   // Stores the reported keys if this node's blocked or caching clients need them.
-  void queue_keys_for_local_clients(ShardReportingState& state, ReadyKeys&& gained,
-                                    ChangedKeys&& changed) {
-    if (state.wanted_locally.ready_keys && !gained.empty()) state.ready_keys.add(std::move(gained));
-    if (state.wanted_locally.changed_keys && !changed.empty())
-      state.changed_keys.add(std::move(changed));
+  void queue_keys_for_local_clients(ShardReportingState& state, ReadyKeys&& ready_keys,
+                                    ChangedKeys&& changed_keys) {
+    if (state.locally_wanted_reports.ready_keys && !ready_keys.empty())
+      state.ready_keys.add(std::move(ready_keys));
+    if (state.locally_wanted_reports.changed_keys && !changed_keys.empty())
+      state.changed_keys.add(std::move(changed_keys));
   }
   void send_report(NodeId to, const ShardReport& report) {
-    cluster_.send(to,
-                  {EncodedMessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
+    local_member_.send(
+        to, {EncodedMessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
   }
   void deliver_events_locally(GroupId id, std::span<const KeyEvent> events);
 
   LocalGroups& groups_;
   const Placement& placement_;
   PubSubRelay& pubsub_relay_;
-  ClusterMember& cluster_;
+  ClusterMember& local_member_;
   const Clock& clock_;
   const bool redirects_clients_;
   std::array<ShardReportingState, kMaxGroups> shard_states_;
@@ -260,25 +264,25 @@ class ShardChangeNotifier final : public KeyChangeTracker {
 
 inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
   ShardReportingState& state = state_of(id);
-  if (state.has_missed_reports && start_tracking_wanted_keys(id, state.wanted_locally)) {
+  if (state.has_missed_reports && start_tracking_wanted_keys(id, state.locally_wanted_reports)) {
     state.has_missed_reports = false;
-    state.ready_keys.all_keys_changed = state.wanted_locally.ready_keys;
-    if (state.wanted_locally.changed_keys && !is_awaiting_first_report(state))
+    state.ready_keys.all_keys_changed = state.locally_wanted_reports.ready_keys;
+    if (state.locally_wanted_reports.changed_keys && !is_awaiting_first_report(state))
       state.changed_keys.mark_all_changed();
   }
-  ReadyKeys gained = groups_[id].take_ready_keys();
-  ChangedKeys changed = groups_[id].take_changed_keys();
+  ReadyKeys ready_keys = groups_[id].take_ready_keys();
+  ChangedKeys changed_keys = groups_[id].take_changed_keys();
   if (!placement_.has_local_replica(id)) return;
   for (auto& [node, listener] : state.listening_nodes) {
-    const bool is_due = listener.last_sent_kinds != listener.wanted_reports ||
-                        clock_.now_ms() >= listener.last_sent_at_ms + kKeepaliveIntervalMs;
-    if (!is_due && gained.empty() && changed.empty()) continue;
+    const bool is_report_due = listener.last_sent_kinds != listener.wanted_reports ||
+                               clock_.now_ms() >= listener.last_sent_at_ms + kKeepaliveIntervalMs;
+    if (!is_report_due && ready_keys.empty() && changed_keys.empty()) continue;
     if (listener.last_sent_kinds != listener.wanted_reports &&
         !start_tracking_wanted_keys(id, listener.wanted_reports)) {
       listener.last_sent_kinds = {};
       continue;
     }
-    ShardReport report = make_key_report(gained, changed, listener.wanted_reports);
+    ShardReport report = make_key_report(ready_keys, changed_keys, listener.wanted_reports);
     const WantedReports last_sent_kinds =
         std::exchange(listener.last_sent_kinds, listener.wanted_reports);
     report.has_all_gained =
@@ -291,25 +295,25 @@ inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
     listener.last_sent_at_ms = clock_.now_ms();
     if (groups_[id].raft().is_leader()) send_report(node, report);
   }
-  queue_keys_for_local_clients(state, std::move(gained), std::move(changed));
+  queue_keys_for_local_clients(state, std::move(ready_keys), std::move(changed_keys));
 }
 
-inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
-                                                        const ChangedKeys& changed,
-                                                        WantedReports wants) {
+inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& ready_keys,
+                                                        const ChangedKeys& changed_keys,
+                                                        WantedReports wanted_reports) {
   constexpr std::size_t kKeyOverheadBytes = 16;  // added to the length of each key
   ShardReport report;
   std::size_t size_bytes = 0;
-  if (wants.ready_keys) {
-    report.has_all_gained = gained.all_keys_changed;
-    for (const auto* entry : gained.sorted_by_fill_order()) {
+  if (wanted_reports.ready_keys) {
+    report.has_all_gained = ready_keys.all_keys_changed;
+    for (const auto* entry : ready_keys.sorted_by_fill_order()) {
       report.gained.push_back({entry->first.first, entry->first.second, entry->second});
       size_bytes += entry->first.second.size() + kKeyOverheadBytes;
     }
   }
-  if (wants.changed_keys) {
-    report.has_all_changed = changed.all_keys_changed();
-    for (const auto& [key, index] : changed.keys()) {
+  if (wanted_reports.changed_keys) {
+    report.has_all_changed = changed_keys.all_keys_changed();
+    for (const auto& [key, index] : changed_keys.keys()) {
       report.changed.push_back(key);
       size_bytes += key.size() + kKeyOverheadBytes;
     }
@@ -332,30 +336,33 @@ inline void ShardChangeNotifier::receive_report(std::string_view body) {
   state.last_report_term = report.term;
   state.last_report_number = report.number;
   state.last_report_at_ms = clock_.now_ms();
-  ReadyKeys gained{.keys = {}, .all_keys_changed = report.has_all_gained || !is_consecutive};
-  for (ShardReport::ReportedReadyKey& each : report.gained) {
-    gained.add({each.database, std::move(each.key)}, each.gain);
+  ReadyKeys ready_keys{.keys = {}, .all_keys_changed = report.has_all_gained || !is_consecutive};
+  for (ShardReport::ReportedReadyKey& ready_key : report.gained) {
+    ready_keys.add({ready_key.database, std::move(ready_key.key)}, ready_key.gain);
   }
   ChangedKeys changed;
-  const bool is_awaited = is_awaiting_first_report(state);
+  const bool was_awaiting_first_report = is_awaiting_first_report(state);
   if (report.has_all_changed) state.first_report_deadline_ms = 0;
-  if ((report.has_all_changed || !is_consecutive) && !is_awaited) changed.mark_all_changed();
+  if ((report.has_all_changed || !is_consecutive) && !was_awaiting_first_report)
+    changed.mark_all_changed();
   for (const std::string& key : report.changed) changed.add(key, {});
-  queue_keys_for_local_clients(state, std::move(gained), std::move(changed));
+  queue_keys_for_local_clients(state, std::move(ready_keys), std::move(changed));
 }
 
 inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeStatus& status) {
-  for (const GroupStatus& theirs : status.groups) {
-    if (!placement_.is_on_selected_nodes(theirs.group)) continue;
-    std::map<NodeId, ListeningNode>& listeners = state_of(theirs.group).listening_nodes;
-    const WantedReports wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
-    if (wants == WantedReports{} || !groups_[theirs.group].raft().is_leader()) {
+  for (const GroupStatus& group_status : status.groups) {
+    if (!placement_.is_on_selected_nodes(group_status.group)) continue;
+    std::map<NodeId, ListeningNode>& listeners = state_of(group_status.group).listening_nodes;
+    const WantedReports wanted_reports{group_status.wants_gained_keys,
+                                       group_status.wants_changed_keys};
+    if (wanted_reports == WantedReports{} || !groups_[group_status.group].raft().is_leader()) {
       listeners.erase(from);
     } else {
       ListeningNode& listener = listeners[from];
-      listener.wanted_reports = wants;
-      listener.last_sent_kinds = {listener.last_sent_kinds.ready_keys && wants.ready_keys,
-                                  listener.last_sent_kinds.changed_keys && wants.changed_keys};
+      listener.wanted_reports = wanted_reports;
+      listener.last_sent_kinds = {
+          listener.last_sent_kinds.ready_keys && wanted_reports.ready_keys,
+          listener.last_sent_kinds.changed_keys && wanted_reports.changed_keys};
       has_listening_nodes_ = true;
     }
   }
@@ -366,17 +373,17 @@ inline void ShardChangeNotifier::tick() {
   has_listening_nodes_ = false;
   for (const auto& shard : groups_.shards()) {
     ShardReportingState& state = state_of(shard->id());
-    const bool leads = shard->raft().is_leader();
-    if (leads) state.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
+    const bool is_leader = shard->raft().is_leader();
+    if (is_leader) state.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
     std::erase_if(state.listening_nodes, [&](const auto& listener) {
-      return !leads || !cluster_.is_connected(listener.first);
+      return !is_leader || !local_member_.is_connected(listener.first);
     });
     has_listening_nodes_ = has_listening_nodes_ || !state.listening_nodes.empty();
     if (placement_.has_local_replica(shard->id()) ||
         now_ms < state.last_report_at_ms + kReportTimeoutMs)
       continue;
     state.last_report_at_ms = now_ms;
-    state.has_missed_reports = state.wanted_locally != WantedReports{};
+    state.has_missed_reports = state.locally_wanted_reports != WantedReports{};
   }
 }
 
@@ -391,7 +398,7 @@ inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const K
   const bool should_send = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
   if (!placement_.is_on_selected_nodes(id) || !should_send) return;
   std::vector<NodeId> receivers;
-  for (const auto& [node, addr] : cluster_.other_nodes()) {
+  for (const auto& [node, addr] : local_member_.other_nodes()) {
     if (!raft.configuration().is_voter(node)) receivers.push_back(node);
   }
   while (!receivers.empty() && !events.empty()) {
@@ -412,9 +419,9 @@ inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
   state_of(id).last_delivered_index = std::max(delivered_index, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= delivered_index) continue;
-    const bool only_on_master = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
-                                cluster_.routing().is_database_sharded(event.database);
-    if (only_on_master && !groups_[id].was_leader_at_index(event.index)) continue;
+    const bool is_only_for_master = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
+                                    local_member_.routing().is_database_sharded(event.database);
+    if (is_only_for_master && !groups_[id].was_leader_at_index(event.index)) continue;
     visit_notifications(event, groups_[id].key_event_classes(), [&](const auto&... message) {
       pubsub_relay_.deliver_message_from_log(id, event.index, event.preceding_message, message...);
     });

@@ -75,12 +75,12 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // Copies the cluster's state into the sql::RaftGroupView that other threads read. `configuration` lists
   // the voters and learners of the cluster. Call this function every tick, even before start().
   void update_cluster_view(const raft::Configuration& configuration,
-                           const std::optional<ClusterMembership>& record, bool disk_low);
+                           const std::optional<ClusterMembership>& record, bool is_disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
   // threads read. The view is updated both before and after Raft's work. Raft may send a message
   // that lets another node lead, and other threads must first see that this node's lease has ended.
-  void end_loop_iteration(bool /*holds_proposals*/) override {
-    if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
+  void end_loop_iteration(bool /*may_delay_proposals*/) override {
+    if (was_lease_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_leader_and_lease();
     replica_->process_ready();
     publish_leader_and_lease();
@@ -97,10 +97,10 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // listener declines. The caller must then pass the message to receive(). Any thread may call this
   // function.
   [[nodiscard]] bool try_receive_off_event_loop(NodeId from, const EncodedMessage& message) {
-    bool is_taken = false;
+    bool was_accepted = false;
     notify_listener(
-        [&](Listener& listener) { is_taken = listener.try_receive_early(from, message); });
-    return is_taken;
+        [&](Listener& listener) { was_accepted = listener.try_receive_early(from, message); });
+    return was_accepted;
   }
   // Tells the group's listener that `peer` has disconnected.
   void on_peer_down(NodeId peer) {
@@ -126,7 +126,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     view.is_ready_leader = is_caught_up_leader();
     return view;
   }
-  void propose(Term term, std::string entry, Done done) override {
+  void propose(Term term, std::string entry, DoneCallback done) override {
     environment_.run_or_post(
         [this, term, entry = std::move(entry), done = std::move(done)]() mutable {
           if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
@@ -136,41 +136,43 @@ class SqlGroup final : public Group, public sql::RaftGroup {
                                   }));
         });
   }
-  // Reads up to about 4 MB of PostgreSQL's WAL. `first` is the number of the first piece to read.
+  // Reads up to about 4 MB of PostgreSQL's WAL. `first_piece_number` is the number of the first piece to read.
   // Blocks on the disk.
-  [[nodiscard]] Result<std::vector<sql::WalPiece>> read_wal(std::uint64_t first) override {
+  [[nodiscard]] Result<std::vector<sql::WalPiece>> read_wal(
+      std::uint64_t first_piece_number) override {
     if (id_.load() == GroupId{}) return std::vector<sql::WalPiece>();
     constexpr std::size_t kMaxReadBytes = 4 << 20;
-    const auto pieces = std::make_shared<std::promise<Result<std::vector<sql::WalPiece>>>>();
-    auto result = pieces->get_future();
-    environment_.read_from_disk(id_, [pieces, first](const OrderedMap& map) {
-      pieces->set_value(SqlStateMachine::read_wal(map, first, kMaxReadBytes));
+    const auto pieces_promise =
+        std::make_shared<std::promise<Result<std::vector<sql::WalPiece>>>>();
+    auto pieces_future = pieces_promise->get_future();
+    environment_.read_from_disk(id_, [pieces_promise, first_piece_number](const OrderedMap& rows) {
+      pieces_promise->set_value(SqlStateMachine::read_wal(rows, first_piece_number, kMaxReadBytes));
     });
-    return result.get();
+    return pieces_future.get();
   }
   [[nodiscard]] bool has_lease(Term term) override {
-    lease_was_used_ = true;
+    was_lease_used_ = true;
     const std::lock_guard lock(mutex_);
     return group_view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
   }
   // Checks with a linearizable read that this node leads in `term`, and passes the result to
   // `done`.
-  void confirm_leadership(Term term, Done done) override {
+  void confirm_leadership(Term term, DoneCallback done) override {
     environment_.post([this, term, done = std::move(done)] {
       if (!replica_ || raft().current_term() != term) return done(false);
       replica_->start_linearizable_read(
-          {},
-          callback_waiters_.create_waiter([done](const Outcome* read) { done(read != nullptr); }));
+          {}, callback_waiters_.create_waiter(
+                  [done](const Outcome* outcome) { done(outcome != nullptr); }));
     });
   }
-  // Queues `done` until the committed entries are replicated; see
+  // Queues `on_replicated` until the committed entries are replicated; see
   // sql::RaftGroup::await_replica_majority().
-  void await_replica_majority(Term term, std::function<void()> done) override {
+  void await_replica_majority(Term term, std::function<void()> on_replicated) override {
     constexpr std::size_t kMaxReplicationWaiters = 1024;
     const std::lock_guard lock(mutex_);
     if (term != group_view_.term) return;
     if (replication_waiters_.size() == kMaxReplicationWaiters) replication_waiters_.pop_back();
-    replication_waiters_.push_back({{}, std::move(done)});
+    replication_waiters_.push_back({{}, std::move(on_replicated)});
   }
   // Records which other nodes have a copy of the SQL database, if `term` is the current term.
   void set_replicas(Term term, std::vector<NodeId> replicas) override {
@@ -207,7 +209,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // A pending call of await_replica_majority().
   struct ReplicationWaiter {
     Index index;  // the commit index to wait for; 0 until the event loop sets it
-    std::function<void()> done;
+    std::function<void()> on_replicated;
   };
 
   // Returns whether this node leads and has applied an entry of its own term. The node has then
@@ -220,10 +222,10 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     return !group_view_.wal_metadata.is_established || node == group_view_.leader ||
            std::ranges::count(transfer_candidates_, node) != 0;
   }
-  template <class Call>
-  void notify_listener(const Call& call) {
+  template <class Notify>
+  void notify_listener(const Notify& notify) {
     const std::lock_guard lock(listener_mutex_);
-    if (listener_ != nullptr) call(*listener_);
+    if (listener_ != nullptr) notify(*listener_);
   }
   // Copies the leader, term and lease from Raft, so that other threads can read them.
   void publish_leader_and_lease();
@@ -231,27 +233,28 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void notify_replication_waiters();
   // Updates the view after entries were applied, and notifies the listener. A leader skips the
   // notification if the entries only added WAL to the current timeline.
-  void on_entries_applied(const sql::WalMetadata& wal, Term applied_term) {
+  void on_entries_applied(const sql::WalMetadata& wal_metadata, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool only_appended_wal =
         is_caught_up_leader() &&
-        wal.current_timeline() == group_view_.wal_metadata.current_timeline() &&
-        wal.is_established == group_view_.wal_metadata.is_established;
-    group_view_.wal_metadata = wal;
+        wal_metadata.current_timeline() == group_view_.wal_metadata.current_timeline() &&
+        wal_metadata.is_established == group_view_.wal_metadata.is_established;
+    group_view_.wal_metadata = wal_metadata;
     applied_term_ = applied_term;
     lock.unlock();
     if (!only_appended_wal) notify_listener([](Listener& listener) { listener.on_view_changed(); });
   }
 
   const Environment environment_;
-  SqlStateMachine state_machine_{
-      [this](const sql::WalMetadata& wal, Term term) { on_entries_applied(wal, term); }};
+  SqlStateMachine state_machine_{[this](const sql::WalMetadata& wal_metadata, Term term) {
+    on_entries_applied(wal_metadata, term);
+  }};
   CallbackWaiters callback_waiters_;
   Index announced_commit_index_;  // the last commit index that tick() sent to the followers
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
   // Whether the leader lease was used recently, and so should be kept alive.
-  std::atomic<bool> lease_was_used_{false};
+  std::atomic<bool> was_lease_used_{false};
   std::atomic<bool> has_postgres_copy_{false};
 
   mutable std::mutex mutex_;  // guards the members from group_view_ to replication_waiters_
@@ -282,12 +285,12 @@ inline void SqlGroup::tick() {
 
 inline void SqlGroup::update_cluster_view(const raft::Configuration& configuration,
                                           const std::optional<ClusterMembership>& record,
-                                          bool disk_low) {
+                                          bool is_disk_low) {
   const std::lock_guard lock(mutex_);
   group_view_.voters = group_view_.members = configuration.voters;
   group_view_.members.insert(group_view_.members.end(), configuration.learners.begin(),
                              configuration.learners.end());
-  group_view_.is_disk_low = disk_low;
+  group_view_.is_disk_low = is_disk_low;
   group_view_.may_create_database = record && !record->has_restored_sql;
   if (record) group_view_.recovery_id = record->sql_history;
   if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_)
@@ -300,23 +303,24 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& configurati
 inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);
   if (replication_waiters_.empty() || !raft().is_leader()) return;
-  for (auto at = replication_waiters_.rbegin();
-       at != replication_waiters_.rend() && at->index == Index{}; ++at) {
-    at->index = raft().commit_index();
+  for (auto waiter = replication_waiters_.rbegin();
+       waiter != replication_waiters_.rend() && waiter->index == Index{}; ++waiter) {
+    waiter->index = raft().commit_index();
   }
   const std::vector<raft::PeerStatus> peers = raft().peers();
   while (!replication_waiters_.empty()) {
-    const auto has_entry = [&](const raft::PeerStatus& peer) {
+    const auto has_replicated_entry = [&](const raft::PeerStatus& peer) {
       return std::ranges::count(postgres_replicas_, peer.id) != 0 &&
              peer.match_index >= replication_waiters_.front().index;
     };
-    const auto copies = std::ranges::count(group_view_.voters, group_view_.self) +
-                        std::ranges::count_if(peers, has_entry);
-    if (static_cast<std::size_t>(copies) < raft::majority_of(group_view_.voters.size())) return;
-    const std::function<void()> done = std::move(replication_waiters_.front().done);
+    const auto copy_count = std::ranges::count(group_view_.voters, group_view_.self) +
+                            std::ranges::count_if(peers, has_replicated_entry);
+    if (static_cast<std::size_t>(copy_count) < raft::majority_of(group_view_.voters.size())) return;
+    const std::function<void()> on_replicated =
+        std::move(replication_waiters_.front().on_replicated);
     replication_waiters_.pop_front();
     lock.unlock();
-    done();
+    on_replicated();
     lock.lock();
   }
 }
@@ -325,23 +329,24 @@ inline void SqlGroup::notify_replication_waiters() {
 inline void SqlGroup::publish_leader_and_lease() {
   constexpr std::uint64_t kNeverExpiresMs = ~std::uint64_t{0};
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  std::uint64_t until_ms = 0;
+  std::uint64_t lease_end_ms = 0;
   if (raft().has_lease(now_ms)) {
-    until_ms = raft().has_lease(kNeverExpiresMs) ? kNeverExpiresMs : raft().lease_until_ms();
+    lease_end_ms = raft().has_lease(kNeverExpiresMs) ? kNeverExpiresMs : raft().lease_until_ms();
   }
   std::unique_lock lock(mutex_);
-  const bool has_changed =
+  const bool has_leadership_changed =
       group_view_.leader != raft().leader() || group_view_.term != raft().current_term();
   group_view_.leader = raft().leader();
   group_view_.term = raft().current_term();
-  lease_until_ms_ = until_ms;
-  if (has_changed) {
+  lease_until_ms_ = lease_end_ms;
+  if (has_leadership_changed) {
     group_view_.transfer_target.reset();
     postgres_replicas_.clear();
     replication_waiters_.clear();
   }
   lock.unlock();
-  if (has_changed) notify_listener([](Listener& listener) { listener.on_view_changed(); });
+  if (has_leadership_changed)
+    notify_listener([](Listener& listener) { listener.on_view_changed(); });
 }
 
 }  // namespace seshat

@@ -44,50 +44,51 @@ class SqlStateMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override {
-    sql::WalMetadata wal = wal_metadata_;
-    const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
-      HashingBatch hashed(batch);
-      const Result<bool> took_effect = apply_entry(hashed, detail::entry_payload(entry), wal);
+    sql::WalMetadata wal_metadata = wal_metadata_;
+    const auto apply_and_hash_entry = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
+      HashingBatch hashing_batch(batch);
+      const Result<bool> took_effect =
+          apply_entry(hashing_batch, detail::entry_payload(entry), wal_metadata);
       if (!took_effect) return took_effect.error();
-      digests_.set_entry_changes_hash(hashed.changes_hash());
+      digest_tracker_.set_entry_changes_hash(hashing_batch.changes_hash());
       return Outcome{Outcome::Kind::kInteger, *took_effect ? 1 : 0};
     };
-    auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
-                                              options, apply);
+    auto outcomes = detail::apply_entry_batch(batch, entries, state_, digest_tracker_,
+                                              kMachineStateRowKey, options, apply_and_hash_entry);
     if (!outcomes) return outcomes;
-    batch.put(kWalMetadataRowKey, sql::encode(wal));
-    wal_metadata_ = std::move(wal);
+    batch.put(kWalMetadataRowKey, sql::encode(wal_metadata));
+    wal_metadata_ = std::move(wal_metadata);
     return outcomes;
   }
-  // Loads the state machine's state and the WAL metadata from `map`.
-  [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
-    Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
+  // Loads the state machine's state and the WAL metadata from `rows`.
+  [[nodiscard]] Result<MachineState> restore(const OrderedMap& rows) override {
+    Result<MachineState> state = detail::read_machine_state(rows, kMachineStateRowKey);
     if (!state) return state;
-    const auto wal = detail::read_record<sql::WalMetadata>(map, kWalMetadataRowKey,
-                                                           sql::decode<sql::WalMetadata>);
-    if (!wal) return wal.error();
+    const auto wal_metadata = detail::read_record<sql::WalMetadata>(rows, kWalMetadataRowKey,
+                                                                    sql::decode<sql::WalMetadata>);
+    if (!wal_metadata) return wal_metadata.error();
     state_ = *state;
-    wal_metadata_ = wal->value_or(sql::WalMetadata{});
-    digests_.reset_to_state(state_);
+    wal_metadata_ = wal_metadata->value_or(sql::WalMetadata{});
+    digest_tracker_.reset_to_state(state_);
     return state;
   }
   void on_batch_visible() override {
-    digests_.publish_batch();
+    digest_tracker_.publish_batch();
     on_entries_visible_(wal_metadata_, state_.applied_term);
   }
   // Returns the hashes of recent writes, which replicas compare to detect divergence.
-  [[nodiscard]] const StateDigestTracker& digests() const { return digests_; }
+  [[nodiscard]] const StateDigestTracker& digests() const { return digest_tracker_; }
 
-  // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. Stops at
+  // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first_piece_number`. Stops at
   // a missing piece, or when the total size reaches `max_bytes`.
-  [[nodiscard]] static Result<std::vector<sql::WalPiece>> read_wal(const OrderedMap& map,
-                                                                   std::uint64_t first,
+  [[nodiscard]] static Result<std::vector<sql::WalPiece>> read_wal(const OrderedMap& rows,
+                                                                   std::uint64_t first_piece_number,
                                                                    std::size_t max_bytes) {
     std::vector<sql::WalPiece> pieces;
     std::size_t size_bytes = 0;
     do {
-      auto entry = detail::read_record<sql::SqlLogEntry>(map, wal_piece_key(first + pieces.size()),
-                                                         sql::decode<sql::SqlLogEntry>);
+      auto entry = detail::read_record<sql::SqlLogEntry>(
+          rows, wal_piece_key(first_piece_number + pieces.size()), sql::decode<sql::SqlLogEntry>);
       if (!entry) return Error{"a piece of the WAL can't be read"};
       if (!*entry || !(*entry)->piece) break;
       size_bytes += pieces.emplace_back(*std::move((*entry)->piece)).bytes.size();
@@ -97,57 +98,63 @@ class SqlStateMachine final : public StateMachine {
 
   // Deletes all stored WAL and resets the WAL metadata, so that a PostgreSQL database can begin a
   // new log.
-  static void reset_wal(Batch& batch, const sql::WalMetadata& wal) {
-    for (std::uint64_t piece = wal.first; piece < wal.next; ++piece)
-      batch.erase(wal_piece_key(piece));
+  static void reset_wal(Batch& batch, const sql::WalMetadata& wal_metadata) {
+    for (std::uint64_t piece_number = wal_metadata.first; piece_number < wal_metadata.next;
+         ++piece_number)
+      batch.erase(wal_piece_key(piece_number));
     batch.put(kWalMetadataRowKey, sql::encode(sql::WalMetadata{}));
   }
 
  private:
   static constexpr std::string_view kWalMetadataRowKey = "\x80";
 
-  [[nodiscard]] static std::string wal_piece_key(std::uint64_t piece) {
+  [[nodiscard]] static std::string wal_piece_key(std::uint64_t piece_number) {
     std::string key = "\x81";
-    append_big_endian(key, piece, 8);
+    append_big_endian(key, piece_number, 8);
     return key;
   }
 
   // Applies one log entry. The entry appends WAL, trims old WAL, or marks the database as
   // established (copied to a majority of the nodes). Returns false if the entry is rejected.
-  [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
-                                                sql::WalMetadata& wal) {
-    const Result<sql::SqlLogEntry> entry = sql::decode<sql::SqlLogEntry>(bytes);
+  [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view encoded_entry,
+                                                sql::WalMetadata& wal_metadata) {
+    const Result<sql::SqlLogEntry> entry = sql::decode<sql::SqlLogEntry>(encoded_entry);
     if (!entry) return entry.error();
     if (entry->piece) {
-      if (!wal.can_append(*entry->piece)) return false;
-      wal.update_after_append(*entry->piece);
-      batch.put(wal_piece_key(entry->piece->number), bytes);
+      if (!wal_metadata.can_append(*entry->piece)) return false;
+      wal_metadata.update_after_append(*entry->piece);
+      batch.put(wal_piece_key(entry->piece->number), encoded_entry);
       return true;
     }
-    if (entry->establishes == 0) return trim_wal(batch, entry->trim_before, wal);
-    wal.is_established = wal.is_established || entry->establishes == wal.database.token;
-    return wal.is_established;
+    if (entry->establishes == 0) return trim_wal(batch, entry->trim_before, wal_metadata);
+    wal_metadata.is_established =
+        wal_metadata.is_established || entry->establishes == wal_metadata.database.token;
+    return wal_metadata.is_established;
   }
 
-  // Deletes the WAL pieces with numbers below `before`. Returns false if there are no such pieces,
-  // or if `before` is beyond the log's end.
-  [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t before,
-                                             sql::WalMetadata& wal) {
-    if (before <= wal.first || before > wal.next) return false;
-    wal.start = wal.end;
-    if (before < wal.next) {
-      const Result<std::vector<sql::WalPiece>> oldest = read_wal(batch, before, 0);
-      if (!oldest || oldest->empty()) return Error{"a piece of the WAL is missing"};
-      wal.start = oldest->front().offset;
+  // Deletes the WAL pieces with numbers below `first_kept_piece`. Returns false if there are no such pieces,
+  // or if `first_kept_piece` is beyond the log's end.
+  [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t first_kept_piece,
+                                             sql::WalMetadata& wal_metadata) {
+    if (first_kept_piece <= wal_metadata.first || first_kept_piece > wal_metadata.next)
+      return false;
+    wal_metadata.start = wal_metadata.end;
+    if (first_kept_piece < wal_metadata.next) {
+      const Result<std::vector<sql::WalPiece>> oldest_kept_pieces =
+          read_wal(batch, first_kept_piece, 0);
+      if (!oldest_kept_pieces || oldest_kept_pieces->empty())
+        return Error{"a piece of the WAL is missing"};
+      wal_metadata.start = oldest_kept_pieces->front().offset;
     }
-    for (; wal.first < before; ++wal.first) batch.erase(wal_piece_key(wal.first));
+    for (; wal_metadata.first < first_kept_piece; ++wal_metadata.first)
+      batch.erase(wal_piece_key(wal_metadata.first));
     return true;
   }
 
   const EntriesVisibleCallback on_entries_visible_;
   MachineState state_;
   // Hashes of the recently applied changes, which replicas compare to detect differences.
-  StateDigestTracker digests_;
+  StateDigestTracker digest_tracker_;
   sql::WalMetadata wal_metadata_;
 };
 

@@ -18,8 +18,8 @@ class WriteLimits {
  public:
   static constexpr std::size_t kUnlimitedSize = std::size_t{1} << 31;
 
-  WriteLimits(const Config& config, const ClusterMember& cluster)
-      : config_(config), cluster_(cluster) {}
+  WriteLimits(const Config& config, const ClusterMember& local_member)
+      : config_(config), local_member_(local_member) {}
 
   // Replaces the limits after CONFIG SET.
   void set_configured_limits(const Config::Limits& limits) { configured_limits_ = limits; }
@@ -57,16 +57,19 @@ class WriteLimits {
     using enum OperationType;
     const OperationType type = operation.type;
     const bool is_transaction = type == kTransaction || type == kScripts;
-    const bool is_request = is_transaction || type == kSet || type == kDelete || type == kCommand;
+    const bool is_client_write =
+        is_transaction || type == kSet || type == kDelete || type == kCommand;
     const std::uint64_t base_request_limit_bytes = config_.cluster_max_request_bytes();
-    const std::size_t queued_bytes = TransactionQueue::command_size_bytes(operation.arguments);
-    if (!is_request || queued_bytes <= base_request_limit_bytes) return true;
-    const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
+    const std::size_t size_with_overhead_bytes =
+        TransactionQueue::command_size_bytes(operation.arguments);
+    if (!is_client_write || size_with_overhead_bytes <= base_request_limit_bytes) return true;
+    const std::size_t size_bytes =
+        size_with_overhead_bytes - operation.arguments.size() * sizeof(std::string);
     if (size_bytes <= extended_size_limit_bytes()) return true;
     if (!is_transaction) return size_bytes <= base_request_limit_bytes;
     return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
            kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, base_request_limit_bytes,
-                                         kUnlimitedSize, cluster_.routing().database_count()});
+                                         kUnlimitedSize, local_member_.routing().database_count()});
   }
 
   // Writes the CPU limit (max_steps) and the memory limit into an operation that the leader
@@ -74,18 +77,20 @@ class WriteLimits {
   // operation.
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
-    const std::uint64_t steps = configured_limits_.max_steps_per_write;
+    const std::uint64_t step_limit = configured_limits_.max_steps_per_write;
     // Release 1.0 relies on the CPU limit to bound a write's memory use. So a very high CPU limit
     // is unsafe at cluster version 1.0, and is replaced by the default (encoded as 0).
-    const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
-    operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
+    const bool is_step_limit_too_high =
+        cluster_version() == ClusterVersion::k1_0 && step_limit > 5'000'000'000;
+    operation.max_steps =
+        step_limit == Operation::kDefaultMaxSteps || is_step_limit_too_high ? 0 : step_limit;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
     operation.max_memory_bytes = lowest_memory_limit_bytes();
   }
 
  private:
   [[nodiscard]] ClusterVersion cluster_version() const {
-    return cluster_.membership().cluster_version();
+    return local_member_.membership().cluster_version();
   }
   // Returns the higher size limit for requests and replies that cluster versions after 1.0 allow.
   // Returns 0 at cluster version 1.0.
@@ -95,16 +100,17 @@ class WriteLimits {
   // Returns the lowest per-write memory limit of all nodes. Skips nodes that have not reported one.
   [[nodiscard]] std::uint64_t lowest_memory_limit_bytes() const {
     std::uint64_t limit_bytes = local_memory_limit_bytes();
-    for (const auto& [node, addr] : cluster_.other_nodes()) {
-      const auto* report = cluster_.peer_statuses().last_status_report(node);
-      const std::uint64_t other_bytes = report != nullptr ? report->status.max_memory_bytes : 0;
-      if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
+    for (const auto& [node, addr] : local_member_.other_nodes()) {
+      const auto* report = local_member_.peer_statuses().last_status_report(node);
+      const std::uint64_t peer_limit_bytes =
+          report != nullptr ? report->status.max_memory_bytes : 0;
+      if (peer_limit_bytes != 0) limit_bytes = std::min(limit_bytes, peer_limit_bytes);
     }
     return limit_bytes;
   }
 
   const Config& config_;
-  const ClusterMember& cluster_;
+  const ClusterMember& local_member_;
   Config::Limits configured_limits_ = config_.limits;
 };
 

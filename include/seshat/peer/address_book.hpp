@@ -37,45 +37,47 @@ namespace seshat::peer_detail {
 using IpAddresses = std::vector<std::string>;
 
 // Resolves a host name with the system's resolver, and blocks until the resolver answers.
-[[nodiscard]] inline Result<IpAddresses> resolve_host(const std::string& name) {
+[[nodiscard]] inline Result<IpAddresses> resolve_host(const std::string& host_name) {
   addrinfo hints{};
   hints.ai_socktype = SOCK_STREAM;
-  addrinfo* first = nullptr;
-  if (const int error = ::getaddrinfo(name.c_str(), nullptr, &hints, &first); error != 0)
+  addrinfo* first_address = nullptr;
+  if (const int error = ::getaddrinfo(host_name.c_str(), nullptr, &hints, &first_address);
+      error != 0)
     return Error{::gai_strerror(error)};
-  IpAddresses found;
-  for (const addrinfo* each = first; each != nullptr; each = each->ai_next) {
-    std::array<char, NI_MAXHOST> text{};
-    if (::getnameinfo(each->ai_addr, each->ai_addrlen, text.data(), text.size(), nullptr, 0,
-                      NI_NUMERICHOST) == 0)
-      found.emplace_back(text.data());
+  IpAddresses ips;
+  for (const addrinfo* address = first_address; address != nullptr; address = address->ai_next) {
+    std::array<char, NI_MAXHOST> ip_text{};
+    if (::getnameinfo(address->ai_addr, address->ai_addrlen, ip_text.data(), ip_text.size(),
+                      nullptr, 0, NI_NUMERICHOST) == 0)
+      ips.emplace_back(ip_text.data());
   }
-  ::freeaddrinfo(first);
-  return found;
+  ::freeaddrinfo(first_address);
+  return ips;
 }
 
 // A cache of the IP addresses of other nodes. Create it with std::make_shared. Each `addr` is a
 // configured host:port.
 class AddressBook : public std::enable_shared_from_this<AddressBook> {
  public:
-  using Resolver = std::function<Result<IpAddresses>(const std::string& name)>;
+  using Resolver = std::function<Result<IpAddresses>(const std::string& host_name)>;
 
   explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
   // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty
-  // if no address is known yet. `source` is the IP address that the peer connects from. It may
+  // if no address is known yet. `source_ip` is the IP address that the peer connects from. It may
   // belong to a proxy, so it is tried only on every other retry, or if no other address is known.
-  [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
+  [[nodiscard]] IpAddresses candidate_ips(const std::string& addr,
+                                          const std::string& source_ip = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     refresh_dns(addr, entry);
-    IpAddresses all = entry.candidates;
+    IpAddresses ips = entry.candidates;
 
-    if (!all.empty()) entry.last_tried_ip = all.front();
-    if (source.empty() || (!entry.has_last_dial_failed && !all.empty())) return all;
-    entry.has_tried_source_ip = all.empty() || !entry.has_tried_source_ip;
-    if (entry.has_tried_source_ip) move_to_front(all, source);
-    return all;
+    if (!ips.empty()) entry.last_tried_ip = ips.front();
+    if (source_ip.empty() || (!entry.has_last_dial_failed && !ips.empty())) return ips;
+    entry.has_tried_source_ip = ips.empty() || !entry.has_tried_source_ip;
+    if (entry.has_tried_source_ip) move_to_front(ips, source_ip);
+    return ips;
   }
   // Records that the node configured as `addr` has answered at `ip`.
   void record_dial_success(const std::string& addr, const std::string& ip) {
@@ -130,9 +132,9 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   [[nodiscard]] static std::string host_of(const std::string& addr) {
     return split_host_port(addr).value_or(HostPort{addr}).host;
   }
-  static void move_to_front(IpAddresses& all, const std::string& ip) {
-    std::erase(all, ip);
-    all.insert(all.begin(), ip);
+  static void move_to_front(IpAddresses& ips, const std::string& ip) {
+    std::erase(ips, ip);
+    ips.insert(ips.begin(), ip);
   }
   static void drop_stale_candidates(Entry& entry) {
     std::erase_if(entry.candidates, [&](const std::string& ip) {

@@ -104,9 +104,9 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
   }
   // Returns the error for a failed request, with the node's address, `reason` and any DNS error.
   [[nodiscard]] Error make_error(const std::string& reason) const {
-    const std::string dns = core_->address_book->dns_error(addr_);
+    const std::string dns_error = core_->address_book->dns_error(addr_);
     return {"the request to the node at " + addr_ + " failed: " + reason +
-            (dns.empty() ? "" : "; " + dns)};
+            (dns_error.empty() ? "" : "; " + dns_error)};
   }
 
   const std::shared_ptr<NetworkCore> core_;
@@ -157,19 +157,19 @@ class IncomingCall final : public ServerStreamReactor,
  private:
   void on_read_done(bool ok) override {
     if (!ok) return end_with_error("no request arrived", grpc::StatusCode::INVALID_ARGUMENT);
-    Result<CallRequest> parsed = decode_request();
+    Result<CallRequest> request = decode_request();
     read_buffer_.Clear();
-    if (!parsed) {
-      core_->log_peer_fault("ended a call: " + parsed.error().text, {}, remote_addr_);
-      return end_with_error(parsed.error().text, grpc::StatusCode::INVALID_ARGUMENT);
+    if (!request) {
+      core_->log_peer_fault("ended a call: " + request.error().text, {}, remote_addr_);
+      return end_with_error(request.error().text, grpc::StatusCode::INVALID_ARGUMENT);
     }
     {
       const std::lock_guard lock(mutex_);
       has_request_ = true;
     }
     core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
-      events.on_call(std::move(*parsed), [weak = weak_from_this()](const CallReply& reply) {
-        if (const auto self = weak.lock()) self->send_reply(reply);
+      events.on_call(std::move(*request), [weak_self = weak_from_this()](const CallReply& reply) {
+        if (const auto self = weak_self.lock()) self->send_reply(reply);
       });
     });
   }

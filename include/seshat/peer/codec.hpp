@@ -39,17 +39,19 @@ inline constexpr std::size_t kMaxItemsPerFrame = 65'536;
 inline constexpr std::size_t kMaxTraceSteps = 256;  // ample: a typical trace has about 20 steps
 
 // Passes each field of `request` to the visitor `field`, for protobuf encoding or decoding.
-void describe(auto& field, Is<ForwardedRequest> auto& request) {
+void describe(auto& field, SameIgnoringConst<ForwardedRequest> auto& request) {
   proto::ForwardedRequest::describe(field, request);
 }
 
-void describe(auto& field, Is<TraceStep> auto& step) { proto::TraceStep::describe(field, step); }
+void describe(auto& field, SameIgnoringConst<TraceStep> auto& step) {
+  proto::TraceStep::describe(field, step);
+}
 
-void describe(auto& field, Is<ForwardedReply> auto& reply) {
+void describe(auto& field, SameIgnoringConst<ForwardedReply> auto& reply) {
   proto::ForwardedReply::describe(field, reply, kMaxTraceSteps);
 }
 
-void describe(auto& field, Is<Published> auto& published) {
+void describe(auto& field, SameIgnoringConst<Published> auto& published) {
   proto::Published::describe(field, published);
 }
 
@@ -105,7 +107,8 @@ using WireRaftMessageView =
 using OwnedWireRaftMessage = WireRaftMessage<std::vector<raft::Entry>, raft::Configuration>;
 
 template <class Message>
-  requires Is<Message, WireRaftMessageView> || Is<Message, OwnedWireRaftMessage>
+  requires SameIgnoringConst<Message, WireRaftMessageView> ||
+           SameIgnoringConst<Message, OwnedWireRaftMessage>
 void describe(auto& field, Message& message) {
   proto::RaftMessage::describe(field, message);
 }
@@ -113,44 +116,44 @@ void describe(auto& field, Message& message) {
 namespace detail {
 
 // Calls visit_pair(field, member) for each scalar member of the Raft message `body`. `field` is the
-// member's counterpart in the wire layout `flat`. Returns the type of the message.
+// member's counterpart in the wire layout `wire_message`. Returns the type of the message.
 template <class Body>
 RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
-                                           RaftMessageScalarFields& flat, Body& body) {
-  if constexpr (Is<Body, raft::RequestVote>) {
-    visit_pair(flat.log_index, body.last_log_index);
-    visit_pair(flat.log_term, body.last_log_term);
-    visit_pair(flat.pre_vote, body.pre_vote);
-    visit_pair(flat.transfer, body.transfer);
+                                           RaftMessageScalarFields& wire_message, Body& body) {
+  if constexpr (SameIgnoringConst<Body, raft::RequestVote>) {
+    visit_pair(wire_message.log_index, body.last_log_index);
+    visit_pair(wire_message.log_term, body.last_log_term);
+    visit_pair(wire_message.pre_vote, body.pre_vote);
+    visit_pair(wire_message.transfer, body.transfer);
     return RaftMessageType::kRequestVote;
-  } else if constexpr (Is<Body, raft::RequestVoteReply>) {
-    visit_pair(flat.success, body.granted);
-    visit_pair(flat.pre_vote, body.pre_vote);
+  } else if constexpr (SameIgnoringConst<Body, raft::RequestVoteReply>) {
+    visit_pair(wire_message.success, body.granted);
+    visit_pair(wire_message.pre_vote, body.pre_vote);
     return RaftMessageType::kRequestVoteReply;
-  } else if constexpr (Is<Body, raft::AppendEntries>) {
-    visit_pair(flat.log_index, body.prev_log_index);
-    visit_pair(flat.log_term, body.prev_log_term);
-    visit_pair(flat.commit_index, body.commit_index);
-    visit_pair(flat.round, body.round);
-    visit_pair(flat.compactable_index, body.compactable_index);
-    visit_pair(flat.asks_for_times, body.asks_for_times);
-    visit_pair(flat.catch_up_index, body.catch_up_index);
+  } else if constexpr (SameIgnoringConst<Body, raft::AppendEntries>) {
+    visit_pair(wire_message.log_index, body.prev_log_index);
+    visit_pair(wire_message.log_term, body.prev_log_term);
+    visit_pair(wire_message.commit_index, body.commit_index);
+    visit_pair(wire_message.round, body.round);
+    visit_pair(wire_message.compactable_index, body.compactable_index);
+    visit_pair(wire_message.asks_for_times, body.asks_for_times);
+    visit_pair(wire_message.catch_up_index, body.catch_up_index);
     return RaftMessageType::kAppendEntries;
-  } else if constexpr (Is<Body, raft::AppendEntriesReply>) {
-    visit_pair(flat.success, body.success);
-    visit_pair(flat.log_index, body.success ? body.match_index : body.rejected_index);
-    visit_pair(flat.log_term, body.conflict_term);
-    visit_pair(flat.round, body.round);
-    visit_pair(flat.withhold_ms, body.withhold_ms);
-    visit_pair(flat.conflict_index, body.conflict_index);
-    visit_pair(flat.held_us, body.times.held_us);
-    visit_pair(flat.sync_us, body.times.sync_us);
-    visit_pair(flat.is_empty, body.is_empty);
+  } else if constexpr (SameIgnoringConst<Body, raft::AppendEntriesReply>) {
+    visit_pair(wire_message.success, body.success);
+    visit_pair(wire_message.log_index, body.success ? body.match_index : body.rejected_index);
+    visit_pair(wire_message.log_term, body.conflict_term);
+    visit_pair(wire_message.round, body.round);
+    visit_pair(wire_message.withhold_ms, body.withhold_ms);
+    visit_pair(wire_message.conflict_index, body.conflict_index);
+    visit_pair(wire_message.held_us, body.times.held_us);
+    visit_pair(wire_message.sync_us, body.times.sync_us);
+    visit_pair(wire_message.is_empty, body.is_empty);
     return RaftMessageType::kAppendEntriesReply;
-  } else if constexpr (Is<Body, raft::InstallSnapshot>) {
-    visit_pair(flat.log_index, body.snapshot.last_included_index);
-    visit_pair(flat.log_term, body.snapshot.last_included_term);
-    visit_pair(flat.configuration_index, body.snapshot.configuration_index);
+  } else if constexpr (SameIgnoringConst<Body, raft::InstallSnapshot>) {
+    visit_pair(wire_message.log_index, body.snapshot.last_included_index);
+    visit_pair(wire_message.log_term, body.snapshot.last_included_term);
+    visit_pair(wire_message.configuration_index, body.snapshot.configuration_index);
     return RaftMessageType::kInstallSnapshot;
   }
   return RaftMessageType::kTimeoutNow;
@@ -159,44 +162,53 @@ RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
 // Converts `message` to its wire layout. The result refers to `message`.
 inline WireRaftMessageView to_wire_message(const PeerMessage& message) {
   const auto& [from, to, term, body] = message.message;
-  WireRaftMessageView out;
-  std::tie(out.group, out.from, out.to, out.term) = std::tie(message.group, from, to, term);
-  const auto write = [](auto& field, const auto& member) { field = member; };
-  out.type = std::visit(
-      [&](const auto& each) { return visit_wire_and_body_fields(write, out, each); }, body);
-  if (const auto* append = std::get_if<raft::AppendEntries>(&body)) out.entries = append->entries;
+  WireRaftMessageView wire_message;
+  std::tie(wire_message.group, wire_message.from, wire_message.to, wire_message.term) =
+      std::tie(message.group, from, to, term);
+  const auto copy_to_wire = [](auto& field, const auto& member) { field = member; };
+  wire_message.type = std::visit(
+      [&](const auto& typed_body) {
+        return visit_wire_and_body_fields(copy_to_wire, wire_message, typed_body);
+      },
+      body);
+  if (const auto* append = std::get_if<raft::AppendEntries>(&body))
+    wire_message.entries = append->entries;
   if (const auto* install = std::get_if<raft::InstallSnapshot>(&body))
-    out.configuration = &install->snapshot.configuration;
-  return out;
+    wire_message.configuration = &install->snapshot.configuration;
+  return wire_message;
 }
 
 // Converts a wire message to a Raft message of type Body.
 template <class Body>
-bool from_wire_message_as(OwnedWireRaftMessage& in, PeerMessage& message) {
+bool from_wire_message_as(OwnedWireRaftMessage& wire_message, PeerMessage& message) {
   auto& [from, to, term, body_variant] = message.message;
-  std::tie(message.group, from, to, term) = std::tie(in.group, in.from, in.to, in.term);
+  std::tie(message.group, from, to, term) =
+      std::tie(wire_message.group, wire_message.from, wire_message.to, wire_message.term);
   Body& body = body_variant.emplace<Body>();
-  visit_wire_and_body_fields([](const auto& field, auto& member) { member = field; }, in, body);
-  if constexpr (Is<Body, raft::AppendEntries>) body.entries = std::move(in.entries);
-  if constexpr (Is<Body, raft::InstallSnapshot>) body.snapshot.configuration = in.configuration;
+  visit_wire_and_body_fields([](const auto& field, auto& member) { member = field; }, wire_message,
+                             body);
+  if constexpr (SameIgnoringConst<Body, raft::AppendEntries>)
+    body.entries = std::move(wire_message.entries);
+  if constexpr (SameIgnoringConst<Body, raft::InstallSnapshot>)
+    body.snapshot.configuration = wire_message.configuration;
   return true;
 }
 
 // Moves a decoded message into `message`. Returns false if this release does not know its type.
-inline bool try_from_wire_message(OwnedWireRaftMessage& in, PeerMessage& message) {
-  switch (in.type) {
+inline bool try_from_wire_message(OwnedWireRaftMessage& wire_message, PeerMessage& message) {
+  switch (wire_message.type) {
     case RaftMessageType::kRequestVote:
-      return from_wire_message_as<raft::RequestVote>(in, message);
+      return from_wire_message_as<raft::RequestVote>(wire_message, message);
     case RaftMessageType::kRequestVoteReply:
-      return from_wire_message_as<raft::RequestVoteReply>(in, message);
+      return from_wire_message_as<raft::RequestVoteReply>(wire_message, message);
     case RaftMessageType::kAppendEntries:
-      return from_wire_message_as<raft::AppendEntries>(in, message);
+      return from_wire_message_as<raft::AppendEntries>(wire_message, message);
     case RaftMessageType::kAppendEntriesReply:
-      return from_wire_message_as<raft::AppendEntriesReply>(in, message);
+      return from_wire_message_as<raft::AppendEntriesReply>(wire_message, message);
     case RaftMessageType::kTimeoutNow:
-      return from_wire_message_as<raft::TimeoutNow>(in, message);
+      return from_wire_message_as<raft::TimeoutNow>(wire_message, message);
     case RaftMessageType::kInstallSnapshot:
-      return from_wire_message_as<raft::InstallSnapshot>(in, message);
+      return from_wire_message_as<raft::InstallSnapshot>(wire_message, message);
     default:
       return false;
   }
@@ -208,34 +220,35 @@ inline bool try_from_wire_message(OwnedWireRaftMessage& in, PeerMessage& message
 
 // Returns `message` in the flat form that is written as protobuf.
 template <class Out>
-WireRaftMessageView record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
+WireRaftMessageView record_to_encode(const PeerMessage& message,
+                                     const FieldWriter<Out>& /*writer*/) {
   return detail::to_wire_message(message);
 }
 
 // Decodes a Raft message and appends it to `messages`. Returns false if `bytes` is malformed.
 // Unknown message types from newer nodes are skipped.
 inline bool decode_list_element(std::vector<PeerMessage>& messages, std::string_view bytes,
-                                const FieldReader& /*by*/) {
-  OwnedWireRaftMessage in;
-  if (!read_record(bytes, in)) return false;
-  if (!detail::try_from_wire_message(in, messages.emplace_back())) messages.pop_back();
+                                const FieldReader& /*reader*/) {
+  OwnedWireRaftMessage wire_message;
+  if (!read_record(bytes, wire_message)) return false;
+  if (!detail::try_from_wire_message(wire_message, messages.emplace_back())) messages.pop_back();
   return true;
 }
 
 // Encodes an optional field of a frame with nanopb. The next overload decodes it.
 template <class Message, class Out>
-void visit_nanopb_field(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
-  if (record) field.encoded(number, protobuf::encode<Message>(*record));
+void visit_nanopb_field(FieldWriter<Out>& field, std::uint32_t field_number, const auto& record) {
+  if (record) field.encoded(field_number, protobuf::encode<Message>(*record));
 }
 
 template <class Message>
-void visit_nanopb_field(FieldReader& field, std::uint32_t number, auto& record) {
-  field.encoded(number, number, [&](std::uint32_t, std::string_view bytes) {
+void visit_nanopb_field(FieldReader& field, std::uint32_t field_number, auto& record) {
+  field.encoded(field_number, field_number, [&](std::uint32_t, std::string_view bytes) {
     return protobuf::decode<Message>(bytes, record.emplace());
   });
 }
 
-template <Is<Frame> Record>
+template <SameIgnoringConst<Frame> Record>
 void describe(auto& field, Record& frame) {
   visit_nanopb_field<proto::Hello>(field, 1, frame.hello);
   visit_nanopb_field<proto::HelloReply>(field, 2, frame.hello_reply);
@@ -250,12 +263,12 @@ void describe(auto& field, Record& frame) {
   if constexpr (std::is_const_v<Record>) {
     for (const auto& [kind, bytes] : frame.encoded) field.encoded(to_uint64(kind), bytes);
   } else {
-    field.encoded(
-        to_uint64(EncodedMessageKind::kFirst), to_uint64(EncodedMessageKind::kLast),
-        [&](std::uint32_t number, std::string_view bytes) {
-          frame.encoded.push_back({static_cast<EncodedMessageKind>(number), std::string(bytes)});
-          return frame.encoded.size() <= kMaxItemsPerFrame;
-        });
+    field.encoded(to_uint64(EncodedMessageKind::kFirst), to_uint64(EncodedMessageKind::kLast),
+                  [&](std::uint32_t field_number, std::string_view bytes) {
+                    frame.encoded.push_back(
+                        {static_cast<EncodedMessageKind>(field_number), std::string(bytes)});
+                    return frame.encoded.size() <= kMaxItemsPerFrame;
+                  });
   }
   field(18, frame.stream_token);
   field(19, frame.status_number);
@@ -267,10 +280,12 @@ namespace detail {
 
 [[nodiscard]] inline bool is_valid(const Frame& frame) {
   const auto has_id = [](const auto& forwarded) { return forwarded.id != 0; };
-  const auto has_role = [](const GroupStatus& group) { return group.role <= raft::Role::kLeader; };
+  const auto has_valid_role = [](const GroupStatus& group) {
+    return group.role <= raft::Role::kLeader;
+  };
   return std::ranges::all_of(frame.forwarded, has_id) &&
          std::ranges::all_of(frame.forwarded_replies, has_id) &&
-         (!frame.status || std::ranges::all_of(frame.status->groups, has_role));
+         (!frame.status || std::ranges::all_of(frame.status->groups, has_valid_role));
 }
 
 }  // namespace detail
@@ -283,8 +298,9 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
     return detail::damaged_record_error("Frame", "it is incomplete or damaged");
   }
   // Skip published messages of kinds that only newer releases know.
-  std::erase_if(frame.published,
-                [](const Published& part) { return part.kind > PubSubMessageKind::kCountReply; });
+  std::erase_if(frame.published, [](const Published& published) {
+    return published.kind > PubSubMessageKind::kCountReply;
+  });
   return frame;
 }
 
@@ -338,9 +354,9 @@ struct WireSnapshotFrame {
 
 inline void encode(const SnapshotOffer& offer, std::string& out) {
   const WireRaftMessageView message = detail::to_wire_message(offer.message);
-  WireSnapshotOffer flat{{message}, offer.cluster_id, offer.metadata};
-  if (message.configuration != nullptr) flat.message.configuration = *message.configuration;
-  out += protobuf::encode<proto::SnapshotFrame>(WireSnapshotFrame{std::move(flat), {}});
+  WireSnapshotOffer wire_offer{{message}, offer.cluster_id, offer.metadata};
+  if (message.configuration != nullptr) wire_offer.message.configuration = *message.configuration;
+  out += protobuf::encode<proto::SnapshotFrame>(WireSnapshotFrame{std::move(wire_offer), {}});
 }
 
 inline void encode(const SnapshotChunk& chunk, std::string& out) {
@@ -348,24 +364,27 @@ inline void encode(const SnapshotChunk& chunk, std::string& out) {
 }
 
 inline Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes) {
-  WireSnapshotFrame in;
-  if (!protobuf::decode<proto::SnapshotFrame>(bytes, in))
+  WireSnapshotFrame wire_frame;
+  if (!protobuf::decode<proto::SnapshotFrame>(bytes, wire_frame))
     return detail::damaged_record_error("SnapshotFrame", "it is incomplete or damaged");
-  if (in.offer.has_value() == in.chunk.has_value()) {
+  if (wire_frame.offer.has_value() == wire_frame.chunk.has_value()) {
     return detail::damaged_record_error("SnapshotFrame",
                                         "it must contain either an offer or a chunk");
   }
-  if (in.chunk) return SnapshotFrame(*std::move(in.chunk));
-  SnapshotOffer offer{{}, std::move(in.offer->cluster_id), std::move(in.offer->metadata)};
+  if (wire_frame.chunk) return SnapshotFrame(*std::move(wire_frame.chunk));
+  SnapshotOffer offer{
+      {}, std::move(wire_frame.offer->cluster_id), std::move(wire_frame.offer->metadata)};
   OwnedWireRaftMessage message{
-      in.offer->message, {}, in.offer->message.configuration.value_or(raft::Configuration{})};
+      wire_frame.offer->message,
+      {},
+      wire_frame.offer->message.configuration.value_or(raft::Configuration{})};
   if (message.type != RaftMessageType::kInstallSnapshot ||
       !detail::try_from_wire_message(message, offer.message)) {
     return detail::damaged_record_error("SnapshotFrame", "its offer is not an InstallSnapshot");
   }
-  const auto fault = detail::check_decoded_record("SnapshotMetadata", offer.metadata.version,
-                                                  is_valid(offer.metadata));
-  if (fault) return *fault;
+  const auto metadata_error = detail::check_decoded_record(
+      "SnapshotMetadata", offer.metadata.version, is_valid(offer.metadata));
+  if (metadata_error) return *metadata_error;
   return SnapshotFrame(std::move(offer));
 }
 

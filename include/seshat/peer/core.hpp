@@ -74,16 +74,16 @@ inline constexpr std::uint64_t kIdleTimerPeriodTicks = 8;
 
 // Wraps `bytes` in a gRPC buffer without copying. gRPC frees the string after its last use.
 inline grpc::ByteBuffer to_grpc_buffer(std::string bytes) {
-  auto* owned = new std::string(std::move(bytes));
-  const auto destroy = [](void* text) { delete static_cast<std::string*>(text); };
-  const grpc::Slice slice(owned->data(), owned->size(), destroy, owned);
+  auto* heap_string = new std::string(std::move(bytes));
+  const auto delete_string = [](void* text) { delete static_cast<std::string*>(text); };
+  const grpc::Slice slice(heap_string->data(), heap_string->size(), delete_string, heap_string);
   return {&slice, 1};
 }
 
 template <class Message>
-std::string encode_message(const Message& message, std::size_t size_hint = 0) {
+std::string encode_message(const Message& message, std::size_t size_hint_bytes = 0) {
   std::string bytes;
-  bytes.reserve(size_hint);
+  bytes.reserve(size_hint_bytes);
   codec::encode(message, bytes);
   return bytes;
 }
@@ -140,10 +140,10 @@ class OutgoingRpc {
 
 // The state of the outgoing connection to one peer. If the address changes, a new Peer is created.
 struct Peer {
-  Peer(NodeId peer, std::string address, const PeerOptions& options)
-      : id(peer),
+  Peer(NodeId peer_id, std::string address, const PeerOptions& options)
+      : id(peer_id),
         addr(std::move(address)),
-        link(options.limits, options.self.value << 32 ^ peer.value) {}
+        link(options.limits, options.self.value << 32 ^ peer_id.value) {}
 
   const NodeId id;
   const std::string addr;
@@ -198,11 +198,13 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // These maps keep streams and calls alive until gRPC has released them.
   std::map<OutgoingRpc*, std::shared_ptr<OutgoingRpc>> outgoing_rpcs;
   std::map<IncomingPeerStream*, std::shared_ptr<IncomingPeerStream>> incoming_streams;
-  std::map<IncomingHeartbeatStream*, std::shared_ptr<IncomingHeartbeatStream>> heartbeat_streams;
+  std::map<IncomingHeartbeatStream*, std::shared_ptr<IncomingHeartbeatStream>>
+      incoming_heartbeat_streams;
   std::map<IncomingCall*, std::shared_ptr<IncomingCall>> incoming_calls;
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> outgoing_snapshots;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
-  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterClaim, std::owner_less<>> snapshot_writers;
+  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterClaim, std::owner_less<>>
+      snapshot_writer_claims;
   std::shared_ptr<ThreadPool> disk_threads;  // threads for disk I/O; null after shutdown
   std::map<NodeId, IncomingPeerStream*> accepted_streams;  // each peer's newest stream
   // When a fault was last logged. Further faults within a second are only counted.
@@ -217,9 +219,9 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
   // Returns the peer with this id, or null if there is none.
   [[nodiscard]] std::shared_ptr<Peer> find_peer(NodeId id) {
-    const std::shared_ptr<const PeerMap> all = current_peers();
-    const auto found = all->find(id);
-    return found == all->end() ? nullptr : found->second;
+    const std::shared_ptr<const PeerMap> peer_map = current_peers();
+    const auto found = peer_map->find(id);
+    return found == peer_map->end() ? nullptr : found->second;
   }
   // Returns this node's handshake message, or nullopt if none has been set yet.
   [[nodiscard]] std::optional<Hello> current_hello() {
@@ -244,7 +246,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // Erases a finished stream from its map. This may destroy the stream, so call this function only
   // after gRPC has released the stream.
   template <class Stream>
-  void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& streams, Stream* ended);
+  void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& streams, Stream* ended_stream);
   // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
   [[nodiscard]] bool try_post_disk_work(ThreadPool::Work work) {
     const std::lock_guard lock(mutex);
@@ -254,7 +256,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
   // Releases `object` on a disk thread, because the object's destructor may block.
   void destroy_on_disk_thread(std::shared_ptr<void> object) {
-    static_cast<void>(try_post_disk_work([kept = std::move(object)] {}));
+    static_cast<void>(try_post_disk_work([object_to_destroy = std::move(object)] {}));
   }
   // Returns the timeout for a stream that delivers no data, although the peer still sends
   // heartbeats.
@@ -267,17 +269,19 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     return options.liveness_timeout_ms + options.limits.max_configured_message_bytes / 4096;
   }
   // Logs a fault of another node, at most one line a second.
-  void log_peer_fault(std::string_view what, NodeId peer, std::string_view from);
+  void log_peer_fault(std::string_view fault_text, NodeId peer, std::string_view remote_addr);
   // Logs a fault that recurs until an operator acts. Each combination of fault and host is logged
   // at most once a minute.
-  void log_repeated_fault(std::string_view what, const std::string& from);
+  void log_repeated_fault(std::string_view fault_text, const std::string& remote_addr);
   // Removes the Raft messages that name the wrong sender or receiver. `from` is the peer that sent
   // the frame.
   void drop_misaddressed_messages(NodeId from, Frame& frame) {
-    const std::size_t dropped = std::erase_if(frame.messages, [&](const PeerMessage& message) {
-      return message.message.from != from || message.message.to != options.self;
-    });
-    if (dropped != 0) log_peer_fault("dropped messages that are not this peer's to us", from, "");
+    const std::size_t dropped_count =
+        std::erase_if(frame.messages, [&](const PeerMessage& message) {
+          return message.message.from != from || message.message.to != options.self;
+        });
+    if (dropped_count != 0)
+      log_peer_fault("dropped messages that are not this peer's to us", from, "");
   }
 
   // Returns the streams in `streams`, which is a map such as `outgoing_rpcs`. Locks `mutex` to copy
@@ -325,11 +329,11 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
 template <class Stream>
 std::vector<std::shared_ptr<Stream>> NetworkCore::list_streams(
     const std::map<Stream*, std::shared_ptr<Stream>>& streams) {
-  std::vector<std::shared_ptr<Stream>> copies;
+  std::vector<std::shared_ptr<Stream>> stream_list;
   const std::lock_guard lock(mutex);
-  copies.reserve(streams.size());
-  for (const auto& [key, stream] : streams) copies.push_back(stream);
-  return copies;
+  stream_list.reserve(streams.size());
+  for (const auto& [key, stream] : streams) stream_list.push_back(stream);
+  return stream_list;
 }
 
 template <class Notify>
@@ -367,12 +371,12 @@ inline bool NetworkCore::try_register_outgoing_rpc(const std::shared_ptr<Outgoin
 
 template <class Stream>
 void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& streams,
-                                    Stream* ended) {
+                                    Stream* ended_stream) {
   // Keep this NetworkCore alive, because the erased stream may hold the last reference to it.
   const std::shared_ptr<NetworkCore> self = shared_from_this();
   std::shared_ptr<Stream> last_reference;
   const std::lock_guard lock(mutex);
-  const auto found = streams.find(ended);
+  const auto found = streams.find(ended_stream);
   last_reference = std::move(found->second);
   streams.erase(found);
   wake_timer_locked();
@@ -387,8 +391,9 @@ inline void NetworkCore::stop_event_callbacks() {
   wait_for_running_callbacks();
 }
 
-inline void NetworkCore::log_peer_fault(std::string_view what, NodeId peer, std::string_view from) {
-  std::uint64_t withheld = 0;
+inline void NetworkCore::log_peer_fault(std::string_view fault_text, NodeId peer,
+                                        std::string_view remote_addr) {
+  std::uint64_t suppressed_count = 0;
   {
     const std::lock_guard lock(mutex);
     const std::uint64_t time_ms = now_ms();
@@ -397,28 +402,30 @@ inline void NetworkCore::log_peer_fault(std::string_view what, NodeId peer, std:
       return;
     }
     fault_logged_at_ms = time_ms;
-    withheld = std::exchange(suppressed_fault_count, 0);
+    suppressed_count = std::exchange(suppressed_fault_count, 0);
   }
   notify_event_handler([&](PeerEvents&, const Logger& log) {
-    log.warn(what, {{"peer", peer}, {"from", from}, {"withheld", withheld}});
+    log.warn(fault_text, {{"peer", peer}, {"from", remote_addr}, {"withheld", suppressed_count}});
   });
 }
 
-inline void NetworkCore::log_repeated_fault(std::string_view what, const std::string& from) {
+inline void NetworkCore::log_repeated_fault(std::string_view fault_text,
+                                            const std::string& remote_addr) {
   constexpr std::uint64_t kRepeatIntervalMs = 60'000;
   constexpr std::size_t kMaxRememberedFaults = 64;
-  const std::string host = from.substr(0, from.rfind(':'));  // without the port
+  const std::string host = remote_addr.substr(0, remote_addr.rfind(':'));  // without the port
   {
     const std::lock_guard lock(mutex);
     auto& logged_at_ms = repeated_fault_log_times_ms;
     const std::uint64_t time_ms = now_ms();
-    std::erase_if(logged_at_ms,
-                  [&](const auto& each) { return time_ms >= each.second + kRepeatIntervalMs; });
+    std::erase_if(logged_at_ms, [&](const auto& logged_fault) {
+      return time_ms >= logged_fault.second + kRepeatIntervalMs;
+    });
     if (logged_at_ms.size() >= kMaxRememberedFaults) return;
-    if (!logged_at_ms.emplace(host + " " + std::string(what), time_ms).second) return;
+    if (!logged_at_ms.emplace(host + " " + std::string(fault_text), time_ms).second) return;
   }
   notify_event_handler([&](PeerEvents&, const Logger& log) {
-    from.empty() ? log.warn(what) : log.warn(what, {{"from", from}});
+    remote_addr.empty() ? log.warn(fault_text) : log.warn(fault_text, {{"from", remote_addr}});
   });
 }
 
@@ -456,22 +463,22 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
   return arguments;
 }
 
-// Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `call`. The channel
-// tries the IP addresses in `candidates` in order. If `candidates` is empty, gRPC resolves the host
+// Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `client_context`. The channel
+// tries the IP addresses in `candidate_ips` in order. If `candidate_ips` is empty, gRPC resolves the host
 // name.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> open_peer_channel(
-    NetworkCore& core, const std::string& addr, const IpAddresses& candidates,
-    grpc::ClientContext& call, grpc::ChannelArguments arguments) {
+    NetworkCore& core, const std::string& addr, const IpAddresses& candidate_ips,
+    grpc::ClientContext& client_context, grpc::ChannelArguments arguments) {
   const auto security = core.security.get();
-  attach_cluster_secret(call, *security);
+  attach_cluster_secret(client_context, *security);
   const std::optional<HostPort> host_port = split_host_port(addr);
-  if (!host_port || candidates.empty() || candidates == IpAddresses{host_port->host})
+  if (!host_port || candidate_ips.empty() || candidate_ips == IpAddresses{host_port->host})
     return open_channel(addr, *security, arguments);
-  const bool are_ipv4 = std::ranges::all_of(candidates, config::detail::is_ipv4);
-  std::string target = are_ipv4 ? "ipv4:" : "ipv6:";
-  for (const std::string& ip : candidates) {
-    const bool is_mapped = !are_ipv4 && config::detail::is_ipv4(ip);
-    target += join_host_port(is_mapped ? "::ffff:" + ip : ip, host_port->port) + ",";
+  const bool are_all_ipv4 = std::ranges::all_of(candidate_ips, config::detail::is_ipv4);
+  std::string target = are_all_ipv4 ? "ipv4:" : "ipv6:";
+  for (const std::string& ip : candidate_ips) {
+    const bool needs_ipv6_mapping = !are_all_ipv4 && config::detail::is_ipv4(ip);
+    target += join_host_port(needs_ipv6_mapping ? "::ffff:" + ip : ip, host_port->port) + ",";
   }
   target.pop_back();
   // Verify the certificate against the host name, not the IP address.

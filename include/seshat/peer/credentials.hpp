@@ -72,10 +72,10 @@ inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 // Adds the shared secret, if there is one, to the metadata of a call that has not started yet.
 void attach_cluster_secret(grpc::ClientContext& context, const PeerSecurity& security);
 
-using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
+using GrpcMetadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 // Checks the secret in a call's metadata. Returns the error text for the caller, or nullopt if the
 // call is accepted.
-[[nodiscard]] std::optional<std::string> authentication_error(const Metadata& metadata,
+[[nodiscard]] std::optional<std::string> authentication_error(const GrpcMetadata& metadata,
                                                               const PeerSecurity& security);
 
 // Returns gRPC's reason for a failed connection. Adds advice if the reason suggests a TLS problem.
@@ -119,7 +119,7 @@ inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
 template <class Base = grpc::ServerCredentials>
 class CApiServerCredentials final : public Base {
  public:
-  explicit CApiServerCredentials(grpc_server_credentials* core) : Base(core) {}
+  explicit CApiServerCredentials(grpc_server_credentials* c_credentials) : Base(c_credentials) {}
 };
 
 // The specialization for older versions of gRPC, whose base class is only an interface.
@@ -127,7 +127,8 @@ template <class Base>
   requires std::is_abstract_v<Base>
 class CApiServerCredentials<Base> final : public Base {
  public:
-  explicit CApiServerCredentials(grpc_server_credentials* core) : c_credentials_(core) {}
+  explicit CApiServerCredentials(grpc_server_credentials* c_credentials)
+      : c_credentials_(c_credentials) {}
   CApiServerCredentials(const CApiServerCredentials&) = delete;
   CApiServerCredentials& operator=(const CApiServerCredentials&) = delete;
   ~CApiServerCredentials() override { grpc_server_credentials_release(c_credentials_); }
@@ -146,10 +147,11 @@ class CApiServerCredentials<Base> final : public Base {
 // Gives gRPC the current certificate before each handshake. `security` is a ReloadablePeerSecurity.
 inline grpc_ssl_certificate_config_reload_status fetch_certificate(
     void* security, grpc_ssl_server_certificate_config** config) {
-  const auto current = static_cast<const ReloadablePeerSecurity*>(security)->get();
-  const grpc_ssl_pem_key_cert_pair pair = {current->private_key.c_str(),
-                                           current->certificate.c_str()};
-  *config = grpc_ssl_server_certificate_config_create(current->ca_certificate.c_str(), &pair, 1);
+  const auto current_security = static_cast<const ReloadablePeerSecurity*>(security)->get();
+  const grpc_ssl_pem_key_cert_pair key_cert_pair = {current_security->private_key.c_str(),
+                                                    current_security->certificate.c_str()};
+  *config = grpc_ssl_server_certificate_config_create(current_security->ca_certificate.c_str(),
+                                                      &key_cert_pair, 1);
   return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
 }
 
@@ -167,10 +169,10 @@ inline void attach_cluster_secret(grpc::ClientContext& context, const PeerSecuri
   if (!security.secrets.empty()) context.AddMetadata(kSecretMetadataKey, security.secrets.front());
 }
 
-inline std::optional<std::string> authentication_error(const Metadata& metadata,
+inline std::optional<std::string> authentication_error(const GrpcMetadata& metadata,
                                                        const PeerSecurity& security) {
-  const auto sent_secret = metadata.find(kSecretMetadataKey);
-  if (sent_secret == metadata.end()) {
+  const auto secret_entry = metadata.find(kSecretMetadataKey);
+  if (secret_entry == metadata.end()) {
     if (security.secrets.empty()) return std::nullopt;
     return "the calling node sent no secret, but this cluster has one: set cluster.secret or "
            "cluster.secret_file there";
@@ -179,13 +181,13 @@ inline std::optional<std::string> authentication_error(const Metadata& metadata,
     return "the calling node sent a secret, but the called node has none: set cluster.secret or "
            "cluster.secret_file on every node";
   }
-  const std::string_view given(sent_secret->second.data(), sent_secret->second.size());
-  bool is_known = false;
+  const std::string_view received_secret(secret_entry->second.data(), secret_entry->second.size());
+  bool is_secret_valid = false;
   for (const std::string& secret : security.secrets) {
     // Check all secrets, so that timing reveals nothing.
-    is_known = constant_time_equals(given, secret) || is_known;
+    is_secret_valid = constant_time_equals(received_secret, secret) || is_secret_valid;
   }
-  if (is_known) return std::nullopt;
+  if (is_secret_valid) return std::nullopt;
   return "the calling node sent a wrong secret: cluster.secret or cluster.secret_file must be the "
          "same on every node";
 }
@@ -222,8 +224,8 @@ inline std::string normalize_error_text(std::string_view text) {
 // Returns the explanation for an error text of gRPC, or "" if there is none.
 inline std::string_view tls_advice_for(std::string_view text) {
   const std::string normalized = normalize_error_text(text);
-  for (const TlsErrorAdvice& each : kTlsErrorAdvice) {
-    if (normalized.find(each.pattern) != std::string::npos) return each.advice;
+  for (const TlsErrorAdvice& known_error : kTlsErrorAdvice) {
+    if (normalized.find(known_error.pattern) != std::string::npos) return known_error.advice;
   }
   return {};
 }
@@ -233,9 +235,9 @@ inline std::string with_tls_advice(const std::string& reason, const PeerSecurity
     return std::string(advice) + " (" + reason + ")";
   }
   // A node that rejects a certificate or requires TLS often just closes the connection.
-  const bool hung_up = reason.find("Socket closed") != std::string::npos ||
-                       reason.find("Connection reset") != std::string::npos;
-  if (!hung_up) return reason;
+  const bool was_closed_by_peer = reason.find("Socket closed") != std::string::npos ||
+                                  reason.find("Connection reset") != std::string::npos;
+  if (!was_closed_by_peer) return reason;
   return reason + (security.has_tls()
                        ? "; perhaps it does not accept this node's certificate (see its log)"
                        : "; perhaps it speaks TLS: then this node needs peer_tls too");
@@ -250,29 +252,29 @@ struct CapturedGrpcLog {
 // Returns the process-wide collection of gRPC's log lines. It is never destroyed, because gRPC's
 // threads may log until the process ends.
 inline CapturedGrpcLog& captured_grpc_log() {
-  static CapturedGrpcLog& lines = *new CapturedGrpcLog;
-  return lines;
+  static CapturedGrpcLog& captured_log = *new CapturedGrpcLog;
+  return captured_log;
 }
 
-// Returns the text between `name` and the next double quote, or "" if `name` does not occur.
-inline std::string extract_quoted_value(std::string_view text, std::string_view name) {
-  const std::size_t found = text.find(name);
-  if (found == std::string_view::npos) return {};
-  const std::string_view rest = text.substr(found + name.size());
-  return std::string(rest.substr(0, rest.find('"')));
+// Returns the text between `prefix` and the next double quote, or "" if `prefix` does not occur.
+inline std::string extract_quoted_value(std::string_view text, std::string_view prefix) {
+  const std::size_t prefix_position = text.find(prefix);
+  if (prefix_position == std::string_view::npos) return {};
+  const std::string_view after_prefix = text.substr(prefix_position + prefix.size());
+  return std::string(after_prefix.substr(0, after_prefix.find('"')));
 }
 
 // Converts gRPC's log line about a failed TLS handshake into a readable one. The input looks like:
 // Handshaking failed: UNKNOWN:<reason> {created_time:..., target_address:"<address>"}
 inline GrpcLogLine parse_handshake_failure(std::string_view text) {
-  std::string why(tls_advice_for(text));
-  if (why.empty() && text.find("Socket closed") != std::string_view::npos) {
-    why =
+  std::string reason(tls_advice_for(text));
+  if (reason.empty() && text.find("Socket closed") != std::string_view::npos) {
+    reason =
         "it closed the connection; perhaps it does not accept this node's certificate (see its "
         "log)";
   }
-  if (why.empty()) why = text.substr(0, text.find(" {"));
-  return {"refused a node: the TLS handshake failed: " + why,
+  if (reason.empty()) reason = text.substr(0, text.find(" {"));
+  return {"refused a node: the TLS handshake failed: " + reason,
           extract_quoted_value(text, "target_address:\"")};
 }
 
@@ -283,16 +285,17 @@ inline void capture_grpc_log_line(gpr_log_func_args* record) {
   const std::string_view file = record->file;
   const std::string_view text = record->message;
   const bool is_from_listener = file.ends_with("chttp2_server.cc");
-  const bool is_handshake = is_from_listener && text.starts_with("Handshaking failed");
+  const bool is_handshake_failure = is_from_listener && text.starts_with("Handshaking failed");
   // Skip lines of gRPC's TLS layer. They repeat failures that are already reported as a failed
   // handshake or call.
   const bool is_redundant = file.ends_with("ssl_transport_security.cc");
-  if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
-  GrpcLogLine line = is_handshake ? parse_handshake_failure(text)
-                                  : GrpcLogLine{"gRPC says: " + std::string(text), ""};
-  CapturedGrpcLog& captured = captured_grpc_log();
-  const std::lock_guard lock(captured.mutex);
-  if (captured.lines.size() < CapturedGrpcLog::kMaxLines) captured.lines.insert(std::move(line));
+  if (!is_handshake_failure && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
+  GrpcLogLine line = is_handshake_failure ? parse_handshake_failure(text)
+                                          : GrpcLogLine{"gRPC says: " + std::string(text), ""};
+  CapturedGrpcLog& captured_log = captured_grpc_log();
+  const std::lock_guard lock(captured_log.mutex);
+  if (captured_log.lines.size() < CapturedGrpcLog::kMaxLines)
+    captured_log.lines.insert(std::move(line));
 }
 
 inline void start_grpc_log_capture(const PeerSecurity& security) {
@@ -309,10 +312,10 @@ inline void start_grpc_log_capture(const PeerSecurity&) {}
 #undef SESHAT_GRPC_HAS_LOG_FUNCTION
 
 inline std::vector<GrpcLogLine> take_grpc_log_lines() {
-  CapturedGrpcLog& captured = captured_grpc_log();
-  const std::lock_guard lock(captured.mutex);
-  std::vector<GrpcLogLine> lines(captured.lines.begin(), captured.lines.end());
-  captured.lines.clear();
+  CapturedGrpcLog& captured_log = captured_grpc_log();
+  const std::lock_guard lock(captured_log.mutex);
+  std::vector<GrpcLogLine> lines(captured_log.lines.begin(), captured_log.lines.end());
+  captured_log.lines.clear();
   return lines;
 }
 

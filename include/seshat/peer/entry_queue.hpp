@@ -52,18 +52,20 @@ class AppendEntriesQueue {
 
   // Queues a message, which must have entries. Merges it with the group's last queued message if
   // their entries are consecutive.
-  void push(QueuedAppend next) {
-    size_bytes_ += next.size_bytes;
-    const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
-    if (last == queue_.rend() || !can_merge(*last, next)) return queue_.push_back(std::move(next));
-    raft::AppendEntries merged =
-        std::exchange(last->append_entries_rpc(), std::move(next.append_entries_rpc()));
-    raft::AppendEntries& newest = last->append_entries_rpc();
-    std::ranges::move(newest.entries, std::back_inserter(merged.entries));
-    newest.entries = std::move(merged.entries);
-    newest.prev_log_index = merged.prev_log_index;
-    newest.prev_log_term = merged.prev_log_term;
-    last->size_bytes += next.size_bytes - kMessageOverheadBytes;
+  void push(QueuedAppend incoming) {
+    size_bytes_ += incoming.size_bytes;
+    const auto last_queued =
+        std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(incoming), group_of);
+    if (last_queued == queue_.rend() || !can_merge(*last_queued, incoming))
+      return queue_.push_back(std::move(incoming));
+    raft::AppendEntries older_append =
+        std::exchange(last_queued->append_entries_rpc(), std::move(incoming.append_entries_rpc()));
+    raft::AppendEntries& merged_append = last_queued->append_entries_rpc();
+    std::ranges::move(merged_append.entries, std::back_inserter(older_append.entries));
+    merged_append.entries = std::move(older_append.entries);
+    merged_append.prev_log_index = older_append.prev_log_index;
+    merged_append.prev_log_term = older_append.prev_log_term;
+    last_queued->size_bytes += incoming.size_bytes - kMessageOverheadBytes;
     size_bytes_ -= kMessageOverheadBytes;
   }
   [[nodiscard]] PeerMessage pop() {
@@ -77,42 +79,45 @@ class AppendEntriesQueue {
     if (empty() || front().size_bytes <= max_size_bytes ||
         queue_.front().append_entries_rpc().entries.size() == 1)
       return;
-    QueuedAppend rest = std::move(queue_.front());
+    QueuedAppend remaining_part = std::move(queue_.front());
     queue_.pop_front();
-    QueuedAppend first = split_off_first_entries(rest, max_size_bytes);
-    const auto later = std::ranges::find(queue_, group_of(rest), group_of);
-    queue_.insert(later, std::move(rest));
-    queue_.push_front(std::move(first));
+    QueuedAppend first_part = split_off_first_entries(remaining_part, max_size_bytes);
+    const auto next_of_group = std::ranges::find(queue_, group_of(remaining_part), group_of);
+    queue_.insert(next_of_group, std::move(remaining_part));
+    queue_.push_front(std::move(first_part));
     size_bytes_ += kMessageOverheadBytes;
   }
 
  private:
   [[nodiscard]] static GroupId group_of(const QueuedAppend& queued) { return queued.message.group; }
   // Returns whether two queued AppendEntries messages can be sent as one.
-  [[nodiscard]] static bool can_merge(QueuedAppend& last, QueuedAppend& next) {
-    const raft::Entry& end = last.append_entries_rpc().entries.back();
-    return last.message.message.term == next.message.message.term &&
-           !last.append_entries_rpc().asks_for_times &&
-           end.index == next.append_entries_rpc().prev_log_index &&
-           end.term == next.append_entries_rpc().prev_log_term;
+  [[nodiscard]] static bool can_merge(QueuedAppend& earlier, QueuedAppend& later) {
+    const raft::Entry& last_entry = earlier.append_entries_rpc().entries.back();
+    return earlier.message.message.term == later.message.message.term &&
+           !earlier.append_entries_rpc().asks_for_times &&
+           last_entry.index == later.append_entries_rpc().prev_log_index &&
+           last_entry.term == later.append_entries_rpc().prev_log_term;
   }
-  // Removes and returns the first entries of `rest`: as many as fit into `max_size_bytes`, but at
-  // least one. `rest` must be larger than `max_size_bytes`.
-  [[nodiscard]] static QueuedAppend split_off_first_entries(QueuedAppend& rest,
+  // Removes and returns the first entries of `remaining_part`: as many as fit into `max_size_bytes`, but at
+  // least one. `remaining_part` must be larger than `max_size_bytes`.
+  [[nodiscard]] static QueuedAppend split_off_first_entries(QueuedAppend& remaining_part,
                                                             std::size_t max_size_bytes) {
-    std::vector<raft::Entry> entries = std::exchange(rest.append_entries_rpc().entries, {});
-    QueuedAppend first{rest.message, kMessageOverheadBytes};
-    auto next = entries.begin();
+    std::vector<raft::Entry> entries =
+        std::exchange(remaining_part.append_entries_rpc().entries, {});
+    QueuedAppend first_part{remaining_part.message, kMessageOverheadBytes};
+    auto next_entry = entries.begin();
     do {
-      first.size_bytes += next->size_bytes();
-      first.append_entries_rpc().entries.push_back(std::move(*next++));
-    } while (first.size_bytes + next->size_bytes() <= max_size_bytes);
-    entries.erase(entries.begin(), next);
-    rest.append_entries_rpc().entries = std::move(entries);
-    rest.append_entries_rpc().prev_log_index = first.append_entries_rpc().entries.back().index;
-    rest.append_entries_rpc().prev_log_term = first.append_entries_rpc().entries.back().term;
-    rest.size_bytes -= first.size_bytes - kMessageOverheadBytes;
-    return first;
+      first_part.size_bytes += next_entry->size_bytes();
+      first_part.append_entries_rpc().entries.push_back(std::move(*next_entry++));
+    } while (first_part.size_bytes + next_entry->size_bytes() <= max_size_bytes);
+    entries.erase(entries.begin(), next_entry);
+    remaining_part.append_entries_rpc().entries = std::move(entries);
+    remaining_part.append_entries_rpc().prev_log_index =
+        first_part.append_entries_rpc().entries.back().index;
+    remaining_part.append_entries_rpc().prev_log_term =
+        first_part.append_entries_rpc().entries.back().term;
+    remaining_part.size_bytes -= first_part.size_bytes - kMessageOverheadBytes;
+    return first_part;
   }
 
   std::deque<QueuedAppend> queue_;

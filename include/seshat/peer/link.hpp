@@ -94,8 +94,8 @@ inline std::shared_ptr<const std::string> single_entry_payload(const raft::Messa
 // Reassembles the large values that arrive in pieces on one incoming stream.
 class FrameAssembler {
  public:
-  explicit FrameAssembler(std::size_t max_body_size_bytes)
-      : max_value_size_bytes_(max_body_size_bytes) {}
+  explicit FrameAssembler(std::size_t max_value_size_bytes)
+      : max_value_size_bytes_(max_value_size_bytes) {}
 
   // Processes a received frame. Returns an ordinary frame unchanged. While the pieces of a large
   // value arrive, returns nullopt. After the last piece, returns the frame that announced the
@@ -110,8 +110,9 @@ class FrameAssembler {
 
 inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
   if (frame.body_size_bytes != 0) {
-    const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
-    if (!fits || !try_attach_large_value(frame, {}))
+    const bool can_accept_value =
+        !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
+    if (!can_accept_value || !try_attach_large_value(frame, {}))
       return Error{"a frame with a body that it can't have"};
     partial_value_.reserve(frame.body_size_bytes);  // uses no physical memory until it is filled
     incomplete_frame_ = std::move(frame);
@@ -124,10 +125,10 @@ inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
   }
   partial_value_ += frame.piece;
   if (partial_value_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
-  std::optional<Frame> complete = std::exchange(incomplete_frame_, std::nullopt);
-  complete->body_size_bytes = 0;
-  static_cast<void>(try_attach_large_value(*complete, std::exchange(partial_value_, {})));
-  return complete;
+  std::optional<Frame> complete_frame = std::exchange(incomplete_frame_, std::nullopt);
+  complete_frame->body_size_bytes = 0;
+  static_cast<void>(try_attach_large_value(*complete_frame, std::exchange(partial_value_, {})));
+  return complete_frame;
 }
 
 }  // namespace seshat::peer_detail
@@ -176,12 +177,12 @@ struct PeerQueueLimits {
 
 // Statistics about the connection and the send queue to one peer.
 struct PeerStats {
-  bool is_up = false;                 // the stream from this node to the peer is up
-  std::size_t queued_messages = 0;    // Raft messages that are waiting now
-  std::size_t queued_size_bytes = 0;  // size of the waiting messages that have entries
+  bool is_up = false;                    // the stream from this node to the peer is up
+  std::size_t queued_message_count = 0;  // Raft messages that are waiting now
+  std::size_t queued_size_bytes = 0;     // size of the waiting messages that have entries
   // The counters below are totals since the link was created.
-  std::uint64_t dropped_messages = 0;
-  std::uint64_t dropped_pubsub_messages = 0;  // dropped because they did not fit into the queue
+  std::uint64_t dropped_message_count = 0;
+  std::uint64_t dropped_pubsub_count = 0;  // dropped because they did not fit into the queue
 };
 
 struct PeerOptions {
@@ -195,7 +196,7 @@ struct PeerOptions {
   // Whether the timer thread repeats the last Raft heartbeat while the event loop is busy. Without
   // the repeats, a very large request could stall the loop until the followers start an election. A
   // heartbeat is repeated for at most 5 s.
-  bool repeats_heartbeats = false;
+  bool should_repeat_heartbeats = false;
   PeerSecurity security = {};
   std::size_t max_connections = 192;  // limit of incoming connections (peer/port.hpp)
 };
@@ -219,8 +220,8 @@ class PeerEvents {
   // implementation may therefore process the frames here and send messages. This function may take
   // some milliseconds but must not block, because nothing is received during the call.
   virtual void on_batch_end() {}
-  // Called when `peer` has accepted this node's stream. `self` is the peer's description of itself.
-  virtual void on_peer_up(NodeId peer, Hello self) = 0;
+  // Called when `peer` has accepted this node's stream. `peer_hello` is the peer's description of itself.
+  virtual void on_peer_up(NodeId peer, Hello peer_hello) = 0;
   // Called each time `peer` refuses this node's stream. `refusal` says why, and which node
   // answered. The peer is dialed again every second.
   virtual void on_peer_refused(NodeId peer, HelloReply refusal) = 0;
@@ -275,7 +276,7 @@ class PeerLink {
   PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
   PushResult push(ForwardedMessage forwarded) {
-    if (non_raft_queues_[0].items.size() >= limits_.max_forwarded_messages)
+    if (non_raft_queues_[0].messages.size() >= limits_.max_forwarded_messages)
       return PushResult::kDropped;
     return std::visit(
         [this](auto& item) {
@@ -284,20 +285,20 @@ class PeerLink {
         forwarded);
   }
   PushResult push(EncodedMessage message) {
-    const std::size_t lane = queue_index_of(message.kind);
-    return push(non_raft_queues_.at(lane), limits_.max_queue_bytes_by_kind.at(lane - 1),
-                std::move(message));
+    const std::size_t queue_index = queue_index_of(message.kind);
+    return push(non_raft_queues_.at(queue_index),
+                limits_.max_queue_bytes_by_kind.at(queue_index - 1), std::move(message));
   }
   [[nodiscard]] std::size_t queued_bytes(EncodedMessageKind kind) const {
     return non_raft_queues_.at(queue_index_of(kind)).size_bytes;
   }
   // Queues a published message. It is lost if the peer is down or too slow.
   PushResult push(Published published) {
-    const bool is_full = non_raft_queues_.back().items.size() >= limits_.max_pubsub_messages;
-    const PushResult pushed = push(
+    const bool is_full = non_raft_queues_.back().messages.size() >= limits_.max_pubsub_messages;
+    const PushResult push_result = push(
         non_raft_queues_.back(), is_full ? 0 : limits_.max_pubsub_size_bytes, std::move(published));
-    if (stats_.is_up && pushed != PushResult::kQueued) ++stats_.dropped_pubsub_messages;
-    return pushed;
+    if (stats_.is_up && push_result != PushResult::kQueued) ++stats_.dropped_pubsub_count;
+    return push_result;
   }
   // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
   // node's status if one is due. Sets `size_bytes` to an estimate of the frame's size.
@@ -316,7 +317,7 @@ class PeerLink {
   void stop_repeating_heartbeat(GroupId group) {
     last_heartbeats_.erase(group);
     std::erase_if(urgent_duplicates_,
-                  [group](const PeerMessage& each) { return each.group == group; });
+                  [group](const PeerMessage& duplicate) { return duplicate.group == group; });
   }
 
   // ---- flow control, and duplicates for the heartbeat connection
@@ -390,7 +391,7 @@ class PeerLink {
   // between hold one EncodedMessageKind each.
   struct SendQueue {
     // The queued messages, each with its size in bytes.
-    std::deque<std::pair<NonRaftMessage, std::size_t>> items;
+    std::deque<std::pair<NonRaftMessage, std::size_t>> messages;
     std::size_t size_bytes = 0;
   };
   // The number of send queues (lanes) for messages other than Raft's.
@@ -440,24 +441,25 @@ class PeerLink {
     if (auto* published = std::get_if<Published>(&item)) return published->body;
     return std::get<EncodedMessage>(item).bytes;
   }
-  PushResult push(SendQueue& lane, std::size_t max_size_bytes, NonRaftMessage item);
-  // Moves the first message of the queue `lane` into `frame`.
-  static void move_first_to_frame(SendQueue& lane, Frame& frame);
-  // Returns whether the next message in the queue `lane` is so large that it must be sent in
-  // pieces. `lane` may be kEntryQueueIndex.
-  [[nodiscard]] bool is_next_message_large(std::size_t lane) const {
-    if (lane == kEntryQueueIndex)
+  PushResult push(SendQueue& queue, std::size_t max_size_bytes, NonRaftMessage item);
+  // Moves the first message of the queue `queue` into `frame`.
+  static void move_first_to_frame(SendQueue& queue, Frame& frame);
+  // Returns whether the next message in the queue `queue_index` is so large that it must be sent in
+  // pieces. `queue_index` may be kEntryQueueIndex.
+  [[nodiscard]] bool is_next_message_large(std::size_t queue_index) const {
+    if (queue_index == kEntryQueueIndex)
       return !entry_queue_.empty() && needs_splitting(entry_queue_.front());
-    return !non_raft_queues_[lane].items.empty() &&
-           non_raft_queues_[lane].items.front().second > frame_bytes_per_queue();
+    return !non_raft_queues_[queue_index].messages.empty() &&
+           non_raft_queues_[queue_index].messages.front().second > frame_bytes_per_queue();
   }
-  // Returns whether the next message in the queue `lane` can be sent now in one frame. Returns
+  // Returns whether the next message in the queue `queue_index` can be sent now in one frame. Returns
   // false while a large value from the same queue is being sent.
-  [[nodiscard]] bool can_send_next_message_whole(std::size_t lane) const {
-    const bool is_empty =
-        lane == kEntryQueueIndex ? entry_queue_.empty() : non_raft_queues_[lane].items.empty();
-    return !is_empty && !(large_value_ && large_value_queue_index_ == lane) &&
-           !is_next_message_large(lane);
+  [[nodiscard]] bool can_send_next_message_whole(std::size_t queue_index) const {
+    const bool is_empty = queue_index == kEntryQueueIndex
+                              ? entry_queue_.empty()
+                              : non_raft_queues_[queue_index].messages.empty();
+    return !is_empty && !(large_value_ && large_value_queue_index_ == queue_index) &&
+           !is_next_message_large(queue_index);
   }
   // Returns whether `message` could overtake log entries that are not fully sent yet.
   [[nodiscard]] bool would_overtake_entries(const PeerMessage& message) const {
@@ -473,7 +475,7 @@ class PeerLink {
     return heartbeat;
   }
   void update_queue_stats() {
-    stats_.queued_messages = urgent_messages_.size() + entry_queue_.size();
+    stats_.queued_message_count = urgent_messages_.size() + entry_queue_.size();
     stats_.queued_size_bytes = entry_queue_.size_bytes();
   }
   // Keeps a copy of `message` for the heartbeat connection if the main stream is busy.
@@ -493,7 +495,8 @@ class PeerLink {
   [[nodiscard]] Frame take_large_value_header();
   // Builds a frame from queued messages that need no splitting, and adds their size to
   // `size_bytes`.
-  [[nodiscard]] Frame take_small_messages_frame(std::size_t& size_bytes, bool is_only_urgent);
+  [[nodiscard]] Frame take_small_messages_frame(std::size_t& size_bytes,
+                                                bool should_take_only_urgent);
   void move_urgent_messages_to_frame(Frame& frame, std::size_t& size_bytes);
   // Moves queued AppendEntries into `frame`, up to frame_bytes_per_queue(), and returns their size.
   [[nodiscard]] std::size_t move_entries_to_frame(Frame& frame) {
@@ -506,24 +509,25 @@ class PeerLink {
     }
     return size_bytes;
   }
-  // Moves messages of `lane` into `frame`, up to frame_bytes_per_queue(), and returns their size.
-  [[nodiscard]] std::size_t move_queued_messages_to_frame(std::size_t lane, Frame& frame) {
+  // Moves messages of `queue_index` into `frame`, up to frame_bytes_per_queue(), and returns their size.
+  [[nodiscard]] std::size_t move_queued_messages_to_frame(std::size_t queue_index, Frame& frame) {
     std::size_t size_bytes = 0;
-    for (; can_send_next_message_whole(lane); move_first_to_frame(non_raft_queues_[lane], frame)) {
-      const std::size_t next_bytes = non_raft_queues_[lane].items.front().second;
+    for (; can_send_next_message_whole(queue_index);
+         move_first_to_frame(non_raft_queues_[queue_index], frame)) {
+      const std::size_t next_message_bytes = non_raft_queues_[queue_index].messages.front().second;
       if (size_bytes != 0 &&
-          kFrameOverheadBytes + size_bytes + next_bytes > frame_bytes_per_queue())
+          kFrameOverheadBytes + size_bytes + next_message_bytes > frame_bytes_per_queue())
         break;
-      size_bytes += next_bytes;
+      size_bytes += next_message_bytes;
     }
     return size_bytes;
   }
 
   // Returns the delay before the next dial: exponential backoff, minus a jitter of up to a fifth.
   [[nodiscard]] std::uint64_t next_dial_delay_ms() {
-    const std::uint64_t doubled_ms = kMinDialDelayMs
+    const std::uint64_t backoff_ms = kMinDialDelayMs
                                      << std::min<std::uint32_t>(failed_dial_count_, 10);
-    const std::uint64_t delay_ms = std::min(kMaxDialDelayMs, doubled_ms);
+    const std::uint64_t delay_ms = std::min(kMaxDialDelayMs, backoff_ms);
     return delay_ms - delay_ms * (random_() % 200) / 1000;
   }
 
@@ -553,7 +557,7 @@ class PeerLink {
 
   std::optional<peer_detail::SendWindow> send_window_;
   bool is_carrying_bulk_data_ = false;
-  bool sent_bulk_data_this_tick_ = false;
+  bool has_sent_bulk_data_this_tick_ = false;
   std::uint64_t last_bulk_data_at_ms_ = 0;
   // Copies of the latest urgent messages (heartbeats, votes and replies), which wait to be sent on
   // the heartbeat connection.
@@ -584,21 +588,23 @@ class PeerLink {
 inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const std::size_t size_bytes = peer_detail::message_size_bytes(message.message);
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
-  const bool urgent = append == nullptr || append->entries.empty();
-  const bool too_large = is_too_large_for_peer(size_bytes);
-  const bool full = urgent ? urgent_messages_.size() >= limits_.max_raft_messages
-                           : entry_queue_.size() >= limits_.max_raft_messages ||
-                                 stats_.queued_size_bytes >= limits_.max_queued_entry_bytes;
-  if (!stats_.is_up || too_large || full) {
-    ++stats_.dropped_messages;
-    return too_large ? PushResult::kTooLarge : PushResult::kDropped;
+  const bool is_urgent = append == nullptr || append->entries.empty();
+  const bool is_too_large = is_too_large_for_peer(size_bytes);
+  const bool is_queue_full = is_urgent
+                                 ? urgent_messages_.size() >= limits_.max_raft_messages
+                                 : entry_queue_.size() >= limits_.max_raft_messages ||
+                                       stats_.queued_size_bytes >= limits_.max_queued_entry_bytes;
+  if (!stats_.is_up || is_too_large || is_queue_full) {
+    ++stats_.dropped_message_count;
+    return is_too_large ? PushResult::kTooLarge : PushResult::kDropped;
   }
-  if (append != nullptr && urgent) {
-    RepeatableHeartbeat& last =
+  if (append != nullptr && is_urgent) {
+    RepeatableHeartbeat& last_heartbeat =
         last_heartbeats_[message.group] = {without_consistency_check(message)};
-    duplicate_urgent_message(last.message);
-    urgent_messages_.push_back(would_overtake_entries(message) ? last.message : std::move(message));
-  } else if (urgent) {
+    duplicate_urgent_message(last_heartbeat.message);
+    urgent_messages_.push_back(would_overtake_entries(message) ? last_heartbeat.message
+                                                               : std::move(message));
+  } else if (is_urgent) {
     duplicate_urgent_message(message);
     urgent_messages_.push_back(std::move(message));
   } else {
@@ -612,8 +618,8 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   if (!stats_.is_up) return;
   for (auto& [group, heartbeat] : last_heartbeats_) {
     if (!heartbeat.first_seen_at_ms) heartbeat.first_seen_at_ms = heartbeat.sent_at_ms = now_ms;
-    const bool overdue = now_ms - heartbeat.sent_at_ms >= kHeartbeatOverdueMs;
-    if (!overdue || now_ms - *heartbeat.first_seen_at_ms > kMaxHeartbeatRepeatMs) continue;
+    const bool is_overdue = now_ms - heartbeat.sent_at_ms >= kHeartbeatOverdueMs;
+    if (!is_overdue || now_ms - *heartbeat.first_seen_at_ms > kMaxHeartbeatRepeatMs) continue;
     heartbeat.sent_at_ms = now_ms;
     urgent_messages_.push_back(heartbeat.message);
     duplicate_urgent_message(heartbeat.message);
@@ -621,15 +627,15 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   update_queue_stats();
 }
 
-inline PeerLink::PushResult PeerLink::push(SendQueue& lane, std::size_t max_size_bytes,
+inline PeerLink::PushResult PeerLink::push(SendQueue& queue, std::size_t max_size_bytes,
                                            NonRaftMessage item) {
   const auto* reply = std::get_if<ForwardedReply>(&item);
   const std::size_t size_bytes =
       payload_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
   if (is_too_large_for_peer(size_bytes)) return PushResult::kTooLarge;
-  if (!stats_.is_up || lane.size_bytes >= max_size_bytes) return PushResult::kDropped;
-  lane.items.emplace_back(std::move(item), size_bytes);
-  lane.size_bytes += size_bytes;
+  if (!stats_.is_up || queue.size_bytes >= max_size_bytes) return PushResult::kDropped;
+  queue.messages.emplace_back(std::move(item), size_bytes);
+  queue.size_bytes += size_bytes;
   return PushResult::kQueued;
 }
 
@@ -643,22 +649,23 @@ inline bool PeerLink::needs_splitting(const QueuedAppend& queued) const {
 inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
   size_bytes = kFrameOverheadBytes;
   if (!stats_.is_up) return std::nullopt;
-  const bool has_room = !send_window_ || !send_window_->is_full();
-  if (has_room) entry_queue_.split_front_to_fit(frame_bytes_per_queue());
+  const bool has_window_room = !send_window_ || !send_window_->is_full();
+  if (has_window_room) entry_queue_.split_front_to_fit(frame_bytes_per_queue());
   // Find out whether large values and small messages are ready to be sent.
-  bool has_large_value = has_room && large_value_ != nullptr;
+  bool has_large_value = has_window_room && large_value_ != nullptr;
   bool has_small_messages = false;
-  for (std::size_t lane = 0; has_room && lane <= kEntryQueueIndex; ++lane) {
-    has_large_value = has_large_value || is_next_message_large(lane);
-    has_small_messages = has_small_messages || can_send_next_message_whole(lane);
+  for (std::size_t queue_index = 0; has_window_room && queue_index <= kEntryQueueIndex;
+       ++queue_index) {
+    has_large_value = has_large_value || is_next_message_large(queue_index);
+    has_small_messages = has_small_messages || can_send_next_message_whole(queue_index);
   }
   if (send_window_ && (has_large_value || has_small_messages))
-    is_carrying_bulk_data_ = sent_bulk_data_this_tick_ = true;
+    is_carrying_bulk_data_ = has_sent_bulk_data_this_tick_ = true;
   has_small_messages = has_small_messages || !urgent_messages_.empty() || is_status_due_;
   if (!has_large_value && !has_small_messages) return std::nullopt;
   are_small_messages_next_ = has_small_messages && (!has_large_value || are_small_messages_next_);
   std::optional<Frame> frame = std::exchange(are_small_messages_next_, !are_small_messages_next_)
-                                   ? take_small_messages_frame(size_bytes, !has_room)
+                                   ? take_small_messages_frame(size_bytes, !has_window_room)
                                    : take_large_value_frame(size_bytes);
   if (send_window_)
     frame->sent_bytes = send_window_->on_bytes_sent(size_bytes, frame_bytes_per_queue() / 2);
@@ -666,7 +673,8 @@ inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
   return frame;
 }
 
-inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes, bool is_only_urgent) {
+inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes,
+                                                 bool should_take_only_urgent) {
   Frame frame;
   move_urgent_messages_to_frame(frame, size_bytes);
   if (std::exchange(is_status_due_, false)) {
@@ -674,9 +682,9 @@ inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes, bool i
     if (send_window_) frame.status_number = status_number_;
     frame.heard = std::exchange(must_confirm_receipt_, false);
   }
-  if (is_only_urgent) return frame;
-  for (std::size_t lane = 0; lane < kNonRaftQueueCount; ++lane)
-    size_bytes += move_queued_messages_to_frame(lane, frame);
+  if (should_take_only_urgent) return frame;
+  for (std::size_t queue_index = 0; queue_index < kNonRaftQueueCount; ++queue_index)
+    size_bytes += move_queued_messages_to_frame(queue_index, frame);
   size_bytes += move_entries_to_frame(frame);
   return frame;
 }
@@ -690,10 +698,10 @@ inline Frame PeerLink::take_large_value_header() {
     large_value_queue_index_ = (large_value_queue_index_ + 1) % (kNonRaftQueueCount + 1);
   } while (!is_next_message_large(large_value_queue_index_));
   if (large_value_queue_index_ != kEntryQueueIndex) {
-    SendQueue& lane = non_raft_queues_[large_value_queue_index_];
+    SendQueue& queue = non_raft_queues_[large_value_queue_index_];
     large_value_ = std::make_shared<const std::string>(
-        std::exchange(payload_of(lane.items.front().first), {}));
-    move_first_to_frame(lane, frame);
+        std::exchange(payload_of(queue.messages.front().first), {}));
+    move_first_to_frame(queue, frame);
   } else {
     frame.messages.push_back(entry_queue_.pop());
     auto& append = std::get<raft::AppendEntries>(frame.messages.front().message.body);
@@ -713,16 +721,17 @@ inline void PeerLink::move_urgent_messages_to_frame(Frame& frame, std::size_t& s
   urgent_messages_.clear();
 }
 
-inline void PeerLink::move_first_to_frame(SendQueue& lane, Frame& frame) {
-  auto& [item, size_bytes] = lane.items.front();
-  if (auto* each = std::get_if<ForwardedRequest>(&item))
-    frame.forwarded.push_back(std::move(*each));
-  if (auto* each = std::get_if<ForwardedReply>(&item))
-    frame.forwarded_replies.push_back(std::move(*each));
-  if (auto* each = std::get_if<EncodedMessage>(&item)) frame.encoded.push_back(std::move(*each));
-  if (auto* each = std::get_if<Published>(&item)) frame.published.push_back(std::move(*each));
-  lane.size_bytes -= size_bytes;
-  lane.items.pop_front();
+inline void PeerLink::move_first_to_frame(SendQueue& queue, Frame& frame) {
+  auto& [item, size_bytes] = queue.messages.front();
+  if (auto* message = std::get_if<ForwardedRequest>(&item))
+    frame.forwarded.push_back(std::move(*message));
+  if (auto* message = std::get_if<ForwardedReply>(&item))
+    frame.forwarded_replies.push_back(std::move(*message));
+  if (auto* message = std::get_if<EncodedMessage>(&item))
+    frame.encoded.push_back(std::move(*message));
+  if (auto* message = std::get_if<Published>(&item)) frame.published.push_back(std::move(*message));
+  queue.size_bytes -= size_bytes;
+  queue.messages.pop_front();
 }
 
 // ---- Duplicates ---------------------------------------------------------------------------------
@@ -730,7 +739,7 @@ inline void PeerLink::move_first_to_frame(SendQueue& lane, Frame& frame) {
 inline void PeerLink::tick(std::uint64_t now_ms) {
   if (!send_window_) return;
   send_window_->tick(now_ms);
-  if (std::exchange(sent_bulk_data_this_tick_, false) || send_window_->is_awaiting_ack())
+  if (std::exchange(has_sent_bulk_data_this_tick_, false) || send_window_->is_awaiting_ack())
     last_bulk_data_at_ms_ = now_ms;
   if (now_ms < last_bulk_data_at_ms_ + kBulkDataCooldownMs) return;
   is_carrying_bulk_data_ = false;
@@ -743,11 +752,13 @@ inline void PeerLink::tick(std::uint64_t now_ms) {
 inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
   if (!is_carrying_bulk_data_ || (reply != nullptr && !reply->success)) return;
-  const auto older = std::ranges::find_if(urgent_duplicates_, [&](const PeerMessage& each) {
-    return each.group == message.group && each.message.body.index() == message.message.body.index();
-  });
-  if (older == urgent_duplicates_.end()) return urgent_duplicates_.push_back(message);
-  *older = message;
+  const auto older_duplicate =
+      std::ranges::find_if(urgent_duplicates_, [&](const PeerMessage& duplicate) {
+        return duplicate.group == message.group &&
+               duplicate.message.body.index() == message.message.body.index();
+      });
+  if (older_duplicate == urgent_duplicates_.end()) return urgent_duplicates_.push_back(message);
+  *older_duplicate = message;
 }
 
 inline std::optional<Frame> PeerLink::take_urgent_duplicates(std::uint64_t now_ms) {
@@ -774,8 +785,8 @@ inline void PeerLink::on_connected(std::uint64_t now_ms, std::uint32_t protocol_
 
 inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
   stats_.is_up = false;
-  stats_.dropped_messages += urgent_messages_.size() + entry_queue_.size();
-  stats_.queued_messages = stats_.queued_size_bytes = 0;
+  stats_.dropped_message_count += urgent_messages_.size() + entry_queue_.size();
+  stats_.queued_message_count = stats_.queued_size_bytes = 0;
   urgent_messages_.clear();
   last_heartbeats_.clear();
   entry_queue_ = {};

@@ -62,13 +62,13 @@ class IncomingPeerStream final : public IncomingStream,
   [[nodiscard]] std::string source_ip() const { return parse_grpc_address(remote_addr_).host; }
   // Delivers copies of urgent Raft messages, which the peer has sent on its separate heartbeat
   // connection. Returns false if this stream has ended.
-  [[nodiscard]] bool receive_urgent_duplicates(Frame copies) {
+  [[nodiscard]] bool receive_urgent_duplicates(Frame duplicates) {
     {
       const std::lock_guard lock(mutex_);
       if (handshake_state_ != HandshakeState::kAccepted || is_end_requested_) return false;
       last_heartbeat_frame_at_ms_ = core_->now_ms();
     }
-    deliver_frame(std::move(copies));
+    deliver_frame(std::move(duplicates));
     return true;
   }
   // Returns whether the stream was accepted and is not ending.
@@ -100,7 +100,7 @@ class IncomingPeerStream final : public IncomingStream,
   void on_done() override;
   // Handles a received frame. Returns an error text if the frame violates the protocol, and nullopt
   // otherwise.
-  [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& in);
+  [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& buffer);
   // Handles the first frame, which must be a handshake. Returns an error text for any other frame.
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
   // Passes `frame` to PeerEvents::on_frame(). First removes misaddressed messages and any stale
@@ -111,25 +111,26 @@ class IncomingPeerStream final : public IncomingStream,
   void acknowledge_bytes(std::uint64_t sent_bytes);
   // Records in the peer's PeerLink that a frame has arrived.
   void record_frame_receipt() {
-    if (const std::uint64_t version = core_->peers_version; version != cached_peer_map_version_) {
-      outgoing_link_state_ = core_->find_peer(peer_id_);
-      cached_peer_map_version_ = version;
+    if (const std::uint64_t version = core_->peers_version; version != cached_peers_version_) {
+      outgoing_peer_ = core_->find_peer(peer_id_);
+      cached_peers_version_ = version;
     }
-    if (!outgoing_link_state_) return;
-    const std::lock_guard lock(outgoing_link_state_->mutex);
-    outgoing_link_state_->link.on_frame_received();
+    if (!outgoing_peer_) return;
+    const std::lock_guard lock(outgoing_peer_->mutex);
+    outgoing_peer_->link.on_frame_received();
   }
   // Returns whether this node's outgoing stream has recently told the peer that the peer's frames
   // arrive (Frame::heard). If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool has_recently_confirmed_receipt() {
-    NodeId from;
+    NodeId peer_id;
     {
       const std::lock_guard lock(mutex_);
-      from = peer_id_;
+      peer_id = peer_id_;
     }
-    const std::shared_ptr<Peer> peer = core_->find_peer(from);
-    const std::shared_ptr<OutgoingPeerStream> outgoing = peer ? peer->current_stream() : nullptr;
-    return outgoing && outgoing->has_recently_confirmed_receipt();
+    const std::shared_ptr<Peer> peer = core_->find_peer(peer_id);
+    const std::shared_ptr<OutgoingPeerStream> outgoing_stream =
+        peer ? peer->current_stream() : nullptr;
+    return outgoing_stream && outgoing_stream->has_recently_confirmed_receipt();
   }
   // Sends the handshake reply, which accepts or refuses the stream.
   void send_hello_reply(HelloReply reply);
@@ -144,8 +145,8 @@ class IncomingPeerStream final : public IncomingStream,
   FrameAssembler frame_assembler_;  // reassembles large values; used only by gRPC's read callbacks
   // The state of the outgoing link to the same peer; null if this node does not dial that peer. The
   // pointer is refreshed when the set of peers changes. Used only by gRPC's read callbacks.
-  std::shared_ptr<Peer> outgoing_link_state_;
-  std::uint64_t cached_peer_map_version_ = 0;
+  std::shared_ptr<Peer> outgoing_peer_;
+  std::uint64_t cached_peers_version_ = 0;
   // The sequence number of the peer's newest status report; older reports are dropped. Used only by
   // gRPC's read callbacks.
   std::uint64_t newest_status_number_ = 0;
@@ -163,23 +164,23 @@ class IncomingPeerStream final : public IncomingStream,
 };
 
 inline void IncomingPeerStream::tick() {
-  const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
-  const bool is_confirmed = has_recently_confirmed_receipt();
+  const std::uint64_t liveness_timeout_ms = core_->options.liveness_timeout_ms;
+  const bool is_receipt_confirmed = has_recently_confirmed_receipt();
   const char* failure_reason = nullptr;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
-    const bool accepted = handshake_state_ == HandshakeState::kAccepted;
-    if (!accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
+    const bool is_accepted = handshake_state_ == HandshakeState::kAccepted;
+    if (!is_accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
       failure_reason = "its handshake took too long";
-    } else if (accepted && now_ms - last_received_at_ms_ > core_->stream_stall_timeout_ms()) {
+    } else if (is_accepted && now_ms - last_received_at_ms_ > core_->stream_stall_timeout_ms()) {
       failure_reason = "its heartbeats arrive, but its data does not";
-    } else if (accepted &&
-               now_ms - std::max(last_received_at_ms_, last_heartbeat_frame_at_ms_) > liveness_ms) {
+    } else if (is_accepted && now_ms - std::max(last_received_at_ms_, last_heartbeat_frame_at_ms_) >
+                                  liveness_timeout_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
-    } else if (is_writing_ && now_ms - last_write_at_ms_ > liveness_ms) {
+    } else if (is_writing_ && now_ms - last_write_at_ms_ > liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
-    } else if (!accepted || is_end_requested_ || is_writing_ || is_confirmed ||
+    } else if (!is_accepted || is_end_requested_ || is_writing_ || is_receipt_confirmed ||
                now_ms - last_write_at_ms_ < core_->keepalive_interval_ms) {
       return;
     } else {
@@ -217,7 +218,8 @@ inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
   send_frame(frame);
 }
 
-inline std::optional<std::string> IncomingPeerStream::receive_frame(const grpc::ByteBuffer& in) {
+inline std::optional<std::string> IncomingPeerStream::receive_frame(
+    const grpc::ByteBuffer& buffer) {
   HandshakeState state{};
   {
     const std::lock_guard lock(mutex_);
@@ -228,22 +230,23 @@ inline std::optional<std::string> IncomingPeerStream::receive_frame(const grpc::
   }
   if (state == HandshakeState::kAwaitingApproval || state == HandshakeState::kRefused)
     return "a frame before it was accepted";
-  if (state == HandshakeState::kAwaitingHello && in.Length() > kMaxHelloSizeBytes)
+  if (state == HandshakeState::kAwaitingHello && buffer.Length() > kMaxHelloSizeBytes)
     return "a frame before Hello";
-  Result<Frame> frame = frame_from_buffer(in);
+  Result<Frame> frame = frame_from_buffer(buffer);
   if (!frame) return frame.error().text;
   if (state == HandshakeState::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
   record_frame_receipt();
-  if (frame->heard && outgoing_link_state_) {
-    if (const std::shared_ptr<OutgoingPeerStream> outgoing = outgoing_link_state_->current_stream())
-      outgoing->on_peer_confirmed_receipt();
+  if (frame->heard && outgoing_peer_) {
+    if (const std::shared_ptr<OutgoingPeerStream> outgoing_stream =
+            outgoing_peer_->current_stream())
+      outgoing_stream->on_peer_confirmed_receipt();
   }
   if (frame->sent_bytes != 0) acknowledge_bytes(frame->sent_bytes);
-  Result<std::optional<Frame>> complete = frame_assembler_.add_frame(std::move(*frame));
-  if (!complete) return complete.error().text;
+  Result<std::optional<Frame>> complete_frame = frame_assembler_.add_frame(std::move(*frame));
+  if (!complete_frame) return complete_frame.error().text;
   // A frame with a large value is delivered only when the value's last piece has arrived.
-  if (*complete) deliver_frame(**std::move(complete));
+  if (*complete_frame) deliver_frame(**std::move(complete_frame));
   return std::nullopt;
 }
 
@@ -258,9 +261,9 @@ inline void IncomingPeerStream::deliver_frame(Frame frame) {
 }
 
 inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame) {
-  const bool only_hello = frame.hello && !frame.hello_reply && frame.messages.empty() &&
-                          frame.forwarded.empty() && frame.forwarded_replies.empty();
-  if (!only_hello) return "a frame before Hello";
+  const bool has_only_hello = frame.hello && !frame.hello_reply && frame.messages.empty() &&
+                              frame.forwarded.empty() && frame.forwarded_replies.empty();
+  if (!has_only_hello) return "a frame before Hello";
   {
     const std::lock_guard lock(mutex_);
     handshake_state_ = HandshakeState::kAwaitingApproval;
@@ -274,8 +277,8 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
     return std::nullopt;
   }
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
-    events.on_hello(std::move(*frame.hello), [weak = weak_from_this()](HelloReply reply) {
-      if (const auto self = weak.lock()) self->send_hello_reply(std::move(reply));
+    events.on_hello(std::move(*frame.hello), [weak_self = weak_from_this()](HelloReply reply) {
+      if (const auto self = weak_self.lock()) self->send_hello_reply(std::move(reply));
     });
   });
   return std::nullopt;
@@ -302,15 +305,15 @@ inline void IncomingPeerStream::send_hello_reply(HelloReply reply) {
 // the peer at once, because the peer is evidently up. Two processes that run on copies of one data
 // directory count as the same peer, so they keep replacing each other's streams.
 inline void IncomingPeerStream::register_accepted_stream() {
-  std::shared_ptr<IncomingPeerStream> older;
+  std::shared_ptr<IncomingPeerStream> previous_stream;
   {
     const std::lock_guard lock(core_->mutex);
-    IncomingPeerStream*& current = core_->accepted_streams[peer_id_];
-    if (current != nullptr) older = current->shared_from_this();
-    current = this;
+    IncomingPeerStream*& current_stream = core_->accepted_streams[peer_id_];
+    if (current_stream != nullptr) previous_stream = current_stream->shared_from_this();
+    current_stream = this;
   }
-  if (older) {
-    older->end(
+  if (previous_stream) {
+    previous_stream->end(
         "this node has opened a newer connection. If that repeats, another process uses a copy of "
         "its data directory: stop one of them",
         grpc::StatusCode::ABORTED);
@@ -325,14 +328,14 @@ inline void IncomingPeerStream::register_accepted_stream() {
 }
 
 inline void IncomingPeerStream::on_done() {
-  bool was_up = false;
+  bool was_current_stream = false;
   {
     const std::lock_guard lock(core_->mutex);
     const auto found = core_->accepted_streams.find(peer_id_);
-    was_up = found != core_->accepted_streams.end() && found->second == this;
-    if (was_up) core_->accepted_streams.erase(found);
+    was_current_stream = found != core_->accepted_streams.end() && found->second == this;
+    if (was_current_stream) core_->accepted_streams.erase(found);
   }
-  if (was_up) {
+  if (was_current_stream) {
     core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
       log.debug("a stream from a peer ended", {{"peer", peer_id_}, {"reason", end_reason_}});
       events.on_peer_down(peer_id_, end_reason_);
@@ -377,7 +380,7 @@ class IncomingHeartbeatStream final : public IncomingStream {
     release_hold();
   }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
-  void on_done() override { core_->unregister_stream(core_->heartbeat_streams, this); }
+  void on_done() override { core_->unregister_stream(core_->incoming_heartbeat_streams, this); }
 
   // The id of the peer stream to which this heartbeat connection belongs; 0 until the first frame.
   std::atomic<std::uint64_t> stream_token_ = 0;
@@ -388,10 +391,10 @@ class IncomingHeartbeatStream final : public IncomingStream {
 // An incoming call that is rejected immediately.
 class RejectedCall final : public ServerStreamReactor {
  public:
-  RejectedCall(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> server_call,
-               const grpc::Status& why)
-      : ServerStreamReactor(std::move(callbacks), std::move(server_call)) {
-    finish(why);
+  RejectedCall(std::shared_ptr<CallbackQueue> callback_queue,
+               std::unique_ptr<ServerCall> server_call, const grpc::Status& status)
+      : ServerStreamReactor(std::move(callback_queue), std::move(server_call)) {
+    finish(status);
   }
 
  private:
@@ -441,8 +444,8 @@ class GrpcListener final {
   void start_or_reject_stream(std::unique_ptr<ServerCall> server_call,
                               std::map<Stream*, std::shared_ptr<Stream>>& streams,
                               StreamLimit limit);
-  void reject_call(std::unique_ptr<ServerCall> server_call, const grpc::Status& why) {
-    new RejectedCall(core_->callback_queue, std::move(server_call), why);  // deletes itself
+  void reject_call(std::unique_ptr<ServerCall> server_call, const grpc::Status& status) {
+    new RejectedCall(core_->callback_queue, std::move(server_call), status);  // deletes itself
   }
   [[nodiscard]] std::size_t accepted_stream_count() const {
     const std::lock_guard lock(core_->mutex);
@@ -473,8 +476,8 @@ inline void initialize_grpc() {
 }
 
 inline Result<void> GrpcListener::start() {
-  if (Result<void> listens = peer_port_.listen(core_->options.listen_addr); !listens)
-    return listens;
+  if (Result<void> listen_result = peer_port_.listen(core_->options.listen_addr); !listen_result)
+    return listen_result;
   initialize_grpc();
   start_grpc_log_capture(core_->options.security);
   build_server();
@@ -511,16 +514,17 @@ inline void GrpcListener::build_server() {
 }
 
 inline void GrpcListener::start_accepting_connections() {
-  const auto on_accepted = [this](int listener, int connection) {
+  const auto on_accepted = [this](int listener_fd, int connection_fd) {
     grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
-    parameters.listener_fd = listener;
-    parameters.fd = connection;
+    parameters.listener_fd = listener_fd;
+    parameters.fd = connection_fd;
     acceptor_->HandleNewConnection(&parameters);
   };
-  const auto report = [this](std::string_view what, const std::string& from) {
-    core_->log_repeated_fault(what, from);
+  const auto report_problem = [this](std::string_view problem, const std::string& remote_addr) {
+    core_->log_repeated_fault(problem, remote_addr);
   };
-  peer_port_.start({core_->options.max_connections, kGrpcKeepaliveTimeoutMs, on_accepted, report});
+  peer_port_.start(
+      {core_->options.max_connections, kGrpcKeepaliveTimeoutMs, on_accepted, report_problem});
 }
 
 inline void GrpcListener::stop() {
@@ -538,9 +542,10 @@ inline void GrpcListener::dispatch_call(bool ok) {
   core_->callback_queue->register_call();
   accept_next_call();
   const grpc::GenericServerContext& context = server_call->context;
-  if (const auto why = authentication_error(context.client_metadata(), *core_->security.get())) {
-    core_->log_repeated_fault("refused a node: " + *why, context.peer());
-    return reject_call(std::move(server_call), {grpc::StatusCode::UNAUTHENTICATED, *why});
+  if (const auto auth_error =
+          authentication_error(context.client_metadata(), *core_->security.get())) {
+    core_->log_repeated_fault("refused a node: " + *auth_error, context.peer());
+    return reject_call(std::move(server_call), {grpc::StatusCode::UNAUTHENTICATED, *auth_error});
   }
   peer_port_.mark_authenticated(context.peer());
   if (context.method() == kStreamMethod) {
@@ -549,7 +554,7 @@ inline void GrpcListener::dispatch_call(bool ok) {
         {accepted_stream_count() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
   } else if (context.method() == kHeartbeatsMethod) {
     start_or_reject_stream(
-        std::move(server_call), core_->heartbeat_streams,
+        std::move(server_call), core_->incoming_heartbeat_streams,
         {accepted_stream_count() + kMaxPendingHandshakes, "too many connections for heartbeats"});
   } else if (context.method() == kCallMethod) {
     start_or_reject_stream(std::move(server_call), core_->incoming_calls,
@@ -567,20 +572,21 @@ void GrpcListener::start_or_reject_stream(std::unique_ptr<ServerCall> server_cal
                                           std::map<Stream*, std::shared_ptr<Stream>>& streams,
                                           StreamLimit limit) {
   std::shared_ptr<Stream> stream;
-  const char* refusal = nullptr;
+  const char* refusal_reason = nullptr;
   {
     const std::lock_guard lock(core_->mutex);
     if (core_->is_stopping()) {
-      refusal = "the node is stopping";
+      refusal_reason = "the node is stopping";
     } else if (streams.size() >= limit.max_streams) {
-      refusal = limit.error_text;
+      refusal_reason = limit.error_text;
     } else {
       stream = std::make_shared<Stream>(core_, std::move(server_call));
       streams.emplace(stream.get(), stream);
       core_->wake_timer_locked();
     }
   }
-  if (!stream) return reject_call(std::move(server_call), {grpc::StatusCode::UNAVAILABLE, refusal});
+  if (!stream)
+    return reject_call(std::move(server_call), {grpc::StatusCode::UNAVAILABLE, refusal_reason});
   stream->start_read();
 }
 

@@ -118,7 +118,7 @@ struct MultiNodeCall {
 // Sends a request to the peer ports of other nodes, and blocks until all have answered or timed
 // out. Returns one result for each address, in the same order.
 template <class = void>
-[[nodiscard]] std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& calls,
+[[nodiscard]] std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& call,
                                                         const PeerSecurity& security);
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/network.cpp compiles it

@@ -52,9 +52,9 @@ class PeerPort {
     // TCP_USER_TIMEOUT: how long sent data may stay unacknowledged before the kernel disconnects.
     int max_unacknowledged_ms = 0;
     // Takes ownership of an accepted, non-blocking socket.
-    std::function<void(int listener, int connection)> on_accepted;
+    std::function<void(int listener_fd, int connection_fd)> on_accepted;
     // Receives the description of a problem, and the remote address involved.
-    std::function<void(std::string_view what, const std::string& from)> report_problem;
+    std::function<void(std::string_view problem, const std::string& remote_addr)> report_problem;
   };
 
   PeerPort() = default;
@@ -73,9 +73,9 @@ class PeerPort {
   // Closes the port. Connections stay open.
   void stop() { acceptors_.stop(); }
 
-  // Marks the connection from `peer` as authenticated. `peer` is an address in gRPC's format, such
+  // Marks the connection from `grpc_address` as authenticated. `grpc_address` is an address in gRPC's format, such
   // as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
-  void mark_authenticated(std::string_view peer);
+  void mark_authenticated(std::string_view grpc_address);
 
  private:
   using Clock = std::chrono::steady_clock;
@@ -90,7 +90,7 @@ class PeerPort {
   };
 
   // Configures an accepted socket, tracks it as unauthenticated, and passes it to `on_accepted`.
-  void adopt_connection(int listener, Acceptors::Socket& socket);
+  void adopt_connection(int listener_fd, Acceptors::Socket& socket);
   // Returns whether another connection can be accepted. May close an unauthenticated one first.
   [[nodiscard]] bool try_make_room_for_connection();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
@@ -124,13 +124,14 @@ class PeerPort {
 
 // Parses an address in gRPC's format, such as "ipv6:%5B::1%5D:34567". Older versions of gRPC do not
 // escape the brackets.
-[[nodiscard]] inline HostPort parse_grpc_address(std::string_view peer) {
-  peer.remove_prefix(peer.find(':') + 1);
-  const std::size_t colon = peer.rfind(':');
-  std::string_view host = peer.substr(0, colon);
+[[nodiscard]] inline HostPort parse_grpc_address(std::string_view grpc_address) {
+  grpc_address.remove_prefix(grpc_address.find(':') + 1);
+  const std::size_t colon_position = grpc_address.rfind(':');
+  std::string_view host = grpc_address.substr(0, colon_position);
   if (host.starts_with("%5B")) host.remove_prefix(3);
   if (host.starts_with('[')) host = host.substr(1, host.size() - 2);
-  return {normalize_host(host), parse_number<std::uint16_t>(peer.substr(colon + 1)).value_or(0)};
+  return {normalize_host(host),
+          parse_number<std::uint16_t>(grpc_address.substr(colon_position + 1)).value_or(0)};
 }
 
 // Returns the inode of `fd`, or 0 if `fd` is not an open socket.
@@ -142,11 +143,11 @@ class PeerPort {
 // ---- Listening ----------------------------------------------------------------------------------
 
 inline Result<void> PeerPort::listen(const std::string& addr) {
-  const std::size_t colon = addr.rfind(':');
-  if (colon == std::string::npos) return Error{"it is not host:port"};
-  std::string host = addr.substr(0, colon);
+  const std::size_t colon_position = addr.rfind(':');
+  if (colon_position == std::string::npos) return Error{"it is not host:port"};
+  std::string host = addr.substr(0, colon_position);
   if (host.size() > 2 && host.front() == '[') host = host.substr(1, host.size() - 2);
-  const std::string port = addr.substr(colon + 1);
+  const std::string port = addr.substr(colon_position + 1);
   const bool is_wildcard = is_wildcard_host(host);
   const auto adopt_connection = std::bind_front(&PeerPort::adopt_connection, this);
   Result<std::uint16_t> bound_port =
@@ -161,9 +162,10 @@ inline Result<void> PeerPort::listen(const std::string& addr) {
 
 // ---- Accepting ----------------------------------------------------------------------------------
 
-inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) {
+inline void PeerPort::adopt_connection(int listener_fd, Acceptors::Socket& socket) {
   asio::error_code error;
-  const asio::ip::tcp::endpoint peer = Acceptors::to_tcp_endpoint(socket.remote_endpoint(error));
+  const asio::ip::tcp::endpoint remote_endpoint =
+      Acceptors::to_tcp_endpoint(socket.remote_endpoint(error));
   if (!error) socket.native_non_blocking(true, error);
   if (error) return;  // the peer has disconnected
   socket.set_option(asio::ip::tcp::no_delay(true), error);
@@ -174,11 +176,13 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
 #endif
   {
     const std::lock_guard lock(mutex_);
-    const HostPort from{normalize_host(peer.address().to_string()), peer.port()};
-    connections_[++last_connection_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeout};
-    unauthenticated_connections_.add(last_connection_id_, from.host);
+    const HostPort remote_addr{normalize_host(remote_endpoint.address().to_string()),
+                               remote_endpoint.port()};
+    connections_[++last_connection_id_] = {fd, socket_inode(fd), remote_addr,
+                                           Clock::now() + kAuthTimeout};
+    unauthenticated_connections_.add(last_connection_id_, remote_addr.host);
   }
-  options_.on_accepted(listener, fd);
+  options_.on_accepted(listener_fd, fd);
   close_overdue_connections();
 }
 
@@ -186,9 +190,9 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
 // are in use, closes an unauthenticated connection. Closing early keeps the kernel's accept queue
 // short during a flood.
 inline bool PeerPort::try_make_room_for_connection() {
-  const std::size_t limit = options_.max_connections;
+  const std::size_t max_connections = options_.max_connections;
   std::unique_lock lock(mutex_);
-  if (connections_.size() < limit - limit / 4) return true;
+  if (connections_.size() < max_connections - max_connections / 4) return true;
   std::size_t open_count = 0;
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
@@ -197,15 +201,15 @@ inline bool PeerPort::try_make_room_for_connection() {
     if (!is_closed && !connection.is_disconnected) ++open_count;
     return is_closed;
   });
-  const bool has_room = connections_.size() < limit;
-  const std::optional<UnauthenticatedConnections::Id> oldest =
+  const bool has_room = connections_.size() < max_connections;
+  const std::optional<UnauthenticatedConnections::Id> id_to_close =
       unauthenticated_connections_.next_to_close();
-  if (open_count < limit - limit / 4 || !oldest) return has_room;
-  const HostPort from = connections_.at(*oldest).remote_addr;
-  disconnect(*oldest);
+  if (open_count < max_connections - max_connections / 4 || !id_to_close) return has_room;
+  const HostPort remote_addr = connections_.at(*id_to_close).remote_addr;
+  disconnect(*id_to_close);
   lock.unlock();
   options_.report_problem("the peer port is full: closed a connection that has not authenticated",
-                          join_host_port(from.host, from.port));
+                          join_host_port(remote_addr.host, remote_addr.port));
   return has_room;
 }
 
@@ -216,8 +220,8 @@ inline void PeerPort::close_overdue_connections() {
     if (!unauthenticated_connections_.contains(id)) continue;
     if (connection.auth_deadline > now) {
       auth_timer_->expires_at(connection.auth_deadline);
-      return auth_timer_->async_wait([this](asio::error_code aborted) {
-        if (!aborted) close_overdue_connections();
+      return auth_timer_->async_wait([this](asio::error_code error) {
+        if (!error) close_overdue_connections();
       });
     }
     disconnect(id);
@@ -232,18 +236,18 @@ inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   Connection& connection = connections_.at(id);
   connection.is_disconnected = true;
   if (socket_inode(connection.fd) != connection.inode) return;
-  const int duplicate = ::fcntl(connection.fd, F_DUPFD_CLOEXEC, 0);
+  const int duplicate_fd = ::fcntl(connection.fd, F_DUPFD_CLOEXEC, 0);
   // Use the original descriptor if the process has no descriptor left for a duplicate.
-  const int fd = duplicate < 0 ? connection.fd : duplicate;
+  const int fd = duplicate_fd < 0 ? connection.fd : duplicate_fd;
   if (socket_inode(fd) == connection.inode) (void)::shutdown(fd, SHUT_RDWR);
-  if (duplicate >= 0) ::close(duplicate);
+  if (duplicate_fd >= 0) ::close(duplicate_fd);
 }
 
-inline void PeerPort::mark_authenticated(std::string_view peer) {
-  const HostPort from = parse_grpc_address(peer);
+inline void PeerPort::mark_authenticated(std::string_view grpc_address) {
+  const HostPort remote_addr = parse_grpc_address(grpc_address);
   const std::lock_guard lock(mutex_);
   for (const auto& [id, connection] : connections_) {
-    if (connection.remote_addr == from) unauthenticated_connections_.remove(id);
+    if (connection.remote_addr == remote_addr) unauthenticated_connections_.remove(id);
   }
 }
 

@@ -46,7 +46,8 @@ namespace seshat::peer_detail {
 // succeeded.
 class CompletionCallback {
  public:
-  explicit CompletionCallback(std::function<void(bool ok)> call) : callback_(std::move(call)) {}
+  explicit CompletionCallback(std::function<void(bool ok)> callback)
+      : callback_(std::move(callback)) {}
   // Returns the completion queue tag for an operation. gRPC synchronizes the start of an operation
   // with its completion, but ThreadSanitizer can't see that. The atomic counter makes the
   // synchronization visible.
@@ -73,15 +74,15 @@ class CallbackQueue {
       : completion_queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
-  // Runs callbacks as their operations complete. Calls `after_each` after each callback. Returns once
+  // Runs callbacks as their operations complete. Calls `after_each_callback` after each callback. Returns once
   // close() was called and all gRPC calls have ended. This is the main function of the callback
   // thread, which is named "seshat-peers".
-  void run(const std::function<void()>& after_each = [] {});
-  // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread. `start`
-  // must begin the operation, with `done` as its callback. Returns true if the operation completed
-  // at once; `done` is then not called.
-  [[nodiscard]] bool try_complete_inline(const CompletionCallback& done,
-                                         const std::function<void()>& start);
+  void run(const std::function<void()>& after_each_callback = [] {});
+  // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread. `start_operation`
+  // must begin the operation, with `callback` as its callback. Returns true if the operation completed
+  // at once; `callback` is then not called.
+  [[nodiscard]] bool try_complete_inline(const CompletionCallback& callback,
+                                         const std::function<void()>& start_operation);
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must be
   // registered (see register_call()).
   void post(CompletionCallback& callback, bool ok);
@@ -118,8 +119,8 @@ class GrpcCallReactor {
   GrpcCallReactor& operator=(const GrpcCallReactor&) = delete;
 
  protected:
-  explicit GrpcCallReactor(std::shared_ptr<CallbackQueue> callbacks)
-      : callback_queue_(std::move(callbacks)) {}
+  explicit GrpcCallReactor(std::shared_ptr<CallbackQueue> callback_queue)
+      : callback_queue_(std::move(callback_queue)) {}
   virtual ~GrpcCallReactor() = default;
 
   // Adds a reference; each operation in progress holds one. The last release_ref() calls
@@ -127,9 +128,9 @@ class GrpcCallReactor {
   void add_ref() { ref_count_.fetch_add(1); }
   void release_ref() {
     if (ref_count_.fetch_sub(1) != 1) return;
-    const std::shared_ptr<CallbackQueue> callbacks = callback_queue_;
+    const std::shared_ptr<CallbackQueue> callback_queue = callback_queue_;
     on_last_ref_released();  // may destroy this object
-    callbacks->unregister_call();
+    callback_queue->unregister_call();
   }
   // Called when the last reference is released. It may destroy this object.
   virtual void on_last_ref_released() = 0;
@@ -168,30 +169,31 @@ class ClientStreamReactor : public StreamReactor {
 
   virtual void on_done(const grpc::Status& status) = 0;
 
-  // Opens the stream, writes `out`, and starts to read into `in`. Call it once, before any other
+  // Opens the stream, writes `write_buffer`, and starts to read into `read_buffer`. Call it once, before any other
   // operation.
   void open_stream(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
-                   const grpc::ByteBuffer& out, grpc::ByteBuffer& in);
-  void read(grpc::ByteBuffer& in) {
+                   const grpc::ByteBuffer& write_buffer, grpc::ByteBuffer& read_buffer);
+  void read(grpc::ByteBuffer& read_buffer) {
     add_ref();
     const std::lock_guard lock(read_order_mutex_);
-    call_->Read(&in, read_callback_.completion_queue_tag());
+    call_->Read(&read_buffer, read_callback_.completion_queue_tag());
   }
-  void write(const grpc::ByteBuffer& out) {
+  void write(const grpc::ByteBuffer& write_buffer) {
     add_ref();
-    call_->Write(out, write_callback_.completion_queue_tag());
+    call_->Write(write_buffer, write_callback_.completion_queue_tag());
   }
 
-  // Writes `out`. Returns true if the write completed at once; on_write_done() is then not called.
+  // Writes `write_buffer`. Returns true if the write completed at once; on_write_done() is then not called.
   // Large writes always complete later, on the callback thread. The caller must hold a reference
   // (add_ref()).
-  [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& out) {
+  [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& write_buffer) {
     constexpr std::size_t kMaxInlineWriteBytes = 128 << 10;
-    if (out.Length() > kMaxInlineWriteBytes) {
-      write(out);
+    if (write_buffer.Length() > kMaxInlineWriteBytes) {
+      write(write_buffer);
       return false;
     }
-    if (!callback_queue_->try_complete_inline(write_callback_, [this, &out] { write(out); }))
+    if (!callback_queue_->try_complete_inline(write_callback_,
+                                              [this, &write_buffer] { write(write_buffer); }))
       return false;
     release_ref();
     return true;
@@ -260,28 +262,28 @@ struct ServerCall {
 // CallbackQueue::register_call().
 class ServerStreamReactor : public StreamReactor {
  protected:
-  ServerStreamReactor(std::shared_ptr<CallbackQueue> callbacks,
+  ServerStreamReactor(std::shared_ptr<CallbackQueue> callback_queue,
                       std::unique_ptr<ServerCall> server_call);
 
   // Called when the other end is gone or has canceled the call.
   virtual void on_cancelled() {}
   virtual void on_done() = 0;
 
-  void read(grpc::ByteBuffer& in) {
+  void read(grpc::ByteBuffer& read_buffer) {
     add_ref();
-    server_call_->stream.Read(&in, read_callback_.completion_queue_tag());
+    server_call_->stream.Read(&read_buffer, read_callback_.completion_queue_tag());
   }
-  void write(const grpc::ByteBuffer& out) {
+  void write(const grpc::ByteBuffer& write_buffer) {
     add_ref();
-    server_call_->stream.Write(out, write_callback_.completion_queue_tag());
+    server_call_->stream.Write(write_buffer, write_callback_.completion_queue_tag());
   }
   // Ends the RPC with `status`. Use this function only once, while no write is in progress. No read
   // or write may follow; on_done() is called later.
   void finish(const grpc::Status& status) {
     server_call_->stream.Finish(status, finish_callback_.completion_queue_tag());
   }
-  void write_and_finish(const grpc::ByteBuffer& out) {
-    server_call_->stream.WriteAndFinish(out, {}, grpc::Status::OK,
+  void write_and_finish(const grpc::ByteBuffer& write_buffer) {
+    server_call_->stream.WriteAndFinish(write_buffer, {}, grpc::Status::OK,
                                         finish_callback_.completion_queue_tag());
   }
 
@@ -304,29 +306,29 @@ class ServerStreamReactor : public StreamReactor {
 // Bodies
 // =================================================================================================
 
-inline void CallbackQueue::run(const std::function<void()>& after_each) {
+inline void CallbackQueue::run(const std::function<void()>& after_each_callback) {
   void* tag = nullptr;
   bool ok = false;
   while (completion_queue_->Next(&tag, &ok)) {
     (*static_cast<CompletionCallback*>(tag))(ok);
-    after_each();
+    after_each_callback();
   }
 }
 
 // Starts an operation and returns whether it completed on this thread. Checks only gRPC's
 // thread-local cache, so completions from other threads stay in the queue.
-inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
-                                               const std::function<void()>& start) {
+inline bool CallbackQueue::try_complete_inline(const CompletionCallback& callback,
+                                               const std::function<void()>& start_operation) {
   grpc_completion_queue_thread_local_cache_init(completion_queue_->cq());
-  start();
+  start_operation();
   void* tag = nullptr;
-  int result = 0;
-  if (grpc_completion_queue_thread_local_cache_flush(completion_queue_->cq(), &tag, &result) == 0)
+  int raw_ok = 0;
+  if (grpc_completion_queue_thread_local_cache_flush(completion_queue_->cq(), &tag, &raw_ok) == 0)
     return false;
-  bool ok = result != 0;
+  bool ok = raw_ok != 0;
   if (!static_cast<grpc::internal::CompletionQueueTag*>(tag)->FinalizeResult(&tag, &ok))
     return false;
-  if (tag == &done) return true;
+  if (tag == &callback) return true;
   // gRPC has completed a different operation on this thread. Pass it to the callback thread.
   post(*static_cast<CompletionCallback*>(tag), ok);
   return false;
@@ -343,25 +345,26 @@ inline void CallbackQueue::post(CompletionCallback& callback, bool ok) {
 
 inline void CallbackQueue::run_posted_callbacks() {
   std::unique_lock lock(posted_callbacks_mutex_);
-  const auto posted = std::exchange(posted_callbacks_, {});
+  const auto callbacks = std::exchange(posted_callbacks_, {});
   alarm_.reset();
   lock.unlock();
-  for (const auto& [callback, ok] : posted) (*callback)(ok);
+  for (const auto& [callback, ok] : callbacks) (*callback)(ok);
 }
 
 // ---- Outgoing calls -----------------------------------------------------------------------------
 
 inline void ClientStreamReactor::open_stream(const std::shared_ptr<grpc::Channel>& channel,
-                                             const std::string& method, const grpc::ByteBuffer& out,
-                                             grpc::ByteBuffer& in) {
+                                             const std::string& method,
+                                             const grpc::ByteBuffer& write_buffer,
+                                             grpc::ByteBuffer& read_buffer) {
   callback_queue_->register_call();
   add_ref();  // keeps this object alive until gRPC's Finish completes
   context_.set_initial_metadata_corked(true);
   call_ = grpc::GenericStub(channel).PrepareCall(&context_, method,
                                                  callback_queue_->completion_queue());
   call_->StartCall(nullptr);  // the metadata is sent with the first write
-  write(out);
-  read(in);
+  write(write_buffer);
+  read(read_buffer);
   // Ask for the status now, so that it is not lost if this node cancels the call.
   call_->Finish(&final_status_, finish_callback_.completion_queue_tag());
 }
@@ -379,9 +382,9 @@ inline void ClientUnaryReactor::send_request(const std::shared_ptr<grpc::Channel
 
 // ---- Incoming calls -----------------------------------------------------------------------------
 
-inline ServerStreamReactor::ServerStreamReactor(std::shared_ptr<CallbackQueue> callbacks,
+inline ServerStreamReactor::ServerStreamReactor(std::shared_ptr<CallbackQueue> callback_queue,
                                                 std::unique_ptr<ServerCall> server_call)
-    : StreamReactor(std::move(callbacks)), server_call_(std::move(server_call)) {
+    : StreamReactor(std::move(callback_queue)), server_call_(std::move(server_call)) {
   server_call_->reactor = this;
   add_ref();  // keeps this object alive until the call has ended
   add_ref();  // keeps this object alive until gRPC's Finish completes

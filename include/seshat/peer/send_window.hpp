@@ -33,11 +33,11 @@ class SendWindow {
   }
   // Returns whether unacknowledged bytes fill the send window.
   [[nodiscard]] bool is_full() const {
-    return total_bytes_to_ack_ - total_delivered_bytes_ >= size_bytes();
+    return ack_requested_total_bytes_ - total_delivered_bytes_ >= size_bytes();
   }
   // Returns whether a requested acknowledgement from the peer is still outstanding.
   [[nodiscard]] bool is_awaiting_ack() const {
-    return total_delivered_bytes_ < total_bytes_to_ack_;
+    return total_delivered_bytes_ < ack_requested_total_bytes_;
   }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t time_without_ack_ms(std::uint64_t now_ms) const {
@@ -45,16 +45,17 @@ class SendWindow {
   }
 
   // Counts a frame as sent. Returns the byte total that the peer should acknowledge, or 0 if no
-  // acknowledgement is due. An acknowledgement is due every `interval_bytes`.
-  [[nodiscard]] std::uint64_t on_bytes_sent(std::size_t size_bytes, std::size_t interval_bytes) {
+  // acknowledgement is due. An acknowledgement is due every `ack_interval_bytes`.
+  [[nodiscard]] std::uint64_t on_bytes_sent(std::size_t size_bytes,
+                                            std::size_t ack_interval_bytes) {
     total_sent_bytes_ += size_bytes;
-    if (total_sent_bytes_ - total_bytes_to_ack_ < interval_bytes) return 0;
-    return total_bytes_to_ack_ = total_sent_bytes_;
+    if (total_sent_bytes_ - ack_requested_total_bytes_ < ack_interval_bytes) return 0;
+    return ack_requested_total_bytes_ = total_sent_bytes_;
   }
   // Records that the peer has acknowledged `total_bytes` in total. Ignores a total that is outdated
   // or impossibly high.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
-    if (total_bytes <= total_delivered_bytes_ || total_bytes > total_bytes_to_ack_) return;
+    if (total_bytes <= total_delivered_bytes_ || total_bytes > ack_requested_total_bytes_) return;
     recent_deliveries_.push_back(
         {now_ms, total_bytes - std::exchange(total_delivered_bytes_, total_bytes)});
     recently_delivered_bytes_ += recent_deliveries_.back().size_bytes;
@@ -65,7 +66,7 @@ class SendWindow {
   // acknowledgement began.
   void tick(std::uint64_t now_ms) {
     for (; !recent_deliveries_.empty() &&
-           recent_deliveries_.front().at_ms + kMeasurementPeriodMs < now_ms;
+           recent_deliveries_.front().acked_at_ms + kMeasurementPeriodMs < now_ms;
          recent_deliveries_.pop_front())
       recently_delivered_bytes_ -= recent_deliveries_.front().size_bytes;
     if (is_awaiting_ack() && !ack_awaited_since_ms_) ack_awaited_since_ms_ = now_ms;
@@ -78,13 +79,14 @@ class SendWindow {
 
   // How many bytes the peer has newly acknowledged, and when.
   struct Delivery {
-    std::uint64_t at_ms;
+    std::uint64_t acked_at_ms;
     std::size_t size_bytes;
   };
 
   std::size_t min_size_bytes_;
   std::uint64_t total_sent_bytes_ = 0;
-  std::uint64_t total_bytes_to_ack_ = 0;  // the last total that the peer was asked to acknowledge
+  std::uint64_t ack_requested_total_bytes_ =
+      0;  // the last total that the peer was asked to acknowledge
   std::uint64_t total_delivered_bytes_ = 0;
   std::deque<Delivery> recent_deliveries_;  // deliveries within the last kMeasurementPeriodMs
   std::size_t recently_delivered_bytes_ = 0;

@@ -99,17 +99,17 @@ class IncomingSnapshotStream final : public IncomingStream,
   [[nodiscard]] std::optional<std::string> receive_offer();
   // Handles this node's decision on the snapshot offer: starts receiving rows, or declines the
   // offer.
-  void apply_offer_decision(SnapshotOfferDecision answer) {
-    const bool is_accepted = answer.reply.status == SnapshotReply::Status::kContinue;
+  void apply_offer_decision(SnapshotOfferDecision decision) {
+    const bool is_accepted = decision.reply.status == SnapshotReply::Status::kContinue;
     {
       const std::lock_guard lock(mutex_);
       if (state_ != State::kAwaitingApproval) return;
-      state_ = is_accepted && answer.writer ? State::kAwaitingWriter : State::kComplete;
-      if (is_accepted) writer_ = answer.writer;
+      state_ = is_accepted && decision.writer ? State::kAwaitingWriter : State::kComplete;
+      if (is_accepted) writer_ = decision.writer;
     }
-    if (!is_accepted) return send_reply(std::move(answer.reply));
-    if (!answer.writer) return send_refusal("it can't store the snapshot");
-    answer.writer = nullptr;
+    if (!is_accepted) return send_reply(std::move(decision.reply));
+    if (!decision.writer) return send_refusal("it can't store the snapshot");
+    decision.writer = nullptr;
     release_writer_if_ending();  // in case the stream has ended in the meantime
     try_begin_receiving();
   }
@@ -128,36 +128,36 @@ class IncomingSnapshotStream final : public IncomingStream,
   // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
   [[nodiscard]] bool release_writer(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    const auto claim = core_->snapshot_writers.find(writer);
-    if (claim == core_->snapshot_writers.end()) return true;
+    const auto claim = core_->snapshot_writer_claims.find(writer);
+    if (claim == core_->snapshot_writer_claims.end()) return true;
     if (claim->second.owning_stream.lock().get() == this) claim->second.owning_stream.reset();
     return !claim->second.is_closed;
   }
   // Marks `writer` as unusable, after the writer has finished or failed.
   void mark_writer_closed(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    core_->snapshot_writers[writer].is_closed = true;
+    core_->snapshot_writer_claims[writer].is_closed = true;
   }
 
   // Writes a chunk, then reads the next one or finishes the snapshot. Runs on a disk thread. The
   // caller must have incremented hold_open_count_ and set is_writer_busy_.
   void store_chunk(const SnapshotChunk& chunk) {
-    const bool written = try_write_rows(chunk);
-    if (written && chunk.last) finish_snapshot();
+    const bool were_rows_written = try_write_rows(chunk);
+    if (were_rows_written && chunk.last) finish_snapshot();
     mark_writer_idle();
-    if (written && !chunk.last) acknowledge_chunk(chunk.number);
+    if (were_rows_written && !chunk.last) acknowledge_chunk(chunk.number);
     release_hold();
   }
   // Validates `chunk` and passes its rows to the snapshot writer. A chunk marked `is_partial` is
   // only buffered, until the rest of its rows arrive. Returns false on failure.
   [[nodiscard]] bool try_write_rows(const SnapshotChunk& chunk);
-  void acknowledge_chunk(std::uint64_t number) {
+  void acknowledge_chunk(std::uint64_t chunk_number) {
     {
       const std::lock_guard lock(mutex_);
       if (is_end_requested_) return;
-      received_chunk_count_ = number;
+      received_chunk_count_ = chunk_number;
     }
-    send_reply({SnapshotReply::Status::kContinue, "", "", {}, number});
+    send_reply({SnapshotReply::Status::kContinue, "", "", {}, chunk_number});
     start_read();
   }
   // Completes the snapshot after its last chunk, and calls PeerEvents::on_snapshot_received().
@@ -266,17 +266,18 @@ inline void IncomingSnapshotStream::tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (is_end_requested_) return;
-    const bool is_receiving = state_ >= State::kReceiving;
+    const bool has_begun_receiving = state_ >= State::kReceiving;
     const bool is_awaiting_chunk = state_ == State::kReceiving && !is_writer_busy_;
     is_awaiting_writer = state_ == State::kAwaitingWriter;
-    if (!is_receiving && !has_final_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
+    if (!has_begun_receiving && !has_final_reply_ &&
+        now_ms - began_at_ms_ > options.rpc_timeout_ms) {
       failure_reason = "its offer took too long";
     } else if (is_awaiting_chunk &&
                now_ms - last_received_at_ms_ > core_->snapshot_chunk_timeout_ms()) {
       failure_reason = "nothing was heard from it in time";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > options.liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
-    } else if (is_receiving && !is_writing_ && !pending_reply_ && !has_final_reply_ &&
+    } else if (has_begun_receiving && !is_writing_ && !pending_reply_ && !has_final_reply_ &&
                now_ms - last_write_at_ms_ >= core_->keepalive_interval_ms) {
       pending_reply_ =
           SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunk_count_};
@@ -319,9 +320,9 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
   }
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_offer(std::move(*offer),
-                             [weak = weak_from_this()](SnapshotOfferDecision answer) {
-                               if (const auto self = weak.lock())
-                                 self->apply_offer_decision(std::move(answer));
+                             [weak_self = weak_from_this()](SnapshotOfferDecision decision) {
+                               if (const auto self = weak_self.lock())
+                                 self->apply_offer_decision(std::move(decision));
                              });
   });
   return std::nullopt;
@@ -336,9 +337,9 @@ inline void IncomingSnapshotStream::try_begin_receiving() {
     if (state_ != State::kAwaitingWriter || is_end_requested_) return;
     writer = writer_;
   }
-  const AcquireWriterResult acquired = try_acquire_writer(writer);
-  if (acquired == AcquireWriterResult::kBusy) return;  // tick() tries again
-  if (acquired == AcquireWriterResult::kClosed) {
+  const AcquireWriterResult acquire_result = try_acquire_writer(writer);
+  if (acquire_result == AcquireWriterResult::kBusy) return;  // tick() tries again
+  if (acquire_result == AcquireWriterResult::kClosed) {
     return end("the snapshot has already arrived: try again", grpc::StatusCode::UNAVAILABLE);
   }
   bool is_stream_ending = false;
@@ -369,17 +370,18 @@ inline void IncomingSnapshotStream::try_begin_receiving() {
 
 inline IncomingSnapshotStream::AcquireWriterResult IncomingSnapshotStream::try_acquire_writer(
     const std::shared_ptr<SnapshotWriter>& writer) {
-  std::shared_ptr<IncomingSnapshotStream> holder;
+  std::shared_ptr<IncomingSnapshotStream> owning_stream;
   {
     const std::lock_guard lock(core_->mutex);
-    std::erase_if(core_->snapshot_writers, [](const auto& each) { return each.first.expired(); });
-    SnapshotWriterClaim& claim = core_->snapshot_writers[writer];
+    std::erase_if(core_->snapshot_writer_claims,
+                  [](const auto& writer_claim) { return writer_claim.first.expired(); });
+    SnapshotWriterClaim& claim = core_->snapshot_writer_claims[writer];
     if (claim.is_closed) return AcquireWriterResult::kClosed;
-    holder = claim.owning_stream.lock();
-    if (!holder) claim.owning_stream = weak_from_this();
+    owning_stream = claim.owning_stream.lock();
+    if (!owning_stream) claim.owning_stream = weak_from_this();
   }
-  if (!holder || holder.get() == this) return AcquireWriterResult::kAcquired;
-  holder->end_as_replaced();
+  if (!owning_stream || owning_stream.get() == this) return AcquireWriterResult::kAcquired;
+  owning_stream->end_as_replaced();
   return AcquireWriterResult::kBusy;
 }
 
@@ -398,9 +400,9 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
     is_writer_busy_ = true;
     ++hold_open_count_;
   }
-  const bool posted = core_->try_post_disk_work(
+  const bool was_posted = core_->try_post_disk_work(
       [self = shared_from_this(), chunk = std::move(*chunk)] { self->store_chunk(chunk); });
-  if (posted) return std::nullopt;
+  if (was_posted) return std::nullopt;
   mark_writer_idle();
   release_hold();
   return std::nullopt;
@@ -421,9 +423,9 @@ inline bool IncomingSnapshotStream::try_write_rows(const SnapshotChunk& chunk) {
     return false;
   }
   if (buffered_rows_.empty()) return true;
-  const Result<void> done = writer.write(std::exchange(buffered_rows_, {}));
-  if (!done) report_write_failure(done.error().text);
-  return static_cast<bool>(done);
+  const Result<void> write_result = writer.write(std::exchange(buffered_rows_, {}));
+  if (!write_result) report_write_failure(write_result.error().text);
+  return static_cast<bool>(write_result);
 }
 
 // Calls the writer's finish() after the last chunk, and passes the writer to
@@ -438,7 +440,8 @@ inline void IncomingSnapshotStream::finish_snapshot() {
     ++received_chunk_count_;
     writer = writer_;
   }
-  if (Result<void> done = writer->finish(); !done) return report_write_failure(done.error().text);
+  if (Result<void> finish_result = writer->finish(); !finish_result)
+    return report_write_failure(finish_result.error().text);
   mark_writer_closed(writer);
   {
     const std::lock_guard lock(mutex_);
@@ -447,8 +450,8 @@ inline void IncomingSnapshotStream::finish_snapshot() {
   }
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_received(group_, std::move(writer),
-                                [weak = weak_from_this()](SnapshotReply final_reply) {
-                                  if (const auto self = weak.lock())
+                                [weak_self = weak_from_this()](SnapshotReply final_reply) {
+                                  if (const auto self = weak_self.lock())
                                     self->send_reply(std::move(final_reply));
                                 });
   });

@@ -82,7 +82,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void record_progress() {
     const std::lock_guard lock(mutex_);
     last_progress_at_ms_ = core_->now_ms();
-    failed_attempts_ = 0;
+    failed_attempt_count_ = 0;
   }
   void record_sent_bytes(std::size_t size_bytes) {
     const std::lock_guard lock(mutex_);
@@ -109,14 +109,14 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   // Refills the token bucket of the rate limit. The bucket holds two ticks' worth of bytes, so that
   // a late tick does not lower the average rate.
   void refill_token_bucket() {
-    const std::uint64_t rate = options_.max_bytes_per_second;
+    const std::uint64_t bytes_per_second = options_.max_bytes_per_second;
     const std::uint64_t now_ms = core_->now_ms();
-    const std::uint64_t max_budget_bytes =
-        std::max<std::uint64_t>(rate * 2 * core_->tick_interval_ms / 1000, 1);
+    const std::uint64_t bucket_capacity_bytes =
+        std::max<std::uint64_t>(bytes_per_second * 2 * core_->tick_interval_ms / 1000, 1);
     token_bucket_bytes_ +=
-        static_cast<std::int64_t>(rate * (now_ms - bucket_refilled_at_ms_) / 1000);
+        static_cast<std::int64_t>(bytes_per_second * (now_ms - bucket_refilled_at_ms_) / 1000);
     token_bucket_bytes_ =
-        std::min(token_bucket_bytes_, static_cast<std::int64_t>(max_budget_bytes));
+        std::min(token_bucket_bytes_, static_cast<std::int64_t>(bucket_capacity_bytes));
     bucket_refilled_at_ms_ = now_ms;
   }
   [[nodiscard]] Error make_error(const std::string& reason) const {
@@ -137,7 +137,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   bool is_reading_rows_ = false;
   std::shared_ptr<OutgoingSnapshotStream> stream_;  // the stream of the current attempt, or null
   std::uint64_t next_dial_at_ms_ = 0;
-  std::uint64_t failed_attempts_ = 0;  // failed attempts since the last progress
+  std::uint64_t failed_attempt_count_ = 0;  // failed attempts since the last progress
   std::uint64_t last_progress_at_ms_;
   std::string highest_resume_key_;  // the receiver's furthest resume point; detects progress
   // The reason to report if the transfer times out without progress.
@@ -157,7 +157,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
         transfer_(std::move(transfer)),
         began_at_ms_(core_->now_ms()) {}
 
-  void start(const std::string& addr, std::string offer);
+  void start(const std::string& addr, std::string encoded_offer);
   void tick() override;
   void abort_call(std::string reason) override;
 
@@ -166,7 +166,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
     const std::lock_guard lock(mutex_);
     const bool needs_rows =
         is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
-        chunks_in_flight() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
+        inflight_chunk_count() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
     return needs_rows ? std::optional(last_queued_key_) : std::nullopt;
   }
   // Queues `rows` for sending, as one or more chunks.
@@ -227,7 +227,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   [[nodiscard]] std::size_t chunks_per_row_batch() const {
     return can_send_partial_chunks_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
   }
-  [[nodiscard]] std::size_t chunks_in_flight() const {
+  [[nodiscard]] std::size_t inflight_chunk_count() const {
     return unsent_chunks_.size() + sent_chunk_count_ - acknowledged_chunk_count_;
   }
 
@@ -260,9 +260,9 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
 // Returns how many bytes of rows to read at once. Reads are smaller under a rate limit, so that the
 // data flows steadily.
 inline std::size_t choose_row_batch_bytes(const SnapshotTransferOptions& options) {
-  const std::uint64_t rate = options.max_bytes_per_second;
-  if (rate == 0) return kSnapshotChunkSizeBytes;
-  return std::clamp<std::uint64_t>(rate / 4, 16 * 1024, kSnapshotChunkSizeBytes);
+  const std::uint64_t bytes_per_second = options.max_bytes_per_second;
+  if (bytes_per_second == 0) return kSnapshotChunkSizeBytes;
+  return std::clamp<std::uint64_t>(bytes_per_second / 4, 16 * 1024, kSnapshotChunkSizeBytes);
 }
 
 inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr,
@@ -293,12 +293,12 @@ inline void OutgoingSnapshot::tick() {
       stall_reason = last_failure_reason_;
     if (!stall_reason && !stream_ && now_ms >= next_dial_at_ms_) {
       new_stream = stream_ = std::make_shared<OutgoingSnapshotStream>(core_, shared_from_this());
-      ++progress_.connection_attempts;
+      ++progress_.connection_attempt_count;
     }
   }
   if (stall_reason) {
-    const std::string limit = std::to_string(options_.progress_timeout_ms) + " ms";
-    return fail_transfer("no progress within " + limit + ": " + *stall_reason);
+    const std::string timeout_text = std::to_string(options_.progress_timeout_ms) + " ms";
+    return fail_transfer("no progress within " + timeout_text + ": " + *stall_reason);
   }
   if (new_stream && core_->try_register_outgoing_rpc(new_stream))
     new_stream->start(receiver_addr_, encoded_offer_);
@@ -317,11 +317,11 @@ inline void OutgoingSnapshot::schedule_next_read() {
     is_reading_rows_ = true;
     stream = stream_;
   }
-  const bool posted =
+  const bool was_posted =
       core_->try_post_disk_work([self = shared_from_this(), stream, key = *after_key] {
         self->read_and_enqueue_rows(stream, key);
       });
-  if (!posted) on_rows_read();
+  if (!was_posted) on_rows_read();
 }
 
 inline void OutgoingSnapshot::read_and_enqueue_rows(
@@ -349,7 +349,7 @@ inline void OutgoingSnapshot::record_resume_key(const std::string& after_key) {
   if (after_key <= highest_resume_key_) return;
   highest_resume_key_ = after_key;
   last_progress_at_ms_ = core_->now_ms();
-  failed_attempts_ = 0;
+  failed_attempt_count_ = 0;
 }
 
 inline void OutgoingSnapshot::on_stream_lost(const OutgoingSnapshotStream& stream,
@@ -357,10 +357,10 @@ inline void OutgoingSnapshot::on_stream_lost(const OutgoingSnapshotStream& strea
   {
     const std::lock_guard lock(mutex_);
     if (stream_.get() != &stream) return;
-    const std::uint64_t doubled_ms = PeerLink::kMinDialDelayMs
-                                     << std::min<std::uint64_t>(failed_attempts_, 10);
-    next_dial_at_ms_ = core_->now_ms() + std::min(PeerLink::kMaxDialDelayMs, doubled_ms);
-    ++failed_attempts_;
+    const std::uint64_t backoff_ms = PeerLink::kMinDialDelayMs
+                                     << std::min<std::uint64_t>(failed_attempt_count_, 10);
+    next_dial_at_ms_ = core_->now_ms() + std::min(PeerLink::kMaxDialDelayMs, backoff_ms);
+    ++failed_attempt_count_;
     last_failure_reason_ = reason;
     stream_ = nullptr;
   }
@@ -388,12 +388,12 @@ inline void OutgoingSnapshot::finish_transfer(Result<Index> result) {
 
 // ---- An attempt ---------------------------------------------------------------------------------
 
-inline void OutgoingSnapshotStream::start(const std::string& addr, std::string offer) {
+inline void OutgoingSnapshotStream::start(const std::string& addr, std::string encoded_offer) {
   const auto channel =
       open_peer_channel(*core_, addr, core_->address_book->candidate_ips(addr), context_,
                         make_channel_arguments(kMaxSnapshotReplySizeBytes,
                                                max_snapshot_chunk_bytes(core_->options.limits)));
-  write_buffer_ = to_grpc_buffer(std::move(offer));
+  write_buffer_ = to_grpc_buffer(std::move(encoded_offer));
   // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done()
   // releases the reference.
   add_ref();
@@ -409,11 +409,11 @@ inline void OutgoingSnapshotStream::tick() {
     if (ended_at_ms_) {
       is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (!is_offer_answered_) {
-      const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
-      if (late) failure_reason = "no answer to the offer";
+      const bool is_overdue = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
+      if (is_overdue) failure_reason = "no answer to the offer";
     } else if (now_ms - last_received_at_ms_ > core_->options.liveness_timeout_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
-    } else if (!is_writing_ && !are_all_rows_queued_ && chunks_in_flight() == 0 &&
+    } else if (!is_writing_ && !are_all_rows_queued_ && inflight_chunk_count() == 0 &&
                now_ms - last_write_at_ms_ >= core_->keepalive_interval_ms) {
       unsent_chunks_.push_back({0, "", kFnv1aOffsetBasis, false});
     }
@@ -433,14 +433,14 @@ inline void OutgoingSnapshotStream::abort_call(std::string reason) {
 
 inline void OutgoingSnapshotStream::enqueue_rows(SnapshotRows rows) {
   std::vector<SnapshotChunk> chunks;
-  std::string_view rest = rows.rows;
+  std::string_view remaining_data = rows.rows;
   do {
-    const std::string_view part =
-        rest.substr(0, can_send_partial_chunks_ ? kPartialChunkSizeBytes : rest.size());
-    rest.remove_prefix(part.size());
-    chunks.push_back(
-        {0, std::string(part), fnv1a(part), rows.is_last_chunk && rest.empty(), !rest.empty()});
-  } while (!rest.empty());
+    const std::string_view chunk_data = remaining_data.substr(
+        0, can_send_partial_chunks_ ? kPartialChunkSizeBytes : remaining_data.size());
+    remaining_data.remove_prefix(chunk_data.size());
+    chunks.push_back({0, std::string(chunk_data), fnv1a(chunk_data),
+                      rows.is_last_chunk && remaining_data.empty(), !remaining_data.empty()});
+  } while (!remaining_data.empty());
   {
     const std::lock_guard lock(mutex_);
     if (ended_at_ms_) return;
@@ -493,7 +493,7 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
     // Once the last chunk is acknowledged, count every reply as progress. Otherwise the transfer
     // could time out while the receiver installs the snapshot.
     has_progressed = reply.received_chunk > acknowledged_chunk_count_ ||
-                     (are_all_rows_queued_ && chunks_in_flight() == 0);
+                     (are_all_rows_queued_ && inflight_chunk_count() == 0);
     acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk);
   }
   if (is_first_reply) transfer_->record_resume_key(reply.after_key);

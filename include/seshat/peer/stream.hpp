@@ -56,7 +56,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
         peer_(*owning_peer_ptr_),
         began_at_ms_(core_->now_ms()) {}
 
-  void start(const Hello& hello, const IpAddresses& candidates);
+  void start(const Hello& hello, const IpAddresses& candidate_ips);
   // Writes the queued frames, unless a write is in progress. Thread-safe.
   void write_queued_frames();
   // Checks the stream's timeouts, and requests a keepalive if one is due.
@@ -156,10 +156,10 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t next_heartbeat_dial_at_ms_ = 0;
 };
 
-inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& candidates) {
+inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& candidate_ips) {
   const std::size_t max_frame_bytes = max_frame_size_bytes(core_->options.limits);
   const auto channel =
-      open_peer_channel(*core_, peer_.addr, candidates, context_,
+      open_peer_channel(*core_, peer_.addr, candidate_ips, context_,
                         make_channel_arguments(kMaxHelloSizeBytes, max_frame_bytes));
   Frame frame;
   frame.hello = hello;
@@ -177,20 +177,21 @@ inline void OutgoingPeerStream::ensure_heartbeat_stream() {
       core_->now_ms() < next_heartbeat_dial_at_ms_)
     return;
   next_heartbeat_dial_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
-  const auto heartbeats = std::make_shared<OutgoingHeartbeatStream>(core_, owning_peer_ptr_);
-  heartbeat_stream_ = heartbeats;
+  const auto heartbeat_stream = std::make_shared<OutgoingHeartbeatStream>(core_, owning_peer_ptr_);
+  heartbeat_stream_ = heartbeat_stream;
   lock.unlock();
-  if (core_->try_register_outgoing_rpc(heartbeats)) heartbeats->start(stream_token_);
+  if (core_->try_register_outgoing_rpc(heartbeat_stream)) heartbeat_stream->start(stream_token_);
 }
 
 inline void OutgoingPeerStream::write_queued_frames() {
   std::unique_lock lock(peer_.mutex);
-  if (auto heartbeats = peer_.link.has_urgent_duplicates() ? heartbeat_stream_.lock() : nullptr) {
+  if (auto heartbeat_stream =
+          peer_.link.has_urgent_duplicates() ? heartbeat_stream_.lock() : nullptr) {
     lock.unlock();
-    std::exchange(heartbeats, nullptr)->tick();
+    std::exchange(heartbeat_stream, nullptr)->tick();
     lock.lock();
   }
-  for (int frames = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
+  for (int inline_write_count = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
     std::size_t size_bytes = 0;
     const std::optional<Frame> frame = peer_.link.take_next_frame(size_bytes);
     if (!frame) return;
@@ -204,7 +205,7 @@ inline void OutgoingPeerStream::write_queued_frames() {
     // Write only a few frames on this thread, then let the callback thread continue. Otherwise this
     // thread could be stuck here for as long as other threads queue frames.
     constexpr int kMaxInlineFrameWrites = 4;
-    is_writing_ = has_read_failed_ || ++frames == kMaxInlineFrameWrites;
+    is_writing_ = has_read_failed_ || ++inline_write_count == kMaxInlineFrameWrites;
     if (!is_writing_) continue;
     lock.unlock();
     return post_write_completion();
@@ -224,7 +225,7 @@ inline void OutgoingPeerStream::on_write_done(bool) {
 }
 
 inline void OutgoingPeerStream::tick() {
-  const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
+  const std::uint64_t liveness_timeout_ms = core_->options.liveness_timeout_ms;
   const char* failure_reason = nullptr;
   bool is_end_report_due = false;
   {
@@ -233,9 +234,9 @@ inline void OutgoingPeerStream::tick() {
     if (ended_at_ms_) {
       is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (state_ != State::kUp) {
-      const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
-      if (late) failure_reason = "no answer to the handshake";
-    } else if (now_ms - last_received_at_ms_ > liveness_ms) {
+      const bool is_overdue = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
+      if (is_overdue) failure_reason = "no answer to the handshake";
+    } else if (now_ms - last_received_at_ms_ > liveness_timeout_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (std::max(is_writing_ ? now_ms - last_write_at_ms_ : 0,
                         peer_.link.time_without_ack_ms(now_ms)) >
@@ -245,7 +246,7 @@ inline void OutgoingPeerStream::tick() {
       peer_.link.request_keepalive();
     }
     peer_.link.tick(now_ms);
-    if (core_->options.repeats_heartbeats) peer_.link.repeat_heartbeats(now_ms);
+    if (core_->options.should_repeat_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
   if (is_end_report_due) return report_stream_ended("it broke");
   if (failure_reason != nullptr) return abort_call(failure_reason);
@@ -302,23 +303,23 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
   const std::string ip = parse_grpc_address(context_.peer()).host;
   if (reply.self.node_id != peer_.id && !core_->address_book->resolves_to(peer_.addr, ip))
     return abort_call("another node answers at " + ip);
-  std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
+  std::string refusal_reason = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
     const std::string id = std::to_string(peer_.id.value);
-    refusal = "node " + std::to_string(reply.self.node_id.value) +
-              " answers at this address, not node " + id +
-              ": check node.id and node.advertise_addr there; only if node " + id +
-              " is gone for good, remove it (seshat leave " + id + ")";
+    refusal_reason = "node " + std::to_string(reply.self.node_id.value) +
+                     " answers at this address, not node " + id +
+                     ": check node.id and node.advertise_addr there; only if node " + id +
+                     " is gone for good, remove it (seshat leave " + id + ")";
   } else if (reply.accepted) {
-    refusal.clear();
+    refusal_reason.clear();
   }
   {
     const std::lock_guard lock(peer_.mutex);
     if (!end_reason_.empty()) return;  // the stream was canceled during the handshake
-    end_reason_ = refusal;
+    end_reason_ = refusal_reason;
     hello_reply_ = reply;
-    if (!refusal.empty()) ended_at_ms_ = core_->now_ms();
-    state_ = refusal.empty() ? State::kUp : State::kRefused;
+    if (!refusal_reason.empty()) ended_at_ms_ = core_->now_ms();
+    state_ = refusal_reason.empty() ? State::kUp : State::kRefused;
     last_write_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
       peer_.link.on_connected(core_->now_ms(), reply.self.max_protocol_version);
@@ -326,7 +327,7 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
       if (stream_token != 0) peer_.link.enable_send_window();
     }
   }
-  if (!refusal.empty()) return context_.TryCancel();
+  if (!refusal_reason.empty()) return context_.TryCancel();
   core_->address_book->record_dial_success(peer_.addr, ip);
   core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
@@ -337,18 +338,18 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
 }
 
 inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
-  bool dialing = false;
+  bool was_dialing = false;
   {
     const std::lock_guard lock(peer_.mutex);
-    dialing = state_ == State::kDialing && !is_end_reported_;
+    was_dialing = state_ == State::kDialing && !is_end_reported_;
     const bool is_unauthenticated = status.error_code() == grpc::StatusCode::UNAUTHENTICATED;
-    if (dialing && is_unauthenticated) state_ = State::kSecretRejected;
+    if (was_dialing && is_unauthenticated) state_ = State::kSecretRejected;
   }
   const std::string& reason = status.error_message();
   if (reason.empty()) {
     report_stream_ended("it ended the stream");
   } else {
-    report_stream_ended(dialing ? with_tls_advice(reason, *core_->security.get()) : reason);
+    report_stream_ended(was_dialing ? with_tls_advice(reason, *core_->security.get()) : reason);
   }
   core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
 }
@@ -360,30 +361,31 @@ inline constexpr const char* kPeerRemovedReason = "it is no longer a peer";
 inline void OutgoingPeerStream::report_stream_ended(const std::string& reason) {
   State state{};
   bool should_log = false;
-  std::shared_ptr<OutgoingHeartbeatStream> heartbeats;
+  std::shared_ptr<OutgoingHeartbeatStream> heartbeat_stream;
   {
     const std::lock_guard lock(peer_.mutex);
     if (std::exchange(is_end_reported_, true)) return;
     if (end_reason_.empty()) end_reason_ = reason;
     state = state_;
     should_log = schedule_redial();
-    heartbeats = heartbeat_stream_.lock();
+    heartbeat_stream = heartbeat_stream_.lock();
   }
-  if (heartbeats) heartbeats->abort_call(reason);
+  if (heartbeat_stream) heartbeat_stream->abort_call(reason);
   if (state != State::kUp) core_->address_book->record_dial_failure(peer_.addr);
-  const std::string dns =
+  const std::string dns_error =
       state == State::kDialing ? core_->address_book->dns_error(peer_.addr) : "";
   core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
-    const char* what = state == State::kUp ? "peer is down"
-                       : state == State::kDialing
-                           ? "can't reach peer; still trying"
-                           : "a peer refuses this node; trying again each second";
+    const char* log_message = state == State::kUp ? "peer is down"
+                              : state == State::kDialing
+                                  ? "can't reach peer; still trying"
+                                  : "a peer refuses this node; trying again each second";
     // A refused handshake is logged by the PeerEvents handler, which knows whether the refusal is
     // temporary.
     if (should_log && state != State::kRefused && end_reason_ != kPeerRemovedReason) {
-      log.warn(what, {{"peer", peer_.id},
-                      {"addr", peer_.addr},
-                      {"reason", dns.empty() ? end_reason_ : end_reason_ + "; " + dns}});
+      log.warn(log_message,
+               {{"peer", peer_.id},
+                {"addr", peer_.addr},
+                {"reason", dns_error.empty() ? end_reason_ : end_reason_ + "; " + dns_error}});
     }
     if (state == State::kUp) events.on_peer_down(peer_.id, end_reason_);
     if (state != State::kRefused) return;

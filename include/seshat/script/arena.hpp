@@ -51,8 +51,8 @@ class Arena {
   ~Arena();
   Arena(const Arena&) = delete;
   Arena& operator=(const Arena&) = delete;
-  // Reserves address space for the next `count` arenas. Returns false if the system refuses.
-  [[nodiscard]] static bool try_reserve_address_space(std::size_t count);
+  // Reserves address space for the next `arena_count` arenas. Returns false if the system refuses.
+  [[nodiscard]] static bool try_reserve_address_space(std::size_t arena_count);
   // Returns whether the arena got its address space. If not, no other function may be called.
   [[nodiscard]] bool is_mapped() const { return base_ != nullptr; }
 
@@ -60,7 +60,7 @@ class Arena {
   void clear();
   // Allocates, resizes or frees a block, like a lua_Alloc. `old_size` is the size that was
   // requested for `block`. Returns null if there is no room. Shrinking a block never fails.
-  [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
+  [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t new_size);
   // Makes all later allocations start at kScriptRegionOffset. Returns false if earlier allocations
   // already reach that offset.
   [[nodiscard]] bool try_begin_script_region();
@@ -130,23 +130,23 @@ class Arena {
   };
 
   [[nodiscard]] static std::size_t size_class_of(std::size_t size) {
-    const std::size_t units =
+    const std::size_t unit_count =
         (std::max<std::size_t>(size, 1) + kBlockGranularityBytes - 1) / kBlockGranularityBytes;
-    if (units <= kLinearSizeClassCount) return units - 1;
+    if (unit_count <= kLinearSizeClassCount) return unit_count - 1;
     // There are four size classes between 2^k units and the next power of two.
-    const auto k = static_cast<std::size_t>(std::bit_width(units - 1)) - 1;
-    const std::size_t step = (units - 1 - (std::size_t{1} << k)) >> (k - 2);
-    return kLinearSizeClassCount + 4 * (k - 5) + step;
+    const auto k = static_cast<std::size_t>(std::bit_width(unit_count - 1)) - 1;
+    const std::size_t quarter_index = (unit_count - 1 - (std::size_t{1} << k)) >> (k - 2);
+    return kLinearSizeClassCount + 4 * (k - 5) + quarter_index;
   }
 
-  [[nodiscard]] static std::size_t size_class_bytes(std::size_t index) {
-    if (index < kLinearSizeClassCount) return (index + 1) * kBlockGranularityBytes;
-    const std::size_t k = 5 + (index - kLinearSizeClassCount) / 4;
-    const std::size_t step = (index - kLinearSizeClassCount) % 4;
-    return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kBlockGranularityBytes;
+  [[nodiscard]] static std::size_t size_class_bytes(std::size_t size_class) {
+    if (size_class < kLinearSizeClassCount) return (size_class + 1) * kBlockGranularityBytes;
+    const std::size_t k = 5 + (size_class - kLinearSizeClassCount) / 4;
+    const std::size_t quarter_index = (size_class - kLinearSizeClassCount) % 4;
+    return ((std::size_t{1} << k) + ((quarter_index + 1) << (k - 2))) * kBlockGranularityBytes;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
-  [[nodiscard]] static std::size_t allocated_size(std::size_t size) {
+  [[nodiscard]] static std::size_t rounded_block_bytes(std::size_t size) {
     return size <= kMaxSmallBlockBytes ? size_class_bytes(size_class_of(size))
                                        : (size + kPageBytes - 1) / kPageBytes * kPageBytes;
   }
@@ -166,26 +166,26 @@ class Arena {
   [[nodiscard]] Offset allocate(std::size_t size) {
     if (size > kMaxBytes) return 0;
     return size <= kMaxSmallBlockBytes ? allocate_small(size)
-                                       : allocate_large(allocated_size(size));
+                                       : allocate_large(rounded_block_bytes(size));
   }
 
   [[nodiscard]] Offset allocate_small(std::size_t size) {
-    const std::size_t index = size_class_of(size);
-    Offset& free_list_head = allocator_state().small_free_lists[index];
+    const std::size_t size_class = size_class_of(size);
+    Offset& free_list_head = allocator_state().small_free_lists[size_class];
     if (free_list_head != 0) {
       const Offset block = free_list_head;
       free_list_head = free_block_at(block).next;
       return block;
     }
-    const std::size_t needed = size_class_bytes(index);
-    if (allocator_state().chunk_end - allocator_state().chunk_free_begin < needed) {
+    const std::size_t block_bytes = size_class_bytes(size_class);
+    if (allocator_state().chunk_end - allocator_state().chunk_free_begin < block_bytes) {
       const Offset chunk = allocate_large(kChunkBytes);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
       allocator_state().chunk_free_begin = chunk;
       allocator_state().chunk_end = static_cast<Offset>(chunk + kChunkBytes);
     }
     const Offset block = allocator_state().chunk_free_begin;
-    allocator_state().chunk_free_begin += static_cast<Offset>(needed);
+    allocator_state().chunk_free_begin += static_cast<Offset>(block_bytes);
     return block;
   }
 
@@ -196,12 +196,13 @@ class Arena {
     while (*link != 0 && free_block_at(*link).size < size) link = &free_block_at(*link).next;
     if (*link != 0) {
       const Offset block = *link;
-      const FreeBlock found = free_block_at(block);
-      *link = found.next;
-      if (found.size > size) {
-        const auto rest = static_cast<Offset>(block + size);
-        free_block_at(rest) = {found.next, static_cast<std::uint32_t>(found.size - size)};
-        *link = rest;
+      const FreeBlock free_block = free_block_at(block);
+      *link = free_block.next;
+      if (free_block.size > size) {
+        const auto remainder_offset = static_cast<Offset>(block + size);
+        free_block_at(remainder_offset) = {free_block.next,
+                                           static_cast<std::uint32_t>(free_block.size - size)};
+        *link = remainder_offset;
       }
       return block;
     }
@@ -214,7 +215,7 @@ class Arena {
 
   // Frees a block that was allocated with this `size`.
   void deallocate(Offset block, std::size_t size) {
-    if (size > kMaxSmallBlockBytes) return deallocate_large(block, allocated_size(size));
+    if (size > kMaxSmallBlockBytes) return deallocate_large(block, rounded_block_bytes(size));
     Offset& free_list_head = allocator_state().small_free_lists[size_class_of(size)];
     free_block_at(block).next = free_list_head;
     free_list_head = block;
@@ -279,11 +280,11 @@ inline char* map_aligned_range() {
     void* const mapped = mmap(hint, Arena::kMaxBytes, PROT_READ | PROT_WRITE,
                               MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (mapped == MAP_FAILED) return nullptr;
-    char* const first = static_cast<char*>(mapped);
-    const std::uintptr_t misalignment = reinterpret_cast<std::uintptr_t>(first) % kAlignment;
-    if (misalignment == 0) return first;
+    char* const range_start = static_cast<char*>(mapped);
+    const std::uintptr_t misalignment = reinterpret_cast<std::uintptr_t>(range_start) % kAlignment;
+    if (misalignment == 0) return range_start;
     munmap(mapped, Arena::kMaxBytes);
-    hint = attempt == 0 ? first - misalignment : hint - kAlignment;
+    hint = attempt == 0 ? range_start - misalignment : hint - kAlignment;
   }
   return nullptr;
 }
@@ -300,13 +301,13 @@ inline ReservedRanges& reserved_ranges() {
 
 }  // namespace arena_detail
 
-inline bool Arena::try_reserve_address_space(std::size_t count) {
+inline bool Arena::try_reserve_address_space(std::size_t arena_count) {
   arena_detail::ReservedRanges& reserved = arena_detail::reserved_ranges();
   const std::lock_guard lock(reserved.mutex);
-  while (reserved.base_addresses.size() < count) {
-    char* const block = arena_detail::map_aligned_range();
-    if (block == nullptr) return false;
-    reserved.base_addresses.push_back(block);
+  while (reserved.base_addresses.size() < arena_count) {
+    char* const base_address = arena_detail::map_aligned_range();
+    if (base_address == nullptr) return false;
+    reserved.base_addresses.push_back(base_address);
   }
   return true;
 }
@@ -333,17 +334,18 @@ inline Arena::~Arena() {
   if (is_mapped()) munmap(base_, kMaxBytes);
 }
 
-inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t size) {
-  if (size == 0) {
+inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t new_size) {
+  if (new_size == 0) {
     if (block != nullptr) deallocate(offset_of(block), old_size);
     return nullptr;
   }
-  if (block != nullptr && allocated_size(old_size) == allocated_size(size)) return block;
-  const Offset new_offset = allocate(size);
-  if (new_offset == 0) return block != nullptr && size <= old_size ? block : nullptr;
+  if (block != nullptr && rounded_block_bytes(old_size) == rounded_block_bytes(new_size))
+    return block;
+  const Offset new_offset = allocate(new_size);
+  if (new_offset == 0) return block != nullptr && new_size <= old_size ? block : nullptr;
   char* const new_block = base_ + new_offset;
   if (block != nullptr) {
-    std::memcpy(new_block, block, std::min(old_size, size));
+    std::memcpy(new_block, block, std::min(old_size, new_size));
     deallocate(offset_of(block), old_size);
   }
   return new_block;
@@ -352,10 +354,10 @@ inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t si
 inline bool Arena::try_begin_script_region() {
   AllocatorState& state = allocator_state();
   if (state.end >= kScriptRegionOffset) return false;
-  AllocatorState next;
-  next.interpreter_end = state.end;
-  next.end = kScriptRegionOffset;
-  state = next;
+  AllocatorState script_region_state;
+  script_region_state.interpreter_end = state.end;
+  script_region_state.end = kScriptRegionOffset;
+  state = script_region_state;
   peak_bytes_ = kScriptRegionOffset;
   return true;
 }

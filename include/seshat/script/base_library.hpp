@@ -57,13 +57,13 @@ inline void push_as_text(lua_State* lua, int index) {
       break;
   }
   const auto address = reinterpret_cast<std::uintptr_t>(lua_topointer(lua, index));
-  const auto position = static_cast<std::uint32_t>(address);
-  if (position == 0) {
+  const auto arena_offset = static_cast<std::uint32_t>(address);
+  if (arena_offset == 0) {
     lua_pushfstring(lua, "%s: (nil)", luaL_typename(lua, index));
     return;
   }
   std::string digits;
-  append_hex(digits, position, 8);
+  append_hex(digits, arena_offset, 8);
   lua_pushfstring(lua, "%s: 0x%s", luaL_typename(lua, index), digits.c_str());
 }
 
@@ -126,19 +126,19 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
   constexpr std::size_t kBucketsPerStep = 1;
-  std::string_view& rest = *static_cast<std::string_view*>(data);
+  std::string_view& unread_source = *static_cast<std::string_view*>(data);
   *size = 0;
-  if (rest.empty()) return nullptr;
-  const vm::HashChainStats chains = vm::measure_compiler_hash_chains(lua);
-  if (chains.longest_chain_length == vm::HashChainStats::kMaxCountedLength)
+  if (unread_source.empty()) return nullptr;
+  const vm::HashChainStats chain_stats = vm::measure_compiler_hash_chains(lua);
+  if (chain_stats.longest_chain_length == vm::HashChainStats::kMaxCountedLength)
     stop_script(lua, StopReason::kStepLimit);
   const std::size_t piece_bytes =
-      std::min(rest.size(), std::max(kMinPieceBytes, chains.bucket_count / 4));
-  charge_steps(lua, chains.bucket_count / kBucketsPerStep + kStepsPerSourceByte * piece_bytes +
+      std::min(unread_source.size(), std::max(kMinPieceBytes, chain_stats.bucket_count / 4));
+  charge_steps(lua, chain_stats.bucket_count / kBucketsPerStep + kStepsPerSourceByte * piece_bytes +
                         piece_bytes / kMinBytesPerIdentifier *
-                            hash_collision_steps(chains.longest_chain_length));
-  const char* const piece = rest.data();
-  rest.remove_prefix(piece_bytes);
+                            hash_collision_steps(chain_stats.longest_chain_length));
+  const char* const piece = unread_source.data();
+  unread_source.remove_prefix(piece_bytes);
   *size = piece_bytes;
   return piece;
 }
@@ -151,8 +151,11 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   // The cost of rewriting one operator as a call. Charging it limits the number of operators, and
   // thus the memory that rewriting needs.
   constexpr std::size_t kStepsPerOperator = 100;
-  const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
-  const auto operator_count = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
+  const auto is_replaced_operator = [](char c) {
+    return kReplacedOperators.find(c) != std::string::npos;
+  };
+  const auto operator_count =
+      static_cast<std::size_t>(std::ranges::count_if(text, is_replaced_operator));
   if (operator_count == 0) return std::nullopt;
   charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operator_count);
   return rewrite_operators_as_calls(text);
@@ -199,8 +202,8 @@ inline int load_string(lua_State* lua) {
 // Implements load(): collects the source from a reader function until the reader returns nil or "".
 inline int load_from_function(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TFUNCTION);
-  const char* const name = luaL_optstring(lua, 2, "=(load)");
-  StringBuilder text(lua);
+  const char* const chunk_name = luaL_optstring(lua, 2, "=(load)");
+  StringBuilder source(lua);
   for (;;) {
     lua_pushvalue(lua, 1);
     lua_call(lua, 0, 1);
@@ -208,11 +211,11 @@ inline int load_from_function(lua_State* lua) {
     if (lua_isstring(lua, -1) == 0) raise_error(lua, "reader function must return a string");
     const std::string_view piece = string_at(lua, -1);
     if (piece.empty()) break;
-    text.append(piece);
+    source.append(piece);
     lua_pop(lua, 1);
   }
-  charge_for_scan(lua, text.bytes().size());
-  return push_load_result(lua, compile(lua, text.bytes(), name));
+  charge_for_scan(lua, source.bytes().size());
+  return push_load_result(lua, compile(lua, source.bytes(), chunk_name));
 }
 
 // ---- Tables and lists ---------------------------------------------------------------------------
@@ -239,16 +242,16 @@ inline int next(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   lua_settop(lua, 2);
   const void* const table = lua_topointer(lua, 1);
-  const bool is_small =
+  const bool is_small_table =
       vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
   TraversalCursors& traversal_cursors = Runtime::from_lua_state(lua).traversal_cursors;
-  if (!is_small &&
+  if (!is_small_table &&
       (lua_isnil(lua, 2) || !traversal_cursors.is_last_returned_key(table, key_identity(lua, 2)))) {
     begin_table_traversal(lua, 1);
     lua_pop(lua, 1);
   }
   if (next_table_entry(lua, 1)) {
-    if (!is_small) traversal_cursors.set_last_returned_key(table, key_identity(lua, -2));
+    if (!is_small_table) traversal_cursors.set_last_returned_key(table, key_identity(lua, -2));
     return 2;
   }
   lua_pushnil(lua);
@@ -301,17 +304,19 @@ inline int ipairs(lua_State* lua) {
 
 inline int unpack(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  const std::int64_t first = integer_argument(lua, 2, 1);
-  const std::int64_t last = integer_argument(lua, 3, table_length(lua, 1));
-  if (first > last) return 0;
+  const std::int64_t first_index = integer_argument(lua, 2, 1);
+  const std::int64_t last_index = integer_argument(lua, 3, table_length(lua, 1));
+  if (first_index > last_index) return 0;
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max();
-  const bool fits = first >= -kMaxIndex && last <= kMaxIndex && last - first < kMaxIndex;
-  const auto count = static_cast<int>(fits ? last - first + 1 : 0);
-  if (!fits || lua_checkstack(lua, count) == 0) raise_error(lua, "too many results to unpack");
-  charge_steps(lua, static_cast<std::uint64_t>(count));
-  charge_integer_key_lookups(lua, 1, first, last);
-  for (std::int64_t i = first; i <= last; ++i) lua_rawgeti(lua, 1, static_cast<int>(i));
-  return count;
+  const bool is_range_valid =
+      first_index >= -kMaxIndex && last_index <= kMaxIndex && last_index - first_index < kMaxIndex;
+  const auto result_count = static_cast<int>(is_range_valid ? last_index - first_index + 1 : 0);
+  if (!is_range_valid || lua_checkstack(lua, result_count) == 0)
+    raise_error(lua, "too many results to unpack");
+  charge_steps(lua, static_cast<std::uint64_t>(result_count));
+  charge_integer_key_lookups(lua, 1, first_index, last_index);
+  for (std::int64_t i = first_index; i <= last_index; ++i) lua_rawgeti(lua, 1, static_cast<int>(i));
+  return result_count;
 }
 
 // ---- Numbers ------------------------------------------------------------------------------------
@@ -321,9 +326,9 @@ inline constexpr std::string_view kWhitespace = " \f\n\r\t\v";
 // Parses `text` as an integer in `base`, as strtoul() does, and pushes the result. Returns false if
 // `text` is not an integer.
 inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int base) {
-  const std::size_t first = text.find_first_not_of(kWhitespace);
-  if (first == text.npos) return false;
-  text = text.substr(first, text.find_last_not_of(kWhitespace) + 1 - first);
+  const std::size_t text_start = text.find_first_not_of(kWhitespace);
+  if (text_start == text.npos) return false;
+  text = text.substr(text_start, text.find_last_not_of(kWhitespace) + 1 - text_start);
   const bool is_negative = text.starts_with('-');
   if (is_negative || text.starts_with('+')) text.remove_prefix(1);
   if (base == 16 && (text.starts_with("0x") || text.starts_with("0X"))) text.remove_prefix(2);
@@ -452,7 +457,7 @@ inline int wrap_coroutine(lua_State* lua) {
 }
 
 // Implements coroutine.status().
-inline int status(lua_State* lua) {
+inline int coroutine_status(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
   lua_pushstring(lua, coroutine_status_name(lua, thread));
@@ -492,7 +497,7 @@ inline void open_base_library(lua_State* lua) {
   add_functions_to_table(lua, {{"create", &lib::create_coroutine},
                                {"resume", &lib::resume_coroutine},
                                {"wrap", &lib::wrap_coroutine},
-                               {"status", &lib::status}});
+                               {"status", &lib::coroutine_status}});
   lua_pop(lua, 2);
 }
 

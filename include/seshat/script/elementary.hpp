@@ -56,16 +56,17 @@ inline DoubleDouble operator*(DoubleDouble a, DoubleDouble b) {
   return fast_two_sum(product, std::fma(a.high, b.low, std::fma(a.low, b.high, error)));
 }
 inline DoubleDouble operator/(DoubleDouble a, DoubleDouble b) {
-  const DoubleDouble first{a.high / b.high, 0};
-  DoubleDouble remainder = a - first * b;
-  const DoubleDouble second{remainder.high / b.high, 0};
-  remainder = remainder - second * b;
-  return first + second + DoubleDouble{remainder.high / b.high, 0};
+  const DoubleDouble first_quotient{a.high / b.high, 0};
+  DoubleDouble remainder = a - first_quotient * b;
+  const DoubleDouble second_quotient{remainder.high / b.high, 0};
+  remainder = remainder - second_quotient * b;
+  return first_quotient + second_quotient + DoubleDouble{remainder.high / b.high, 0};
 }
 inline DoubleDouble double_double_sqrt(DoubleDouble a) {
   if (a.high <= 0) return {};
-  const DoubleDouble first{std::sqrt(a.high), 0};
-  return first + DoubleDouble{(a - first * first).high / (2 * first.high), 0};
+  const DoubleDouble root_estimate{std::sqrt(a.high), 0};
+  return root_estimate +
+         DoubleDouble{(a - root_estimate * root_estimate).high / (2 * root_estimate.high), 0};
 }
 
 inline constexpr DoubleDouble kLn2{6.931471805599452862e-01, 2.319046813846299558e-17};
@@ -100,11 +101,11 @@ inline DoubleDouble double_double_exp(DoubleDouble x) {
   return {std::ldexp(sum.high, exponent), std::ldexp(sum.low, exponent)};
 }
 
-// Returns x + x * square / 3 + x * square^2 / 5 + ..., up to the term with the divisor `last`.
-inline DoubleDouble sum_odd_power_series(DoubleDouble x, DoubleDouble square, int last) {
+// Returns x + x * square / 3 + x * square^2 / 5 + ..., up to the term with the divisor `last_divisor`.
+inline DoubleDouble sum_odd_power_series(DoubleDouble x, DoubleDouble square, int last_divisor) {
   DoubleDouble power = x;
   DoubleDouble sum = x;
-  for (int i = 3; i <= last; i += 2) {
+  for (int i = 3; i <= last_divisor; i += 2) {
     power = power * square;
     sum = sum + power / DoubleDouble{static_cast<double>(i), 0};
   }
@@ -124,30 +125,31 @@ inline DoubleDouble double_double_log(double x) {
   return sum + sum + DoubleDouble{static_cast<double>(k), 0} * kLn2;
 }
 
-// Evaluates the polynomial first[0] + first[1] x + ... + tail[0] x^n + ..., where n is the size of
-// `first`. The terms of `tail` must be so small that their rounding errors do not matter.
-template <std::size_t kFirst, std::size_t kTail>
-DoubleDouble evaluate_polynomial(DoubleDouble x, const std::array<DoubleDouble, kFirst>& first,
-                                 const std::array<double, kTail>& tail) {
+// Evaluates the polynomial leading[0] + leading[1] x + ... + tail[0] x^n + ..., where n is the size of
+// `leading`. The terms of `tail` must be so small that their rounding errors do not matter.
+template <std::size_t kLeadingCount, std::size_t kTailCount>
+DoubleDouble evaluate_polynomial(DoubleDouble x,
+                                 const std::array<DoubleDouble, kLeadingCount>& leading,
+                                 const std::array<double, kTailCount>& tail) {
   double tail_sum = 0;
-  for (std::size_t i = kTail; i-- > 0;) tail_sum = tail_sum * x.high + tail[i];
+  for (std::size_t i = kTailCount; i-- > 0;) tail_sum = tail_sum * x.high + tail[i];
   DoubleDouble sum{tail_sum, 0};
-  for (std::size_t i = kFirst; i-- > 0;) sum = sum * x + first[i];
+  for (std::size_t i = kLeadingCount; i-- > 0;) sum = sum * x + leading[i];
   return sum;
 }
 
-// Returns the Taylor coefficients 1 / begin!, -1 / (begin + 2)!, 1 / (begin + 4)!, ...
+// Returns the Taylor coefficients 1 / n!, -1 / (n + 2)!, 1 / (n + 4)!, ... for n = `first_degree`.
 template <std::size_t kCount>
-constexpr std::array<double, kCount> sin_cos_coefficients(int begin) {
-  std::array<double, kCount> terms{};
+constexpr std::array<double, kCount> sin_cos_coefficients(int first_degree) {
+  std::array<double, kCount> coefficients{};
   double term = 1;
-  for (int i = 2; i <= begin; ++i) term /= i;
-  for (double& coefficient : terms) {
+  for (int i = 2; i <= first_degree; ++i) term /= i;
+  for (double& coefficient : coefficients) {
     coefficient = term;
-    term /= -(begin + 1.0) * (begin + 2.0);
-    begin += 2;
+    term /= -(first_degree + 1.0) * (first_degree + 2.0);
+    first_degree += 2;
   }
-  return terms;
+  return coefficients;
 }
 
 // Returns sin x for -pi/4 <= x <= pi/4.
@@ -174,17 +176,19 @@ inline DoubleDouble cos_near_0(DoubleDouble x) {
 }
 
 // Returns the coefficients of the series asin x = x + x^3 / 6 + 3 x^5 / 40 + ..., starting at the
-// term x^(2 begin + 1). `factor` is the coefficient of the preceding term.
+// term x^(2 term_index + 1). `previous_coefficient` is the coefficient of the preceding term.
 template <std::size_t kCount>
-constexpr std::array<double, kCount> arcsine_coefficients(int begin, double factor) {
-  std::array<double, kCount> factors{};
-  for (double& coefficient : factors) {
-    const double odd = 2.0 * begin - 1;
-    factor *= odd * odd / ((odd + 1) * (odd + 2));
-    coefficient = factor;
-    ++begin;
+constexpr std::array<double, kCount> arcsine_coefficients(int term_index,
+                                                          double previous_coefficient) {
+  std::array<double, kCount> coefficients{};
+  for (double& coefficient : coefficients) {
+    const double previous_degree = 2.0 * term_index - 1;
+    previous_coefficient *=
+        previous_degree * previous_degree / ((previous_degree + 1) * (previous_degree + 2));
+    coefficient = previous_coefficient;
+    ++term_index;
   }
-  return factors;
+  return coefficients;
 }
 
 // Returns asin x for 0 <= x <= 1/2. `square` is x^2.
@@ -212,12 +216,12 @@ inline ReducedAngle reduce_angle(double x) {
   const double k = std::nearbyint(x / kHalfPi.high);
   // Subtract k * pi / 2. This takes three steps, because pi / 2 is stored in three doubles for
   // precision.
-  const double first = k * kHalfPi.high;
-  const double second = k * kHalfPi.low;
+  const double high_product = k * kHalfPi.high;
+  const double low_product = k * kHalfPi.low;
   DoubleDouble remainder =
-      DoubleDouble{x - first, 0} - DoubleDouble{std::fma(k, kHalfPi.high, -first), 0};
-  remainder =
-      remainder - DoubleDouble{second, 0} - DoubleDouble{std::fma(k, kHalfPi.low, -second), 0};
+      DoubleDouble{x - high_product, 0} - DoubleDouble{std::fma(k, kHalfPi.high, -high_product), 0};
+  remainder = remainder - DoubleDouble{low_product, 0} -
+              DoubleDouble{std::fma(k, kHalfPi.low, -low_product), 0};
   return {remainder - DoubleDouble{k * kHalfPiResidual, 0},
           static_cast<int>(std::fmod(k, 4) + 4) % 4};
 }
@@ -267,8 +271,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (std::isnan(x) || std::isnan(y)) return kNan;
   const double magnitude = std::fabs(x);
   if (std::isinf(y)) return magnitude == 1 ? 1 : (magnitude > 1) == (y > 0) ? kInfinity : 0;
-  const bool is_odd = std::fabs(std::fmod(y, 2)) == 1;
-  const double sign = std::signbit(x) && is_odd ? -1 : 1;
+  const bool is_exponent_odd = std::fabs(std::fmod(y, 2)) == 1;
+  const double sign = std::signbit(x) && is_exponent_odd ? -1 : 1;
   if (magnitude == 0 || std::isinf(magnitude))
     return (magnitude == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
   if (x < 0 && std::trunc(y) != y) return kNan;
@@ -322,8 +326,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   DoubleDouble angle;
   if (y != 0) {
     // Scale both coordinates by a power of two, so that no quotient overflows.
-    const int scale = std::ilogb(std::max(x, y));
-    angle = polar_angle({std::ldexp(x, -scale), 0}, {std::ldexp(y, -scale), 0});
+    const int scale_exponent = std::ilogb(std::max(x, y));
+    angle = polar_angle({std::ldexp(x, -scale_exponent), 0}, {std::ldexp(y, -scale_exponent), 0});
   }
   if (is_x_negative) angle = kHalfPi + kHalfPi - angle;
   return is_y_negative ? -angle.to_double() : angle.to_double();
@@ -334,13 +338,14 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (x == 0) return x;
   const double magnitude = std::abs(x);
   if (magnitude <= 0.5) {
-    const DoubleDouble wide{magnitude, 0};
-    return std::copysign(asin_near_0(wide, wide * wide).to_double(), x);
+    const DoubleDouble precise_magnitude{magnitude, 0};
+    return std::copysign(
+        asin_near_0(precise_magnitude, precise_magnitude * precise_magnitude).to_double(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
   const DoubleDouble square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
-  const DoubleDouble half = asin_near_0(double_double_sqrt(square), square);
-  return std::copysign((kHalfPi - half - half).to_double(), x);
+  const DoubleDouble half_complement = asin_near_0(double_double_sqrt(square), square);
+  return std::copysign((kHalfPi - half_complement - half_complement).to_double(), x);
 }
 
 [[nodiscard]] inline double acos(double x) {
@@ -357,15 +362,15 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (!std::isfinite(x) || x == 0) return std::isnan(x) ? kNan : x;
   if (std::abs(x) < kSeriesThreshold) return x + x * x * x / 6;
   if (std::abs(x) > 700) return std::copysign(exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2), x);
-  const DoubleDouble power = double_double_exp({x, 0});
-  return ((power - DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).to_double();
+  const DoubleDouble exp_x = double_double_exp({x, 0});
+  return ((exp_x - DoubleDouble{1, 0} / exp_x) / DoubleDouble{2, 0}).to_double();
 }
 
 [[nodiscard]] inline double cosh(double x) {
   if (!std::isfinite(x)) return std::isnan(x) ? kNan : kInfinity;
   if (std::abs(x) > 700) return exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2);
-  const DoubleDouble power = double_double_exp({x, 0});
-  return ((power + DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).to_double();
+  const DoubleDouble exp_x = double_double_exp({x, 0});
+  return ((exp_x + DoubleDouble{1, 0} / exp_x) / DoubleDouble{2, 0}).to_double();
 }
 
 [[nodiscard]] inline double tanh(double x) {
@@ -374,8 +379,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
   if (std::abs(x) < kSeriesThreshold) return x - x * x * x / 3;
   if (std::abs(x) > kSaturationThreshold) return std::copysign(1.0, x);
-  const DoubleDouble power = double_double_exp({2 * x, 0});
-  return ((power - DoubleDouble{1, 0}) / (power + DoubleDouble{1, 0})).to_double();
+  const DoubleDouble exp_2x = double_double_exp({2 * x, 0});
+  return ((exp_2x - DoubleDouble{1, 0}) / (exp_2x + DoubleDouble{1, 0})).to_double();
 }
 
 }  // namespace seshat::script::elementary

@@ -104,9 +104,9 @@ class Interpreter {
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
-    const bool compiles = compile_or_load_cached(script, false, reply) != nullptr;
+    const bool is_compiled = compile_or_load_cached(script, false, reply) != nullptr;
     runtime_.arena.release_excess_pages();
-    return compiles;
+    return is_compiled;
   }
   // The cost and result of compiling a script or library. All fields except `was_cache_miss` are
   // the same on every node.
@@ -188,8 +188,8 @@ class Interpreter {
                                   resp::Writer& reply);
   // Runs the compiled library, so that it registers its functions. Returns false after an error.
   [[nodiscard]] bool run_library_body(resp::Writer& reply);
-  // Caches an image of Lua's memory under `id`. Returns false if the image is too large.
-  bool try_cache_image(const std::string& id);
+  // Caches an image of Lua's memory under `key`. Returns false if the image is too large.
+  bool try_cache_image(const std::string& key);
 
   static constexpr std::size_t kMaxCachedScripts = 64;
   // The size limit for one cached image of Lua's memory. A script with a larger image is compiled
@@ -264,15 +264,15 @@ inline int add_error_location(lua_State* lua) {
     push_as_text(lua, 1);
     text = "ERR " + std::string(string_at(lua, -1));
   }
-  lua_Debug where{};
+  lua_Debug frame{};
   bool is_in_script = false;
-  for (int level = 1; !is_in_script && lua_getstack(lua, level, &where) != 0; ++level) {
-    lua_getinfo(lua, "Sl", &where);
-    is_in_script = std::string_view(where.what) != "C";
+  for (int level = 1; !is_in_script && lua_getstack(lua, level, &frame) != 0; ++level) {
+    lua_getinfo(lua, "Sl", &frame);
+    is_in_script = std::string_view(frame.what) != "C";
   }
   if (is_in_script) {
     text += " script: " + Runtime::from_lua_state(lua).script_id_for_errors + ", on " +
-            where.source + ":" + std::to_string(where.currentline) + ".";
+            frame.source + ":" + std::to_string(frame.currentline) + ".";
   }
   push_string(lua, text);
   return 1;
@@ -307,14 +307,14 @@ inline void push_registered_function(lua_State* lua, std::string_view name) {
 // Creates the table `os`. As in Redis, its only function is clock(). The time is computed from the
 // script's step count, so that all nodes get the same result.
 inline void open_os_library(lua_State* lua) {
-  const auto clock = [](lua_State* thread) {
+  const auto os_clock = [](lua_State* thread) {
     constexpr double kStepsPerSecond = 250e6;
     lua_pushnumber(thread, static_cast<double>(Runtime::from_lua_state(thread).spent_steps()) /
                                kStepsPerSecond);
     return 1;
   };
   lua_newtable(lua);
-  add_functions_to_table(lua, {{"clock", clock}});
+  add_functions_to_table(lua, {{"clock", os_clock}});
   lua_setglobal(lua, "os");
 }
 
@@ -342,7 +342,7 @@ inline int open_libraries(lua_State* lua) {
 // Runs a library's body inside lua_cpcall(). The argument points to a std::string, which receives
 // the message if the library raises an error.
 inline int load_library_in_pcall(lua_State* lua) {
-  std::string& problem = *static_cast<std::string*>(lua_touserdata(lua, 1));
+  std::string& error_message = *static_cast<std::string*>(lua_touserdata(lua, 1));
   lua_settop(lua, 0);
   lua_newtable(lua);
   lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
@@ -359,9 +359,9 @@ inline int load_library_in_pcall(lua_State* lua) {
   }
   const bool is_redis_error = lua_istable(lua, -1);  // errors from redis.* functions are tables
   base_library::unwrap_error_table(lua);
-  const bool is_text = lua_isstring(lua, -1) != 0;
-  problem =
-      is_text ? (is_redis_error ? "" : "ERR ") + std::string(string_at(lua, -1)) : "ERR error";
+  const bool is_string = lua_isstring(lua, -1) != 0;
+  error_message =
+      is_string ? (is_redis_error ? "" : "ERR ") + std::string(string_at(lua, -1)) : "ERR error";
   return 0;
 }
 
@@ -375,8 +375,8 @@ struct RunArguments {
 // Runs a script or function inside a protected Lua call. The first Lua argument points to a
 // RunArguments.
 inline int run_script_in_pcall(lua_State* lua) {
-  const RunArguments& run = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
-  const ScriptCall& script = run.script;
+  const RunArguments& run_arguments = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
+  const ScriptCall& script = run_arguments.script;
   if (!script.function_name) {
     set_global_string_array(lua, "KEYS", script.keys);
     set_global_string_array(lua, "ARGV", script.args);
@@ -393,10 +393,12 @@ inline int run_script_in_pcall(lua_State* lua) {
   const int status = lua_pcall(lua, script.function_name ? 2 : 0, 1, 1);
   rethrow_if_stopped(lua);
   if (status == 0) {
-    append_lua_value_to_reply(lua, run.reply,
-                              std::min(run.limits.max_reply_bytes, run.limits.max_memory_bytes));
+    append_lua_value_to_reply(
+        lua, run_arguments.reply,
+        std::min(run_arguments.limits.max_reply_bytes, run_arguments.limits.max_memory_bytes));
   } else {
-    run.reply.error(lua_isstring(lua, -1) != 0 ? string_at(lua, -1) : "ERR unknown error");
+    run_arguments.reply.error(lua_isstring(lua, -1) != 0 ? string_at(lua, -1)
+                                                         : "ERR unknown error");
   }
   return 0;
 }
@@ -420,9 +422,9 @@ inline Interpreter::Interpreter() {
 inline Arena::Image Interpreter::create_initial_image() {
   runtime_.arena.clear();
   lua_ = lua_newstate(&Runtime::allocate, &runtime_);
-  const bool is_open =
+  const bool are_libraries_open =
       lua_ != nullptr && lua_cpcall(lua_, &interpreter_detail::open_libraries, nullptr) == 0;
-  if (!is_open || !is_lua_layout_supported(lua_)) {
+  if (!are_libraries_open || !is_lua_layout_supported(lua_)) {
     init_error_ = "this program was built with an unknown version of Lua; it needs 5.1.5";
     return {};
   }
@@ -446,8 +448,8 @@ inline void Interpreter::collect_garbage() {
 
 inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
     const ScriptCall& script, bool must_finish_quickly, resp::Writer& reply) {
-  const std::string id = cache_key(script);
-  const auto cached = script_cache_.find(id);
+  const std::string key = cache_key(script);
+  const auto cached = script_cache_.find(key);
   if (cached != script_cache_.end()) {
     cached->second.last_use_number = ++lru_clock_;
     runtime_.arena.restore(cached->second.image);
@@ -473,7 +475,7 @@ inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
     return nullptr;
   }
   last_compile_result_.succeeded = true;
-  last_compile_result_.is_cached = try_cache_image(id);
+  last_compile_result_.is_cached = try_cache_image(key);
   return &last_loaded_library_;
 }
 
@@ -482,47 +484,47 @@ inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
 inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t steps,
                                       resp::Writer& reply) {
   runtime_.begin_script(lua_, steps, 0);
-  struct Source {
+  struct CompileJob {
     std::string_view body;
-    const char* name;
-    int status = 0;
-  } source{script.body, script.function_name ? kLibraryChunkName : kScriptChunkName};
+    const char* chunk_name;
+    int compile_status = 0;
+  } compile_job{script.body, script.function_name ? kLibraryChunkName : kScriptChunkName};
   const auto compile_source = [](lua_State* lua) {
-    Source& to_compile = *static_cast<Source*>(lua_touserdata(lua, 1));
-    const std::size_t min_steps = to_compile.body.size() * base_library::kStepsPerSourceByte;
+    CompileJob& job = *static_cast<CompileJob*>(lua_touserdata(lua, 1));
+    const std::size_t min_steps = job.body.size() * base_library::kStepsPerSourceByte;
     if (std::cmp_greater(min_steps, Runtime::from_lua_state(lua).steps_left()))
       stop_script(lua, StopReason::kStepLimit);
-    to_compile.status = base_library::compile(lua, to_compile.body, to_compile.name);
+    job.compile_status = base_library::compile(lua, job.body, job.chunk_name);
     rethrow_if_stopped(lua);
     lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
     return 0;
   };
-  const bool is_stopped = lua_cpcall(lua_, compile_source, &source) != 0;
+  const bool is_stopped = lua_cpcall(lua_, compile_source, &compile_job) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
   last_loaded_library_.steps = kStepsToSaveImage + steps_used_of_budget(steps);
-  if (!is_stopped && source.status == 0) return true;
+  if (!is_stopped && compile_job.compile_status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
-  const std::string_view why = is_stopped ? "it is too large" : string_at(lua_, -1);
+  const std::string_view failure_reason = is_stopped ? "it is too large" : string_at(lua_, -1);
   reply.error((script.function_name ? "ERR Error compiling function: "
                                     : "ERR Error compiling script (new function): ") +
-              std::string(why));
+              std::string(failure_reason));
   return false;
 }
 
-inline bool Interpreter::try_cache_image(const std::string& id) {
-  CachedScript compiled{runtime_.arena.save(), ++lru_clock_, last_loaded_library_};
-  const std::size_t size_bytes = compiled.image.size_bytes();
+inline bool Interpreter::try_cache_image(const std::string& key) {
+  CachedScript cache_entry{runtime_.arena.save(), ++lru_clock_, last_loaded_library_};
+  const std::size_t size_bytes = cache_entry.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
   script_cache_bytes_ += size_bytes;
   while (!script_cache_.empty() && (script_cache_.size() >= kMaxCachedScripts ||
                                     script_cache_bytes_ > max_script_cache_bytes_)) {
-    const auto oldest = std::ranges::min_element(
+    const auto least_recently_used = std::ranges::min_element(
         script_cache_, {}, [](const auto& entry) { return entry.second.last_use_number; });
-    script_cache_bytes_ -= oldest->second.image.size_bytes();
-    script_cache_.erase(oldest);
+    script_cache_bytes_ -= least_recently_used->second.image.size_bytes();
+    script_cache_.erase(least_recently_used);
   }
-  script_cache_.emplace(id, std::move(compiled));
+  script_cache_.emplace(key, std::move(cache_entry));
   return true;
 }
 
@@ -538,22 +540,23 @@ inline const Interpreter::LoadedLibrary* Interpreter::load_library(std::string_v
 // Runs the body of the compiled library. The body puts the library's functions into Lua's registry.
 // On failure, appends an error to `reply` and returns false.
 inline bool Interpreter::run_library_body(resp::Writer& reply) {
-  std::string problem;
+  std::string error_message;
   runtime_.host = nullptr;
   runtime_.registered_functions = &last_loaded_library_.functions;
   runtime_.begin_script(lua_, kMaxLibraryLoadSteps, 0);
   const bool is_stopped =
-      lua_cpcall(lua_, &interpreter_detail::load_library_in_pcall, &problem) != 0;
+      lua_cpcall(lua_, &interpreter_detail::load_library_in_pcall, &error_message) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
   runtime_.registered_functions = nullptr;
   last_loaded_library_.steps += steps_used_of_budget(kMaxLibraryLoadSteps);
   if (is_stopped) {
-    const bool timed_out = runtime_.stop_reason() == StopReason::kStepLimit;
-    problem = timed_out ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
+    const bool hit_step_limit = runtime_.stop_reason() == StopReason::kStepLimit;
+    error_message =
+        hit_step_limit ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
   }
-  if (problem.empty()) return true;
-  reply.error("ERR Error registering functions: " + problem);
+  if (error_message.empty()) return true;
+  reply.error("ERR Error registering functions: " + error_message);
   return false;
 }
 
@@ -561,7 +564,7 @@ inline bool Interpreter::run_library_body(resp::Writer& reply) {
 
 inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limits, ScriptHost& host,
                                    resp::Writer& reply) {
-  const std::size_t reply_start = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   used_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
   const LoadedLibrary* const compiled =
@@ -569,7 +572,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   if (compiled == nullptr) {
     if (!limits.must_finish_quickly || runtime_.stop_reason() == StopReason::kNone)
       return StopReason::kNone;
-    reply.cut_back(reply_start);
+    reply.cut_back(reply_start_offset);
     return runtime_.stop_reason();
   }
   runtime_.arena.set_limit_bytes(limits.max_memory_bytes);
@@ -579,15 +582,15 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   if (compiled->needs_exact_metering) runtime_.enable_exact_metering();
   const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptRegionOffset;
   (void)runtime_.try_spend_steps(kStepsToRestoreImage + restored_bytes / kBytesCopiedPerStep);
-  interpreter_detail::RunArguments run{script, limits, reply};
-  const int status = lua_cpcall(lua_, &interpreter_detail::run_script_in_pcall, &run);
+  interpreter_detail::RunArguments run_arguments{script, limits, reply};
+  const int status = lua_cpcall(lua_, &interpreter_detail::run_script_in_pcall, &run_arguments);
   runtime_.end_script();
   if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(StopReason::kStepLimit);
   used_steps_ = steps_used_of_budget(limits.max_steps);
   if (runtime_.stop_reason() != StopReason::kNone) {
-    reply.cut_back(reply_start);
+    reply.cut_back(reply_start_offset);
   } else if (status != 0) {
-    reply.cut_back(reply_start);
+    reply.cut_back(reply_start_offset);
     reply.error("ERR " +
                 (lua_isstring(lua_, -1) != 0 ? std::string(string_at(lua_, -1)) : "error"));
   }

@@ -81,16 +81,16 @@ class Encoder {
   void append_json_string(std::string_view text) {
     charge_steps(lua_, text.size() / kCharsScannedPerStep);
     out_.append('"');
-    std::size_t unwritten_from = 0;  // offset in `text` of the first byte not yet written
+    std::size_t unwritten_offset = 0;  // offset in `text` of the first byte not yet written
     for (std::size_t i = 0; i < text.size(); ++i) {
-      const std::string_view escaped = escape_sequence_for(text[i]);
-      if (escaped.empty()) continue;
+      const std::string_view escape_sequence = escape_sequence_for(text[i]);
+      if (escape_sequence.empty()) continue;
       charge_steps(lua_, kStepsPerEscape);
-      out_.append(text.substr(unwritten_from, i - unwritten_from));
-      out_.append(escaped);
-      unwritten_from = i + 1;
+      out_.append(text.substr(unwritten_offset, i - unwritten_offset));
+      out_.append(escape_sequence);
+      unwritten_offset = i + 1;
     }
-    out_.append(text.substr(unwritten_from));
+    out_.append(text.substr(unwritten_offset));
     out_.append('"');
   }
 
@@ -122,9 +122,9 @@ class Encoder {
 
   // Returns the array length of the table at the top of the stack. Returns nullopt if the table
   // must be encoded as an object.
-  [[nodiscard]] std::optional<int> table_size_if_array() {
+  [[nodiscard]] std::optional<int> table_length_if_array() {
     double max_index = 0;
-    double count = 0;
+    double key_count = 0;
     begin_table_traversal(lua_, -1);
     while (next_table_entry(lua_, -2)) {
       charge_steps(lua_, 1);
@@ -135,10 +135,10 @@ class Encoder {
         return std::nullopt;
       }
       max_index = std::max(max_index, index);
-      ++count;
+      ++key_count;
     }
     const bool is_sparse = settings_.sparse_array_ratio > 0 &&
-                           max_index > count * settings_.sparse_array_ratio &&
+                           max_index > key_count * settings_.sparse_array_ratio &&
                            max_index > settings_.always_dense_array_size;
     if (is_sparse && !settings_.encodes_sparse_array_as_object)
       raise_encode_error("excessively sparse array");
@@ -152,7 +152,7 @@ class Encoder {
         lua_checkstack(lua_, 3) == 0) {
       raise_error(lua_, "Cannot serialise, excessive nesting (%d)", depth);
     }
-    if (const std::optional<int> size = table_size_if_array()) return append_array(*size, depth);
+    if (const std::optional<int> size = table_length_if_array()) return append_array(*size, depth);
     out_.append('{');
     bool is_first = true;
     begin_table_traversal(lua_, -1);
@@ -241,17 +241,17 @@ class Decoder {
     constexpr std::array kTokenNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
                                         "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
                                         "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
-    const char* const found = token_type_ == kErrorToken
-                                  ? token_error_
-                                  : kTokenNames.at(kTokenTypeCharacters.find(token_type_));
-    raise_error(lua_, "Expected %s but found %s at character %d", expected, found,
+    const char* const found_token = token_type_ == kErrorToken
+                                        ? token_error_
+                                        : kTokenNames.at(kTokenTypeCharacters.find(token_type_));
+    raise_error(lua_, "Expected %s but found %s at character %d", expected, found_token,
                 static_cast<int>(token_offset_ + 1));
   }
 
-  void set_error_token(const char* problem) {
+  void set_error_token(const char* error_message) {
     token_type_ = kErrorToken;
     token_offset_ = position_;
-    token_error_ = problem;
+    token_error_ = error_message;
   }
 
   // Reads the next token. If it is a string or a number, pushes its value.
@@ -337,39 +337,39 @@ class Decoder {
   }
 
   [[nodiscard]] bool try_read_code_point(StringBuilder& text) {
-    const std::optional<std::uint32_t> first = parse_unicode_escape(position_);
-    if (!first) return false;
-    std::uint32_t code = *first;
+    const std::optional<std::uint32_t> first_code_unit = parse_unicode_escape(position_);
+    if (!first_code_unit) return false;
+    std::uint32_t code_point = *first_code_unit;
     position_ += 6;
-    if ((code & 0xf800) == 0xd800) {
-      const std::optional<std::uint32_t> second = parse_unicode_escape(position_);
-      if ((code & 0x400) != 0 || !second || (*second & 0xfc00) != 0xdc00) {
+    if ((code_point & 0xf800) == 0xd800) {
+      const std::optional<std::uint32_t> low_surrogate = parse_unicode_escape(position_);
+      if ((code_point & 0x400) != 0 || !low_surrogate || (*low_surrogate & 0xfc00) != 0xdc00) {
         position_ -= 6;
         return false;
       }
-      code = 0x10000 + ((code & 0x3ff) << 10 | (*second & 0x3ff));
+      code_point = 0x10000 + ((code_point & 0x3ff) << 10 | (*low_surrogate & 0x3ff));
       position_ += 6;
     }
-    append_utf8(code, text);
+    append_utf8(code_point, text);
     return true;
   }
 
-  static void append_utf8(std::uint32_t code, StringBuilder& text) {
-    const auto append_continuation = [&](int shift) {
-      text.append(static_cast<char>(0x80 | (code >> shift & 63)));
+  static void append_utf8(std::uint32_t code_point, StringBuilder& text) {
+    const auto append_continuation_byte = [&](int shift) {
+      text.append(static_cast<char>(0x80 | (code_point >> shift & 63)));
     };
-    if (code < 0x80) return text.append(static_cast<char>(code));
-    if (code < 0x800) {
-      text.append(static_cast<char>(0xc0 | code >> 6));
-    } else if (code < 0x10000) {
-      text.append(static_cast<char>(0xe0 | code >> 12));
-      append_continuation(6);
+    if (code_point < 0x80) return text.append(static_cast<char>(code_point));
+    if (code_point < 0x800) {
+      text.append(static_cast<char>(0xc0 | code_point >> 6));
+    } else if (code_point < 0x10000) {
+      text.append(static_cast<char>(0xe0 | code_point >> 12));
+      append_continuation_byte(6);
     } else {
-      text.append(static_cast<char>(0xf0 | code >> 18));
-      append_continuation(12);
-      append_continuation(6);
+      text.append(static_cast<char>(0xf0 | code_point >> 18));
+      append_continuation_byte(12);
+      append_continuation_byte(6);
     }
-    append_continuation(0);
+    append_continuation_byte(0);
   }
 
   // ---- Numbers
@@ -378,30 +378,37 @@ class Decoder {
   // none of these.
   [[nodiscard]] bool is_at_nonstandard_number() const {
     if (char_at(position_) == '+') return true;
-    const std::size_t first = position_ + (char_at(position_) == '-' ? 1 : 0);
-    const auto lower = [&](std::size_t i) { return static_cast<char>(char_at(first + i) | 0x20); };
-    if (char_at(first) == '0')
-      return lower(1) == 'x' || (char_at(first + 1) >= '0' && char_at(first + 1) <= '9');
-    if (char_at(first) <= '9') return false;
-    const std::array<char, 3> word = {lower(0), lower(1), lower(2)};
-    const std::string_view start(word.data(), word.size());
-    return start == "inf" || start == "nan";
+    const std::size_t digits_start = position_ + (char_at(position_) == '-' ? 1 : 0);
+    const auto lowercase_char_at = [&](std::size_t i) {
+      return static_cast<char>(char_at(digits_start + i) | 0x20);
+    };
+    if (char_at(digits_start) == '0')
+      return lowercase_char_at(1) == 'x' ||
+             (char_at(digits_start + 1) >= '0' && char_at(digits_start + 1) <= '9');
+    if (char_at(digits_start) <= '9') return false;
+    const std::array<char, 3> letters = {lowercase_char_at(0), lowercase_char_at(1),
+                                         lowercase_char_at(2)};
+    const std::string_view prefix(letters.data(), letters.size());
+    return prefix == "inf" || prefix == "nan";
   }
 
   // Reads and pushes a number in the syntax of strtod(), which is more lenient than JSON.
   void read_number() {
-    std::string_view rest = text_.substr(position_);
-    const bool is_negative = rest.starts_with('-');
-    if (is_negative || rest.starts_with('+')) rest.remove_prefix(1);
-    const bool is_hex = rest.size() > 2 && rest[0] == '0' && (rest[1] | 0x20) == 'x';
-    if (is_hex) rest.remove_prefix(2);
-    if (rest.starts_with('-')) return set_error_token("invalid number");
+    std::string_view unread_text = text_.substr(position_);
+    const bool is_negative = unread_text.starts_with('-');
+    if (is_negative || unread_text.starts_with('+')) unread_text.remove_prefix(1);
+    const bool is_hex =
+        unread_text.size() > 2 && unread_text[0] == '0' && (unread_text[1] | 0x20) == 'x';
+    if (is_hex) unread_text.remove_prefix(2);
+    if (unread_text.starts_with('-')) return set_error_token("invalid number");
     // After "nan(", the parser may scan the rest of the text for ")".
-    if (equals_ignoring_case(rest.substr(0, 4), "nan(")) charge_for_scan(lua_, rest.size());
+    if (equals_ignoring_case(unread_text.substr(0, 4), "nan("))
+      charge_for_scan(lua_, unread_text.size());
     double number = 0;
-    const auto [parsed_end, error] = read_double(rest, number, is_hex);
+    const auto [parsed_end, error] = read_double(unread_text, number, is_hex);
     if (error == std::errc::invalid_argument) return set_error_token("invalid number");
-    const std::string_view digits(rest.data(), static_cast<std::size_t>(parsed_end - rest.data()));
+    const std::string_view digits(unread_text.data(),
+                                  static_cast<std::size_t>(parsed_end - unread_text.data()));
     if (error == std::errc::result_out_of_range) {
       const bool is_underflow = digits.find("e-") != digits.npos ||
                                 digits.find("E-") != digits.npos || digits.starts_with("0.");
@@ -436,10 +443,10 @@ class Decoder {
   }
 
   // Raises a Lua error if `depth` exceeds the nesting limit, or if the Lua stack has no room for
-  // `slots` more values.
-  void check_nesting_depth(int depth, int slots) {
+  // `stack_slot_count` more values.
+  void check_nesting_depth(int depth, int stack_slot_count) {
     if (depth <= std::min(settings_.max_decode_depth, kMaxNestingDepth) &&
-        lua_checkstack(lua_, slots) != 0)
+        lua_checkstack(lua_, stack_slot_count) != 0)
       return;
     raise_error(lua_, "Found too many nested data structures (%d) at character %d", depth,
                 static_cast<int>(position_));
@@ -528,19 +535,19 @@ inline int update_and_push_setting(lua_State* lua, int index, bool& setting) {
 }
 
 // Gets or sets the cjson setting selected by the member pointer kSetting. For an integer setting,
-// kLimits holds the minimum and, optionally, the maximum.
-template <auto kSetting, int... kLimits>
+// kMinAndMax holds the minimum and, optionally, the maximum.
+template <auto kSetting, int... kMinAndMax>
 int get_or_set_setting(lua_State* lua) {
   return update_and_push_setting(lua, 1, Runtime::from_lua_state(lua).json_settings.*kSetting,
-                                 kLimits...);
+                                 kMinAndMax...);
 }
 
 inline int encode_sparse_array(lua_State* lua) {
-  JsonSettings& json = Runtime::from_lua_state(lua).json_settings;
+  JsonSettings& settings = Runtime::from_lua_state(lua).json_settings;
   lua_settop(lua, 3);
-  return update_and_push_setting(lua, 1, json.encodes_sparse_array_as_object) +
-         update_and_push_setting(lua, 2, json.sparse_array_ratio, 0) +
-         update_and_push_setting(lua, 3, json.always_dense_array_size, 0);
+  return update_and_push_setting(lua, 1, settings.encodes_sparse_array_as_object) +
+         update_and_push_setting(lua, 2, settings.sparse_array_ratio, 0) +
+         update_and_push_setting(lua, 3, settings.always_dense_array_size, 0);
 }
 // Implements cjson.encode_invalid_numbers(), the setting for how NaN and infinity are encoded.
 inline int encode_invalid_numbers(lua_State* lua) {

@@ -36,10 +36,10 @@ struct LibraryFunction {
 
 // Returns whether `name` is valid for a library or function: only letters, digits and underscores.
 [[nodiscard]] inline bool is_valid_function_name(std::string_view name) {
-  const auto is_allowed = [](char c) {
+  const auto is_name_character = [](char c) {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '_';
   };
-  return !name.empty() && std::ranges::all_of(name, is_allowed);
+  return !name.empty() && std::ranges::all_of(name, is_name_character);
 }
 inline constexpr std::string_view kInvalidLibraryNameError =
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least "

@@ -41,8 +41,8 @@ int call_unary_function(lua_State* lua) {
 template <double (*kFunction)(double, double), std::uint64_t kSteps>
 int call_binary_function(lua_State* lua) {
   charge_steps(lua, kSteps);
-  const double first = luaL_checknumber(lua, 1);
-  lua_pushnumber(lua, with_canonical_nan(kFunction(first, luaL_checknumber(lua, 2))));
+  const double first_argument = luaL_checknumber(lua, 1);
+  lua_pushnumber(lua, with_canonical_nan(kFunction(first_argument, luaL_checknumber(lua, 2))));
   return 1;
 }
 
@@ -62,11 +62,11 @@ inline int random(lua_State* lua) {
     return 1;
   }
   if (lua_gettop(lua) > 2) raise_error(lua, "wrong number of arguments");
-  const bool has_low = lua_gettop(lua) == 2;
-  const auto low = static_cast<double>(has_low ? integer_argument(lua, 1) : 1);
-  const auto high = static_cast<double>(integer_argument(lua, has_low ? 2 : 1));
-  luaL_argcheck(lua, low <= high, has_low ? 2 : 1, "interval is empty");
-  lua_pushnumber(lua, std::floor(fraction * (high - low + 1)) + low);
+  const bool has_lower_bound = lua_gettop(lua) == 2;
+  const auto lower_bound = static_cast<double>(has_lower_bound ? integer_argument(lua, 1) : 1);
+  const auto upper_bound = static_cast<double>(integer_argument(lua, has_lower_bound ? 2 : 1));
+  luaL_argcheck(lua, lower_bound <= upper_bound, has_lower_bound ? 2 : 1, "interval is empty");
+  lua_pushnumber(lua, std::floor(fraction * (upper_bound - lower_bound + 1)) + lower_bound);
   return 1;
 }
 
@@ -161,10 +161,11 @@ inline int swap_bytes(lua_State* lua) {
 // Implements bit.tohex(). A negative digit count selects upper case.
 inline int to_hex(lua_State* lua) {
   std::uint32_t number = uint32_argument(lua, 1);
-  const std::int64_t width =
+  const std::int64_t signed_digit_count =
       lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(uint32_argument(lua, 2));
-  const char* const digits = width < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
-  std::string text(static_cast<std::size_t>(std::min<std::int64_t>(width < 0 ? -width : width, 8)),
+  const char* const digits = signed_digit_count < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
+  std::string text(static_cast<std::size_t>(std::min<std::int64_t>(
+                       signed_digit_count < 0 ? -signed_digit_count : signed_digit_count, 8)),
                    '0');
   for (auto digit = text.rbegin(); digit != text.rend(); ++digit, number >>= 4) {
     *digit = digits[number & 15];

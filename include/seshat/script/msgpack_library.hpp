@@ -26,11 +26,11 @@ namespace msgpack_library {
 
 inline constexpr int kMaxPackNestingDepth = 16;  // tables that are nested deeper are packed as nil
 
-// Appends the `type` byte, followed by `number` as `size` big-endian bytes.
+// Appends the `type` byte, followed by `number` as `size_bytes` big-endian bytes.
 inline void append_tagged_number(StringBuilder& out, std::uint8_t type, std::uint64_t number,
-                                 std::size_t size) {
+                                 std::size_t size_bytes) {
   out.append(static_cast<char>(type));
-  out.append({to_big_endian(number).data() + 8 - size, size});
+  out.append({to_big_endian(number).data() + 8 - size_bytes, size_bytes});
 }
 
 inline void append_integer(StringBuilder& out, std::int64_t number) {
@@ -75,12 +75,12 @@ inline void append_string(StringBuilder& out, std::string_view text) {
   out.append(text);
 }
 
-// Appends the header of an array or a map. `fix_type` is the type byte to use for up to 15 elements,
+// Appends the header of an array or a map. `short_form_type` is the type byte to use for up to 15 elements,
 // and `type_16` for up to 65535.
-inline void append_container_header(StringBuilder& out, std::size_t count, std::uint8_t fix_type,
-                                    std::uint8_t type_16) {
+inline void append_container_header(StringBuilder& out, std::size_t count,
+                                    std::uint8_t short_form_type, std::uint8_t type_16) {
   if (count <= 15)
-    return append_tagged_number(out, static_cast<std::uint8_t>(fix_type | count), 0, 0);
+    return append_tagged_number(out, static_cast<std::uint8_t>(short_form_type | count), 0, 0);
   if (count <= 0xffff) return append_tagged_number(out, type_16, count, 2);
   append_tagged_number(out, static_cast<std::uint8_t>(type_16 + 1), count, 4);
 }
@@ -150,11 +150,11 @@ inline void pop_and_append_value(lua_State* lua, StringBuilder& out, int depth) 
 }
 
 inline int pack(lua_State* lua) {
-  const int count = lua_gettop(lua);
-  if (count == 0) return luaL_argerror(lua, 0, "MessagePack pack needs input.");
+  const int argument_count = lua_gettop(lua);
+  if (argument_count == 0) return luaL_argerror(lua, 0, "MessagePack pack needs input.");
   luaL_checkstack(lua, 1, "Too many arguments for MessagePack pack.");
   StringBuilder out(lua);
-  for (int i = 1; i <= count; ++i) {
+  for (int i = 1; i <= argument_count; ++i) {
     lua_pushvalue(lua, i);
     pop_and_append_value(lua, out, 0);
   }
@@ -166,7 +166,7 @@ inline int pack(lua_State* lua) {
 // Decodes MessagePack and pushes the values onto the Lua stack.
 class Decoder {
  public:
-  Decoder(lua_State* lua, std::string_view rest) : lua_(lua), unread_input_(rest) {}
+  Decoder(lua_State* lua, std::string_view input) : lua_(lua), unread_input_(input) {}
   [[nodiscard]] std::size_t bytes_left() const { return unread_input_.size(); }
 
   // Decodes the next MessagePack value, and pushes it onto the Lua stack.
@@ -201,14 +201,15 @@ class Decoder {
     unread_input_.remove_prefix(size);
     return bytes;
   }
-  // Reads a big-endian unsigned integer of `size` bytes.
-  [[nodiscard]] std::uint64_t take_unsigned_integer(std::size_t size) {
-    return read_big_endian(take_bytes(size));
+  // Reads a big-endian unsigned integer of `size_bytes` bytes.
+  [[nodiscard]] std::uint64_t take_unsigned_integer(std::size_t size_bytes) {
+    return read_big_endian(take_bytes(size_bytes));
   }
-  void read_signed_integer(std::size_t size) {
-    const int unused_bits = static_cast<int>(64 - 8 * size);
+  void read_signed_integer(std::size_t size_bytes) {
+    const int unused_bit_count = static_cast<int>(64 - 8 * size_bytes);
     const auto value =
-        static_cast<std::int64_t>(take_unsigned_integer(size) << unused_bits) >> unused_bits;
+        static_cast<std::int64_t>(take_unsigned_integer(size_bytes) << unused_bit_count) >>
+        unused_bit_count;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
   // Decodes the types that read_tagged_value() does not handle itself, such as nil, booleans and
@@ -264,11 +265,11 @@ class Decoder {
 
 inline constexpr std::int64_t kUnlimitedValueCount = std::numeric_limits<std::int64_t>::max();
 
-// Decodes up to `max_values` MessagePack values from the first Lua argument, starting at byte
+// Decodes up to `max_value_count` MessagePack values from the first Lua argument, starting at byte
 // `offset`. Pushes the decoded values.
-inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
+inline int unpack_values(lua_State* lua, std::int64_t max_value_count, std::int64_t offset) {
   const std::string_view data = string_argument(lua, 1);
-  if (offset < 0 || max_values < 0) {
+  if (offset < 0 || max_value_count < 0) {
     raise_error(lua, "Invalid request to unpack with offset of %d and limit of %d.",
                 static_cast<int>(offset), static_cast<int>(data.size()));
   }
@@ -277,14 +278,15 @@ inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t o
                 static_cast<int>(data.size()));
   }
   lua_settop(lua, 1);
-  Decoder reader(lua, data.substr(static_cast<std::size_t>(offset)));
-  int results = 0;
-  for (; reader.bytes_left() > 0 && results < max_values; ++results) reader.read_next_value();
-  if (max_values == kUnlimitedValueCount) return results;
-  const std::size_t end = data.size() - reader.bytes_left();
-  lua_pushnumber(lua, reader.bytes_left() == 0 ? -1 : static_cast<double>(end));
+  Decoder decoder(lua, data.substr(static_cast<std::size_t>(offset)));
+  int value_count = 0;
+  for (; decoder.bytes_left() > 0 && value_count < max_value_count; ++value_count)
+    decoder.read_next_value();
+  if (max_value_count == kUnlimitedValueCount) return value_count;
+  const std::size_t next_offset = data.size() - decoder.bytes_left();
+  lua_pushnumber(lua, decoder.bytes_left() == 0 ? -1 : static_cast<double>(next_offset));
   lua_insert(lua, 2);
-  return results + 1;
+  return value_count + 1;
 }
 
 inline int unpack(lua_State* lua) { return unpack_values(lua, kUnlimitedValueCount, 0); }

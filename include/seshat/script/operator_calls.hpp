@@ -70,8 +70,8 @@ class Lexer {
        "for", "function", "if",     "in",   "local",  "nil",   "not",
        "or",  "repeat",   "return", "then", "true",   "until", "while"});
 
-  [[nodiscard]] char peek(std::size_t ahead = 0) const {
-    return token_end_ + ahead < source_.size() ? source_[token_end_ + ahead] : '\0';
+  [[nodiscard]] char peek(std::size_t lookahead = 0) const {
+    return token_end_ + lookahead < source_.size() ? source_[token_end_ + lookahead] : '\0';
   }
   [[nodiscard]] static bool is_digit(char c) { return c >= '0' && c <= '9'; }
   [[nodiscard]] static bool is_name_character(char c) {
@@ -90,12 +90,13 @@ class Lexer {
   // Skips a string of the form [[...]] or [==[...]==]. Returns false if none begins here.
   [[nodiscard]] bool try_skip_long_string() {
     if (peek() != '[') return false;
-    std::size_t level = 0;
-    while (peek(1 + level) == '=') ++level;
-    if (peek(1 + level) != '[') return false;
-    const std::string closing = ']' + std::string(level, '=') + ']';
-    const std::size_t found = source_.find(closing, token_end_);
-    token_end_ = found == std::string_view::npos ? source_.size() : found + closing.size();
+    std::size_t equals_sign_count = 0;
+    while (peek(1 + equals_sign_count) == '=') ++equals_sign_count;
+    if (peek(1 + equals_sign_count) != '[') return false;
+    const std::string closing_bracket = ']' + std::string(equals_sign_count, '=') + ']';
+    const std::size_t closing_offset = source_.find(closing_bracket, token_end_);
+    token_end_ = closing_offset == std::string_view::npos ? source_.size()
+                                                          : closing_offset + closing_bracket.size();
     return true;
   }
   // Moves token_end_ past the next token, and returns the token's kind.
@@ -111,26 +112,27 @@ class Lexer {
 
 inline Lexer::TokenKind Lexer::scan_token() {
   if (token_end_ == source_.size()) return TokenKind::kEnd;
-  const char first = peek();
-  if (is_digit(first) || (first == '.' && is_digit(peek(1)))) {
+  const char first_char = peek();
+  if (is_digit(first_char) || (first_char == '.' && is_digit(peek(1)))) {
     while (is_digit(peek()) || peek() == '.') ++token_end_;
     if ((peek() == 'e' || peek() == 'E') && (peek(1) == '+' || peek(1) == '-')) token_end_ += 2;
     while (is_name_character(peek())) ++token_end_;
     return TokenKind::kNumber;
   }
-  if (is_name_character(first)) {
+  if (is_name_character(first_char)) {
     while (is_name_character(peek())) ++token_end_;
     return std::ranges::binary_search(kKeywords, token_text()) ? TokenKind::kKeyword
                                                                : TokenKind::kName;
   }
   if (try_skip_long_string()) return TokenKind::kString;
   ++token_end_;
-  if (first == '"' || first == '\'') {
-    while (token_end_ < source_.size() && peek() != first) token_end_ += peek() == '\\' ? 2 : 1;
+  if (first_char == '"' || first_char == '\'') {
+    while (token_end_ < source_.size() && peek() != first_char)
+      token_end_ += peek() == '\\' ? 2 : 1;
     ++token_end_;
     return TokenKind::kString;
   }
-  while (first == '.' && peek() == '.' && token_end_ < token_begin_ + 3) ++token_end_;
+  while (first_char == '.' && peek() == '.' && token_end_ < token_begin_ + 3) ++token_end_;
   return TokenKind::kSymbol;
 }
 
@@ -149,9 +151,9 @@ class OperatorRewriter {
   // A change to the source text, made to turn operators into calls.
   struct Edit {
     std::uint32_t offset;
-    std::int32_t order;  // sort order among edits at the same offset
+    std::int32_t sort_order;  // sort order among edits at the same offset
     EditKind edit_kind;
-    char symbol;
+    char operator_symbol;
   };
 
   // Parses statements or a list of expressions, including the closing bracket or `end`.
@@ -171,17 +173,18 @@ class OperatorRewriter {
   }
   // Parses factors that are joined by *, / or %.
   void parse_product() {
-    const std::size_t begin = lexer_.token_begin();
+    const std::size_t left_operand_start = lexer_.token_begin();
     parse_factor();
     while (lexer_.token_equals("*") || lexer_.token_equals("/") || lexer_.token_equals("%")) {
-      const std::size_t operator_at = lexer_.token_begin();
+      const std::size_t operator_offset = lexer_.token_begin();
       lexer_.advance();
-      const std::size_t right = lexer_.token_begin();
+      const std::size_t right_operand_start = lexer_.token_begin();
       parse_factor();
-      const std::string_view divisor = source_.substr(right, lexer_.previous_token_end() - right);
-      if (source_[operator_at] == '%' ||
-          (source_[operator_at] == '/' && !is_nonzero_literal(divisor)))
-        replace_operator_with_call(begin, operator_at);
+      const std::string_view divisor =
+          source_.substr(right_operand_start, lexer_.previous_token_end() - right_operand_start);
+      if (source_[operator_offset] == '%' ||
+          (source_[operator_offset] == '/' && !is_nonzero_literal(divisor)))
+        replace_operator_with_call(left_operand_start, operator_offset);
     }
     // If the expression now ends with an inserted call and the next statement begins with "(",
     // insert a semicolon. Otherwise Lua would join the two statements into a chained call, as in
@@ -195,20 +198,20 @@ class OperatorRewriter {
   void parse_factor() {
     while (accept_token("-") || accept_token("not") || accept_token("#")) {
     }
-    const std::size_t begin = lexer_.token_begin();
+    const std::size_t left_operand_start = lexer_.token_begin();
     parse_operand();
-    const std::size_t operator_at = lexer_.token_begin();
+    const std::size_t operator_offset = lexer_.token_begin();
     if (!accept_token("^")) return;
     enter_nesting_level();
     parse_factor();
     --nesting_depth_;
-    replace_operator_with_call(begin, operator_at);
+    replace_operator_with_call(left_operand_start, operator_offset);
   }
   void parse_operand() {
-    const bool has_suffixes = lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
+    const bool may_have_suffixes = lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
     accept_token("(") || accept_token("{") || accept_token("function") ? parse_until_closing_token()
                                                                        : lexer_.advance();
-    while (has_suffixes) {
+    while (may_have_suffixes) {
       if (accept_token("(") || accept_token("[") || accept_token("{")) {
         parse_until_closing_token();
       } else if (accept_token(".") || accept_token(":") || lexer_.token_kind() == Kind::kString) {
@@ -248,20 +251,21 @@ class OperatorRewriter {
     return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
            text.find_first_of("123456789") != text.npos;
   }
-  // Turns an operator into a call. `operator_at` is the operator's offset. The left operand starts at
-  // `begin`, and the right operand ends with the previous token.
-  void replace_operator_with_call(std::size_t begin, std::size_t operator_at) {
-    add_edit(begin, EditKind::kCallOpening, source_[operator_at]);
-    add_edit(operator_at, EditKind::kComma);
+  // Turns an operator into a call. `operator_offset` is the operator's offset. The left operand starts at
+  // `left_operand_start`, and the right operand ends with the previous token.
+  void replace_operator_with_call(std::size_t left_operand_start, std::size_t operator_offset) {
+    add_edit(left_operand_start, EditKind::kCallOpening, source_[operator_offset]);
+    add_edit(operator_offset, EditKind::kComma);
     add_edit(lexer_.previous_token_end(), EditKind::kCallClosing);
   }
-  // Records an edit of the source at offset `at`. Several calls can begin at the same offset:
+  // Records an edit of the source at offset `offset`. Several calls can begin at the same offset:
   // a % b % c becomes two nested calls that both begin at `a`. The parser finds the outer call
   // last, but that call must be written first. So kCallOpening edits sort in reverse order.
-  void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
-    const auto order = static_cast<std::int32_t>(edits_.size());
-    edits_.push_back({static_cast<std::uint32_t>(at),
-                      edit_kind == EditKind::kCallOpening ? -order : order, edit_kind, symbol});
+  void add_edit(std::size_t offset, EditKind edit_kind, char operator_symbol = 0) {
+    const auto sort_order = static_cast<std::int32_t>(edits_.size());
+    edits_.push_back({static_cast<std::uint32_t>(offset),
+                      edit_kind == EditKind::kCallOpening ? -sort_order : sort_order, edit_kind,
+                      operator_symbol});
   }
 
   std::string_view source_;
@@ -274,20 +278,20 @@ inline std::optional<std::string> OperatorRewriter::rewrite() {
   parse_until_closing_token();
   if (edits_.empty()) return std::nullopt;
   std::ranges::sort(edits_, {},
-                    [](const Edit& edit) { return std::pair(edit.offset, edit.order); });
+                    [](const Edit& edit) { return std::pair(edit.offset, edit.sort_order); });
   std::string out;
-  std::size_t copied = 0;
+  std::size_t copied_bytes = 0;
   for (const Edit& edit : edits_) {
-    out += source_.substr(copied, edit.offset - copied);
+    out += source_.substr(copied_bytes, edit.offset - copied_bytes);
     // A comma replaces the operator, so skip the operator's character.
-    copied = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
+    copied_bytes = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
     if (edit.edit_kind == EditKind::kCallOpening)
-      out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
+      out.append("((\"\")[\"").append(1, edit.operator_symbol).append("\"](");
     if (edit.edit_kind == EditKind::kComma) out += ',';
     if (edit.edit_kind == EditKind::kCallClosing) out += "))";
     if (edit.edit_kind == EditKind::kSemicolon) out += ';';
   }
-  return out.append(source_.substr(copied));
+  return out.append(source_.substr(copied_bytes));
 }
 
 }  // namespace operator_calls

@@ -28,11 +28,12 @@ namespace seshat::script {
 
 namespace operators {
 
-inline int call_metamethod(lua_State* lua, const char* event) {
-  if (luaL_getmetafield(lua, 1, event) == 0 && luaL_getmetafield(lua, 2, event) == 0) {
-    const int bad_operand = lua_isnumber(lua, 1) != 0 ? 2 : 1;
+inline int call_metamethod(lua_State* lua, const char* metamethod_name) {
+  if (luaL_getmetafield(lua, 1, metamethod_name) == 0 &&
+      luaL_getmetafield(lua, 2, metamethod_name) == 0) {
+    const int bad_operand_index = lua_isnumber(lua, 1) != 0 ? 2 : 1;
     raise_error(lua, "attempt to perform arithmetic on a %s value",
-                luaL_typename(lua, bad_operand));
+                luaL_typename(lua, bad_operand_index));
   }
   constexpr std::uint64_t kStepsPerMetamethodCall = 30;
   charge_steps(lua, kStepsPerMetamethodCall);
@@ -42,13 +43,14 @@ inline int call_metamethod(lua_State* lua, const char* event) {
 }
 
 // Applies the arithmetic operator `compute` to the two Lua arguments. If either is not a number,
-// calls the metamethod named `event` instead.
+// calls the metamethod named `metamethod_name` instead.
 template <class Compute>
-int apply_operator(lua_State* lua, const char* event, Compute compute) {
+int apply_operator(lua_State* lua, const char* metamethod_name, Compute compute) {
   // Keep exactly two operands. The right-hand operand may be a call, which can return any number of
   // values.
   lua_settop(lua, 2);
-  if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0) return call_metamethod(lua, event);
+  if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0)
+    return call_metamethod(lua, metamethod_name);
   lua_pushnumber(lua, with_canonical_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
   return 1;
 }

@@ -38,28 +38,30 @@ class PatternMatcher {
       charge_steps(lua, pattern_.size() / kBytesCopiedPerStep);
   }
 
-  // Returns the end of the match that begins at offset `from`, or kNoMatch if there is none.
-  [[nodiscard]] std::size_t match(std::size_t from) {
+  // Returns the end of the match that begins at offset `subject_offset`, or kNoMatch if there is none.
+  [[nodiscard]] std::size_t match(std::size_t subject_offset) {
     capture_count_ = 0;
     recursion_depth_ = 0;
-    return match_remaining_pattern(from, 0);
+    return match_remaining_pattern(subject_offset, 0);
   }
 
   // Pushes the captures of the last match, and returns their number. If there are none and
-  // `or_whole_match` is set, pushes the whole match instead.
-  int push_captures(std::size_t from, std::size_t end, bool or_whole_match = true) {
-    const std::size_t count = capture_count_ == 0 && or_whole_match ? 1 : capture_count_;
-    luaL_checkstack(lua_, static_cast<int>(count), "too many captures");
-    for (std::size_t i = 0; i < count; ++i) push_capture(i, from, end);
-    return static_cast<int>(count);
+  // `falls_back_to_whole_match` is set, pushes the whole match instead.
+  int push_captures(std::size_t subject_offset, std::size_t match_end,
+                    bool falls_back_to_whole_match = true) {
+    const std::size_t result_count =
+        capture_count_ == 0 && falls_back_to_whole_match ? 1 : capture_count_;
+    luaL_checkstack(lua_, static_cast<int>(result_count), "too many captures");
+    for (std::size_t i = 0; i < result_count; ++i) push_capture(i, subject_offset, match_end);
+    return static_cast<int>(result_count);
   }
 
   // Pushes one capture of the last match onto the Lua stack. `capture_index` is the capture's zero-based
   // index.
-  void push_capture(std::size_t capture_index, std::size_t from, std::size_t end) {
+  void push_capture(std::size_t capture_index, std::size_t subject_offset, std::size_t match_end) {
     if (capture_index >= capture_count_) {
       if (capture_index != 0) raise_error(lua_, "invalid capture index");
-      return push_string(lua_, subject_.substr(from, end - from));
+      return push_string(lua_, subject_.substr(subject_offset, match_end - subject_offset));
     }
     const Capture& capture = captures_[capture_index];
     if (capture.size == kUnfinishedCapture) raise_error(lua_, "unfinished capture");
@@ -82,114 +84,131 @@ class PatternMatcher {
   // How many match attempts accumulate before they are charged to the script's work limit.
   static constexpr std::uint32_t kMaxUnchargedAttempts = 256;
 
-  // In the functions below, `from` is an offset in the subject (the string being searched), and
-  // `at` is an offset in the pattern.
+  // In the functions below, `subject_offset` is an offset in the subject (the string being searched), and
+  // `pattern_offset` is an offset in the pattern.
 
-  [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {
+  [[nodiscard]] std::size_t match_remaining_pattern(std::size_t subject_offset,
+                                                    std::size_t pattern_offset) {
     if (++recursion_depth_ > kMaxRecursionDepth) raise_error(lua_, "pattern too complex");
-    std::size_t end = kContinueMatching;
-    while (end == kContinueMatching) {
+    std::size_t match_end = kContinueMatching;
+    while (match_end == kContinueMatching) {
       charge_match_attempts();
-      end = at == pattern_.size() ? from : match_item(from, at);
+      match_end = pattern_offset == pattern_.size() ? subject_offset
+                                                    : match_item(subject_offset, pattern_offset);
     }
     --recursion_depth_;
-    return end;
+    return match_end;
   }
 
-  // Matches one item of the pattern. If matching should continue, advances `from` and `at`, and
+  // Matches one item of the pattern. If matching should continue, advances `subject_offset` and `pattern_offset`, and
   // returns kContinueMatching. Otherwise returns the final result: the end of the match, or
   // kNoMatch.
-  [[nodiscard]] std::size_t match_item(std::size_t& from, std::size_t& at) {
-    const char c = pattern_[at];
-    const char next = at + 1 < pattern_.size() ? pattern_[at + 1] : '\0';
+  [[nodiscard]] std::size_t match_item(std::size_t& subject_offset, std::size_t& pattern_offset) {
+    const char c = pattern_[pattern_offset];
+    const char next_char =
+        pattern_offset + 1 < pattern_.size() ? pattern_[pattern_offset + 1] : '\0';
     if (c == '(') {
-      return next == ')' ? open_capture_and_match_rest(from, at + 2, kPositionCapture)
-                         : open_capture_and_match_rest(from, at + 1, kUnfinishedCapture);
+      return next_char == ')'
+                 ? open_capture_and_match_rest(subject_offset, pattern_offset + 2, kPositionCapture)
+                 : open_capture_and_match_rest(subject_offset, pattern_offset + 1,
+                                               kUnfinishedCapture);
     }
-    if (c == ')') return close_capture_and_match_rest(from, at + 1);
-    if (c == '$' && at + 1 == pattern_.size()) return from == subject_.size() ? from : kNoMatch;
-    if (c == '%' && (next == 'b' || (next >= '0' && next <= '9'))) {
-      from = next == 'b' ? match_balanced(from, at + 2) : match_back_reference(from, next);
-      at += next == 'b' ? 4 : 2;
-      return from == kNoMatch ? kNoMatch : kContinueMatching;
+    if (c == ')') return close_capture_and_match_rest(subject_offset, pattern_offset + 1);
+    if (c == '$' && pattern_offset + 1 == pattern_.size())
+      return subject_offset == subject_.size() ? subject_offset : kNoMatch;
+    if (c == '%' && (next_char == 'b' || (next_char >= '0' && next_char <= '9'))) {
+      subject_offset = next_char == 'b' ? match_balanced(subject_offset, pattern_offset + 2)
+                                        : match_back_reference(subject_offset, next_char);
+      pattern_offset += next_char == 'b' ? 4 : 2;
+      return subject_offset == kNoMatch ? kNoMatch : kContinueMatching;
     }
-    if (c == '%' && next == 'f') {
-      at += 2;
-      if (at == pattern_.size() || pattern_[at] != '[') {
+    if (c == '%' && next_char == 'f') {
+      pattern_offset += 2;
+      if (pattern_offset == pattern_.size() || pattern_[pattern_offset] != '[') {
         raise_error(lua_, "missing '[' after '%%f' in pattern");
       }
-      const std::size_t set_begin = at;
-      at = find_pattern_item_end(set_begin);
-      return match_frontier(from, set_begin, at) ? kContinueMatching : kNoMatch;
+      const std::size_t set_begin = pattern_offset;
+      pattern_offset = find_pattern_item_end(set_begin);
+      return match_frontier(subject_offset, set_begin, pattern_offset) ? kContinueMatching
+                                                                       : kNoMatch;
     }
-    const std::size_t item_end = find_pattern_item_end(at);
+    const std::size_t item_end = find_pattern_item_end(pattern_offset);
     const char quantifier = item_end < pattern_.size() ? pattern_[item_end] : '\0';
-    if (quantifier == '*') return match_greedy(from, at, item_end);
-    if (quantifier == '-') return match_lazy(from, at, item_end);
-    const bool matches = match_one_character(from, at, item_end);
-    if (quantifier == '+') return matches ? match_greedy(from + 1, at, item_end) : kNoMatch;
+    if (quantifier == '*') return match_greedy(subject_offset, pattern_offset, item_end);
+    if (quantifier == '-') return match_lazy(subject_offset, pattern_offset, item_end);
+    const bool is_match = match_one_character(subject_offset, pattern_offset, item_end);
+    if (quantifier == '+')
+      return is_match ? match_greedy(subject_offset + 1, pattern_offset, item_end) : kNoMatch;
     if (quantifier == '?') {
-      const std::size_t end = matches ? match_remaining_pattern(from + 1, item_end + 1) : kNoMatch;
-      at = item_end + 1;
-      return end != kNoMatch ? end : kContinueMatching;
+      const std::size_t match_end =
+          is_match ? match_remaining_pattern(subject_offset + 1, item_end + 1) : kNoMatch;
+      pattern_offset = item_end + 1;
+      return match_end != kNoMatch ? match_end : kContinueMatching;
     }
-    ++from;
-    at = item_end;
-    return matches ? kContinueMatching : kNoMatch;
+    ++subject_offset;
+    pattern_offset = item_end;
+    return is_match ? kContinueMatching : kNoMatch;
   }
 
-  // Matches the pattern item [at, item_end) as often as possible, then backtracks until the rest of
+  // Matches the pattern item [pattern_offset, item_end) as often as possible, then backtracks until the rest of
   // the pattern matches. Returns the end of the match, or kNoMatch.
-  [[nodiscard]] std::size_t match_greedy(std::size_t from, std::size_t at, std::size_t item_end) {
-    std::size_t count = 0;
-    while (match_one_character(from + count, at, item_end)) ++count;
-    for (;; --count) {
-      const std::size_t end = match_remaining_pattern(from + count, item_end + 1);
-      if (end != kNoMatch || count == 0) return end;
+  [[nodiscard]] std::size_t match_greedy(std::size_t subject_offset, std::size_t pattern_offset,
+                                         std::size_t item_end) {
+    std::size_t repeat_count = 0;
+    while (match_one_character(subject_offset + repeat_count, pattern_offset, item_end))
+      ++repeat_count;
+    for (;; --repeat_count) {
+      const std::size_t match_end =
+          match_remaining_pattern(subject_offset + repeat_count, item_end + 1);
+      if (match_end != kNoMatch || repeat_count == 0) return match_end;
     }
   }
 
   // Implements Lua's `-` quantifier. Repeats the pattern item only until the rest of the pattern
   // matches. Returns the end of the match, or kNoMatch.
-  [[nodiscard]] std::size_t match_lazy(std::size_t from, std::size_t at, std::size_t item_end) {
-    for (;; ++from) {
-      const std::size_t end = match_remaining_pattern(from, item_end + 1);
-      if (end != kNoMatch) return end;
-      if (!match_one_character(from, at, item_end)) return kNoMatch;
+  [[nodiscard]] std::size_t match_lazy(std::size_t subject_offset, std::size_t pattern_offset,
+                                       std::size_t item_end) {
+    for (;; ++subject_offset) {
+      const std::size_t match_end = match_remaining_pattern(subject_offset, item_end + 1);
+      if (match_end != kNoMatch) return match_end;
+      if (!match_one_character(subject_offset, pattern_offset, item_end)) return kNoMatch;
     }
   }
 
-  [[nodiscard]] std::size_t open_capture_and_match_rest(std::size_t from, std::size_t at,
-                                                        std::size_t size) {
+  [[nodiscard]] std::size_t open_capture_and_match_rest(std::size_t subject_offset,
+                                                        std::size_t pattern_offset,
+                                                        std::size_t initial_size) {
     if (capture_count_ == kMaxCaptures) raise_error(lua_, "too many captures");
-    captures_[capture_count_] = {from, size};
+    captures_[capture_count_] = {subject_offset, initial_size};
     ++capture_count_;
-    const std::size_t end = match_remaining_pattern(from, at);
-    if (end == kNoMatch) --capture_count_;
-    return end;
+    const std::size_t match_end = match_remaining_pattern(subject_offset, pattern_offset);
+    if (match_end == kNoMatch) --capture_count_;
+    return match_end;
   }
 
   // Handles ")" in a pattern: ends the innermost open capture, and matches the rest of the pattern.
-  [[nodiscard]] std::size_t close_capture_and_match_rest(std::size_t from, std::size_t at) {
-    std::size_t number = capture_count_;
-    while (number > 0 && captures_[number - 1].size != kUnfinishedCapture) --number;
-    if (number == 0) raise_error(lua_, "invalid pattern capture");
-    Capture& capture = captures_[number - 1];
-    capture.size = from - capture.start_offset;
-    const std::size_t end = match_remaining_pattern(from, at);
-    if (end == kNoMatch) capture.size = kUnfinishedCapture;
-    return end;
+  [[nodiscard]] std::size_t close_capture_and_match_rest(std::size_t subject_offset,
+                                                         std::size_t pattern_offset) {
+    std::size_t capture_number = capture_count_;
+    while (capture_number > 0 && captures_[capture_number - 1].size != kUnfinishedCapture)
+      --capture_number;
+    if (capture_number == 0) raise_error(lua_, "invalid pattern capture");
+    Capture& capture = captures_[capture_number - 1];
+    capture.size = subject_offset - capture.start_offset;
+    const std::size_t match_end = match_remaining_pattern(subject_offset, pattern_offset);
+    if (match_end == kNoMatch) capture.size = kUnfinishedCapture;
+    return match_end;
   }
 
-  // Matches Lua's %bxy at position `from` of the subject. `at` is the position of x in the pattern.
+  // Matches Lua's %bxy at position `subject_offset` of the subject. `pattern_offset` is the position of x in the pattern.
   // Returns the end of the match, or kNoMatch.
-  [[nodiscard]] std::size_t match_balanced(std::size_t from, std::size_t at) {
-    if (at + 2 > pattern_.size()) raise_error(lua_, "unbalanced pattern");
-    const char opening = pattern_[at];
-    const char closing = pattern_[at + 1];
-    if (from >= subject_.size() || subject_[from] != opening) return kNoMatch;
+  [[nodiscard]] std::size_t match_balanced(std::size_t subject_offset, std::size_t pattern_offset) {
+    if (pattern_offset + 2 > pattern_.size()) raise_error(lua_, "unbalanced pattern");
+    const char opening = pattern_[pattern_offset];
+    const char closing = pattern_[pattern_offset + 1];
+    if (subject_offset >= subject_.size() || subject_[subject_offset] != opening) return kNoMatch;
     std::size_t depth = 1;
-    for (std::size_t i = from + 1; i < subject_.size(); ++i) {
+    for (std::size_t i = subject_offset + 1; i < subject_.size(); ++i) {
       charge_match_attempts();
       if (subject_[i] == closing) {
         if (--depth == 0) return i + 1;
@@ -200,7 +219,7 @@ class PatternMatcher {
     return kNoMatch;
   }
 
-  [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
+  [[nodiscard]] std::size_t match_back_reference(std::size_t subject_offset, char digit) {
     const auto capture_index =
         static_cast<std::size_t>(digit - '1');  // "%0" wraps, and fails below
     if (capture_index >= capture_count_ || captures_[capture_index].size == kUnfinishedCapture)
@@ -209,92 +228,99 @@ class PatternMatcher {
     const std::string_view captured =
         subject_.substr(captures_[capture_index].start_offset, captures_[capture_index].size);
     charge_match_attempts(1 + captured.size() / kBytesCopiedPerStep);
-    return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNoMatch;
+    return subject_.substr(subject_offset).starts_with(captured) ? subject_offset + captured.size()
+                                                                 : kNoMatch;
   }
 
-  // Matches %f[set]. Returns true if the character at offset `from` is in the set and the previous
+  // Matches %f[set]. Returns true if the character at offset `subject_offset` is in the set and the previous
   // character is not. Both ends of the subject count as '\0'.
-  [[nodiscard]] bool match_frontier(std::size_t from, std::size_t set_begin, std::size_t set_end) {
-    const char before = from == 0 ? '\0' : subject_[from - 1];
-    const char after = from < subject_.size() ? subject_[from] : '\0';
-    return !is_in_character_set(before, set_begin, set_end) &&
-           is_in_character_set(after, set_begin, set_end);
+  [[nodiscard]] bool match_frontier(std::size_t subject_offset, std::size_t set_begin,
+                                    std::size_t set_end) {
+    const char previous_char = subject_offset == 0 ? '\0' : subject_[subject_offset - 1];
+    const char current_char = subject_offset < subject_.size() ? subject_[subject_offset] : '\0';
+    return !is_in_character_set(previous_char, set_begin, set_end) &&
+           is_in_character_set(current_char, set_begin, set_end);
   }
 
   // ---- Single characters
 
-  // Returns the offset just after a pattern item such as "x", "%d" or "[a-z]". `at` is the item's
+  // Returns the offset just after a pattern item such as "x", "%d" or "[a-z]". `pattern_offset` is the item's
   // offset.
-  [[nodiscard]] std::size_t find_pattern_item_end(std::size_t at) {
-    const char c = pattern_[at++];
+  [[nodiscard]] std::size_t find_pattern_item_end(std::size_t pattern_offset) {
+    const char c = pattern_[pattern_offset++];
     if (c == '%') {
-      if (at == pattern_.size()) raise_error(lua_, "malformed pattern (ends with '%%')");
-      return at + 1;
+      if (pattern_offset == pattern_.size())
+        raise_error(lua_, "malformed pattern (ends with '%%')");
+      return pattern_offset + 1;
     }
-    if (c != '[') return at;
-    if (at < pattern_.size() && pattern_[at] == '^') ++at;
+    if (c != '[') return pattern_offset;
+    if (pattern_offset < pattern_.size() && pattern_[pattern_offset] == '^') ++pattern_offset;
     // A "]" directly after "[" or "[^" is a member of the set.
-    for (const std::size_t first = at;
-         at == first || at >= pattern_.size() || pattern_[at] != ']';) {
+    for (const std::size_t first_member_offset = pattern_offset;
+         pattern_offset == first_member_offset || pattern_offset >= pattern_.size() ||
+         pattern_[pattern_offset] != ']';) {
       charge_match_attempts();
-      if (at < pattern_.size() && pattern_[at] == '%') ++at;
-      if (at >= pattern_.size()) raise_error(lua_, "malformed pattern (missing ']')");
-      ++at;
+      if (pattern_offset < pattern_.size() && pattern_[pattern_offset] == '%') ++pattern_offset;
+      if (pattern_offset >= pattern_.size()) raise_error(lua_, "malformed pattern (missing ']')");
+      ++pattern_offset;
     }
-    return at + 1;
+    return pattern_offset + 1;
   }
 
-  // Returns whether the subject's character at `from` matches the pattern item [at, item_end).
-  [[nodiscard]] bool match_one_character(std::size_t from, std::size_t at, std::size_t item_end) {
+  // Returns whether the subject's character at `subject_offset` matches the pattern item [pattern_offset, item_end).
+  [[nodiscard]] bool match_one_character(std::size_t subject_offset, std::size_t pattern_offset,
+                                         std::size_t item_end) {
     charge_match_attempts();
-    if (from >= subject_.size()) return false;
-    const char c = subject_[from];
-    switch (pattern_[at]) {
+    if (subject_offset >= subject_.size()) return false;
+    const char c = subject_[subject_offset];
+    switch (pattern_[pattern_offset]) {
       case '.':
         return true;
       case '%':
-        return is_in_character_class(c, pattern_[at + 1]);
+        return is_in_character_class(c, pattern_[pattern_offset + 1]);
       case '[':
-        return is_in_character_set(c, at, item_end);
+        return is_in_character_set(c, pattern_offset, item_end);
       default:
-        return pattern_[at] == c;
+        return pattern_[pattern_offset] == c;
     }
   }
 
-  // Returns whether `c` is in a set such as "[a-z]". The set occupies the offsets [at, set_end) of
+  // Returns whether `c` is in a set such as "[a-z]". The set occupies the offsets [pattern_offset, set_end) of
   // the pattern.
-  [[nodiscard]] bool is_in_character_set(char c, std::size_t at, std::size_t set_end) {
+  [[nodiscard]] bool is_in_character_set(char c, std::size_t pattern_offset, std::size_t set_end) {
     const auto code = static_cast<unsigned char>(c);
-    const std::size_t last = set_end - 1;
-    ++at;
-    const bool is_negated = pattern_[at] == '^';
-    if (is_negated) ++at;
-    for (; at < last; ++at) {
+    const std::size_t closing_bracket_offset = set_end - 1;
+    ++pattern_offset;
+    const bool is_negated = pattern_[pattern_offset] == '^';
+    if (is_negated) ++pattern_offset;
+    for (; pattern_offset < closing_bracket_offset; ++pattern_offset) {
       charge_match_attempts();
-      if (pattern_[at] == '%') {
-        ++at;
-        if (is_in_character_class(c, pattern_[at])) return !is_negated;
-      } else if (at + 2 < last && pattern_[at + 1] == '-') {
-        const auto low = static_cast<unsigned char>(pattern_[at]);
-        at += 2;
-        if (low <= code && code <= static_cast<unsigned char>(pattern_[at])) return !is_negated;
-      } else if (pattern_[at] == c) {
+      if (pattern_[pattern_offset] == '%') {
+        ++pattern_offset;
+        if (is_in_character_class(c, pattern_[pattern_offset])) return !is_negated;
+      } else if (pattern_offset + 2 < closing_bracket_offset &&
+                 pattern_[pattern_offset + 1] == '-') {
+        const auto range_start = static_cast<unsigned char>(pattern_[pattern_offset]);
+        pattern_offset += 2;
+        if (range_start <= code && code <= static_cast<unsigned char>(pattern_[pattern_offset]))
+          return !is_negated;
+      } else if (pattern_[pattern_offset] == c) {
         return !is_negated;
       }
     }
     return is_negated;
   }
 
-  // Returns whether `c` is in a Lua character class. `name` is the class's letter, such as 'd' for
+  // Returns whether `c` is in a Lua character class. `class_letter` is the class's letter, such as 'd' for
   // %d.
-  [[nodiscard]] static bool is_in_character_class(char c, char name) {
+  [[nodiscard]] static bool is_in_character_class(char c, char class_letter) {
     const auto code = static_cast<unsigned char>(c);
     const bool is_digit = c >= '0' && c <= '9';
     const bool is_lower = c >= 'a' && c <= 'z';
     const bool is_upper = c >= 'A' && c <= 'Z';
     const bool is_visible = code > 32 && code < 127;
-    const bool is_negated = name <= 'Z';
-    switch (name | 0x20) {
+    const bool is_negated = class_letter <= 'Z';
+    switch (class_letter | 0x20) {
       case 'a':
         return is_negated != (is_lower || is_upper);
       case 'c':
@@ -316,16 +342,16 @@ class PatternMatcher {
       case 'z':
         return is_negated != (c == '\0');
       default:
-        return name == c;
+        return class_letter == c;
     }
   }
 
   // Counts match attempts, and charges them to the script's work limit in batches.
   void charge_match_attempts(std::size_t count = 1) {
-    uncharged_attempts_ += count;
-    if (uncharged_attempts_ < kMaxUnchargedAttempts) return;
-    charge_steps(lua_, uncharged_attempts_ * 3 / 2);
-    uncharged_attempts_ = 0;
+    uncharged_attempt_count_ += count;
+    if (uncharged_attempt_count_ < kMaxUnchargedAttempts) return;
+    charge_steps(lua_, uncharged_attempt_count_ * 3 / 2);
+    uncharged_attempt_count_ = 0;
   }
 
   // The result of match_item() that means "this item matched; continue with the next item".
@@ -338,7 +364,7 @@ class PatternMatcher {
   // The pattern's captures so far. The first `capture_count_` are in use.
   std::array<Capture, kMaxCaptures> captures_{};
   // The match attempts that have not been charged to the script's work limit yet.
-  std::size_t uncharged_attempts_ = 0;
+  std::size_t uncharged_attempt_count_ = 0;
   int recursion_depth_ = 0;
 };
 

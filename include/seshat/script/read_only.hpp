@@ -36,7 +36,7 @@ inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly tabl
 
 inline int raise_read_only_error(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
 
-// Pushes metatable[part] of the read-only table at `index`. Returns false and pushes nothing if the
+// Pushes metatable[key] of the read-only table at `index`. Returns false and pushes nothing if the
 // value at `index` is not a read-only table.
 [[nodiscard]] inline bool try_push_read_only_metafield(lua_State* lua, int index, int key) {
   if (lua_getmetatable(lua, index) == 0) return false;
@@ -92,11 +92,11 @@ inline void install_wrappers(lua_State* lua, std::initializer_list<NamedFunction
 // Moves the contents of the table at `index` into a new table, and pushes the new table.
 inline void move_entries_to_new_table(lua_State* lua, int index) {
   lua_newtable(lua);
-  const int contents = lua_gettop(lua);
+  const int new_table_index = lua_gettop(lua);
   for (lua_pushnil(lua); lua_next(lua, index) != 0;) {
     lua_pushvalue(lua, -2);
     lua_insert(lua, -2);
-    lua_rawset(lua, contents);
+    lua_rawset(lua, new_table_index);
     lua_pushvalue(lua, -1);
     lua_pushnil(lua);
     lua_rawset(lua, index);
@@ -110,28 +110,28 @@ void replace_by_read_only_copy(lua_State* lua);
 
 // Makes the table at the top of the stack read-only.
 inline void make_table_read_only(lua_State* lua) {
-  const int table = lua_gettop(lua);
-  move_entries_to_new_table(lua, table);
-  const int backing_table = lua_gettop(lua);
+  const int table_index = lua_gettop(lua);
+  move_entries_to_new_table(lua, table_index);
+  const int backing_table_index = lua_gettop(lua);
   lua_newtable(lua);
-  const int metatable = lua_gettop(lua);
-  if (lua_getmetatable(lua, table) != 0) {
+  const int metatable_index = lua_gettop(lua);
+  if (lua_getmetatable(lua, table_index) != 0) {
     lua_pushvalue(lua, -1);
-    lua_setmetatable(lua, backing_table);
+    lua_setmetatable(lua, backing_table_index);
     replace_by_read_only_copy(lua);
-    lua_rawseti(lua, metatable, kVisibleMetatableKey);
+    lua_rawseti(lua, metatable_index, kVisibleMetatableKey);
   }
-  const auto set_metafield = [&](int key, const char* event) {
+  const auto set_metafield = [&](int key, const char* metamethod_name) {
     lua_pushvalue(lua, -1);
-    lua_rawseti(lua, metatable, key);
-    lua_setfield(lua, metatable, event);
+    lua_rawseti(lua, metatable_index, key);
+    lua_setfield(lua, metatable_index, metamethod_name);
   };
   lua_pushcfunction(lua, &raise_read_only_error);
   set_metafield(kReadOnlyMarkerKey, "__newindex");
-  lua_pushvalue(lua, backing_table);
+  lua_pushvalue(lua, backing_table_index);
   set_metafield(kBackingTableKey, "__index");
-  lua_setmetatable(lua, table);
-  lua_settop(lua, table);
+  lua_setmetatable(lua, table_index);
+  lua_settop(lua, table_index);
 }
 
 inline void replace_by_read_only_copy(lua_State* lua) {
@@ -171,9 +171,9 @@ inline void make_globals_read_only(lua_State* lua) {
   read_only::replace_by_read_only_copy(lua);
   lua_setfield(lua, -2, "__metatable");
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
-  const int globals = lua_gettop(lua);
-  for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
-    if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
+  const int globals_index = lua_gettop(lua);
+  for (lua_pushnil(lua); lua_next(lua, globals_index) != 0; lua_pop(lua, 1)) {
+    if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals_index) != 0) continue;
     // Skip a table that is already read-only. That happens if two globals refer to the same table.
     read_only::try_push_read_only_metafield(lua, lua_gettop(lua), read_only::kBackingTableKey)
         ? lua_pop(lua, 1)

@@ -43,8 +43,8 @@ inline constexpr int kFunctionsRegistryIndex = 2;
 
 namespace redis_library {
 
-[[noreturn]] inline void raise_redis_error(lua_State* lua, std::string_view problem) {
-  push_error_table(lua, "ERR " + std::string(problem));
+[[noreturn]] inline void raise_redis_error(lua_State* lua, std::string_view message) {
+  push_error_table(lua, "ERR " + std::string(message));
   (void)lua_error(lua);
   std::abort();
 }
@@ -62,13 +62,14 @@ struct CommandArguments {
 
   // Reads the arguments from the Lua stack. Returns an error message, or null on success.
   [[nodiscard]] const char* read_from_stack(lua_State* lua) {
-    const int count = lua_gettop(lua);
-    if (count == 0) return "ERR Please specify at least one argument for this redis lib call";
-    words.reserve(static_cast<std::size_t>(count));
-    for (int i = 1; i <= count; ++i) {
+    const int argument_count = lua_gettop(lua);
+    if (argument_count == 0)
+      return "ERR Please specify at least one argument for this redis lib call";
+    words.reserve(static_cast<std::size_t>(argument_count));
+    for (int i = 1; i <= argument_count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
         formatted_numbers.reserve(
-            static_cast<std::size_t>(count));  // keeps the views in `words` valid
+            static_cast<std::size_t>(argument_count));  // keeps the views in `words` valid
         charge_steps(lua, kStepsPerFormattedNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
         words.push_back(formatted_numbers.emplace_back(
@@ -92,8 +93,8 @@ inline bool run_command_and_push_reply(lua_State* lua) {
     raise_error(lua, "commands can't be called while a library is loaded");
   }
   CommandArguments arguments;
-  if (const char* const problem = arguments.read_from_stack(lua)) {
-    push_error_table(lua, problem);
+  if (const char* const error_message = arguments.read_from_stack(lua)) {
+    push_error_table(lua, error_message);
     return true;
   }
   charge_steps(lua, kStepsPerCommand + arguments.size_bytes / kCharsScannedPerStep);
@@ -133,8 +134,8 @@ inline int acl_check_cmd(lua_State* lua) {
   const ScriptHost* const host = Runtime::from_lua_state(lua).host;
   if (host == nullptr) raise_error(lua, "commands can't be checked while a library is loaded");
   CommandArguments arguments;
-  if (const char* const problem = arguments.read_from_stack(lua)) {
-    push_error_table(lua, problem);
+  if (const char* const error_message = arguments.read_from_stack(lua)) {
+    push_error_table(lua, error_message);
     return lua_error(lua);
   }
   charge_steps(lua, kStepsPerAclCheck + 16 * arguments.words.size() + arguments.size_bytes);
@@ -150,9 +151,9 @@ inline int acl_check_cmd(lua_State* lua) {
 // Calls push(text) if the only argument is a string. Otherwise pushes an error.
 template <class Push>
 int apply_to_string_argument(lua_State* lua, Push push) {
-  const bool is_text = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
-  is_text ? push(string_at(lua, 1))
-          : push_error_table(lua, "ERR wrong number or type of arguments");
+  const bool is_single_string = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
+  is_single_string ? push(string_at(lua, 1))
+                   : push_error_table(lua, "ERR wrong number or type of arguments");
   return 1;
 }
 
@@ -160,8 +161,8 @@ inline int error_reply(lua_State* lua) {
   return apply_to_string_argument(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
     // A message of a single word has no error code, so prefix it with "ERR".
-    const bool has_code = text.find(' ') != text.npos;
-    push_error_table(lua, has_code ? std::string(text) : "ERR " + std::string(text));
+    const bool has_error_code = text.find(' ') != text.npos;
+    push_error_table(lua, has_error_code ? std::string(text) : "ERR " + std::string(text));
   });
 }
 
@@ -197,15 +198,15 @@ inline int sha1hex(lua_State* lua) {
 // Implements redis.log().
 inline int log(lua_State* lua) {
   constexpr std::size_t kMaxMessageBytes = 1024;
-  const int count = lua_gettop(lua);
-  if (count < 2) raise_redis_error(lua, "redis.log() requires two arguments or more.");
+  const int argument_count = lua_gettop(lua);
+  if (argument_count < 2) raise_redis_error(lua, "redis.log() requires two arguments or more.");
   if (lua_isnumber(lua, 1) == 0) {
     raise_redis_error(lua, "First argument must be a number (log level).");
   }
   const std::int64_t level = integer_argument(lua, 1);
   if (level < 0 || level > 3) raise_redis_error(lua, "Invalid log level.");
   std::string text;
-  for (int i = 2; i <= count && text.size() < kMaxMessageBytes; ++i) {
+  for (int i = 2; i <= argument_count && text.size() < kMaxMessageBytes; ++i) {
     if (lua_isstring(lua, i) == 0) continue;
     if (i > 2) text += ' ';
     text += string_at(lua, i).substr(0, kMaxMessageBytes);
@@ -242,9 +243,9 @@ inline int breakpoint(lua_State* lua) {
 // ---- Functions of libraries ---------------------------------------------------------------------
 
 // Returns the string or number at `index` as a string. For any other type, raises an error with the
-// text `problem`.
-inline std::string string_or_raise(lua_State* lua, int index, std::string_view problem) {
-  if (lua_isstring(lua, index) == 0) raise_redis_error(lua, problem);
+// text `error_message`.
+inline std::string string_or_raise(lua_State* lua, int index, std::string_view error_message) {
+  if (lua_isstring(lua, index) == 0) raise_redis_error(lua, error_message);
   return std::string(string_at(lua, index));
 }
 
@@ -299,8 +300,9 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   lua_pushnil(lua);
   begin_table_traversal(lua, kTableStackIndex);
   for (; next_table_entry(lua, kTableStackIndex); lua_settop(lua, kNameStackIndex)) {
-    const bool is_text = lua_type(lua, kNameStackIndex) == LUA_TSTRING;
-    const std::string_view name = is_text ? string_at(lua, kNameStackIndex) : std::string_view();
+    const bool is_name_string = lua_type(lua, kNameStackIndex) == LUA_TSTRING;
+    const std::string_view name =
+        is_name_string ? string_at(lua, kNameStackIndex) : std::string_view();
     if (equals_ignoring_case(name, "function_name")) {
       has_name = true;
       function.name = string_or_raise(
@@ -334,31 +336,33 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
 // Implements redis.register_function(). Names that differ only in case count as duplicates, because
 // FCALL ignores case.
 inline int register_function(lua_State* lua) {
-  std::vector<LibraryFunction>* const functions = Runtime::from_lua_state(lua).registered_functions;
-  if (functions == nullptr) {
+  std::vector<LibraryFunction>* const registered_functions =
+      Runtime::from_lua_state(lua).registered_functions;
+  if (registered_functions == nullptr) {
     raise_redis_error(lua, "redis.register_function can only be called on FUNCTION LOAD command");
   }
-  const int count = lua_gettop(lua);
-  if (count != 1 && count != 2) {
+  const int argument_count = lua_gettop(lua);
+  if (argument_count != 1 && argument_count != 2) {
     raise_redis_error(lua, "wrong number of arguments to redis.register_function");
   }
   LibraryFunction function =
-      count == 1 ? read_named_arguments(lua) : read_positional_arguments(lua);
+      argument_count == 1 ? read_named_arguments(lua) : read_positional_arguments(lua);
   const std::size_t size_bytes = function.name.size() + function.description.value_or("").size();
-  charge_steps(lua, 100 + functions->size() / 16 + size_bytes);
+  charge_steps(lua, 100 + registered_functions->size() / 16 + size_bytes);
   if (!is_valid_function_name(function.name)) {
     push_error_table(lua, kInvalidLibraryNameError);
     return lua_error(lua);
   }
-  const bool is_duplicate = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
-    return equals_ignoring_case(other.name, function.name);
-  });
+  const bool is_duplicate =
+      std::ranges::any_of(*registered_functions, [&](const LibraryFunction& registered) {
+        return equals_ignoring_case(registered.name, function.name);
+      });
   if (is_duplicate) raise_redis_error(lua, "Function already exists in the library");
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
   push_string(lua, function.name);
   lua_pushvalue(lua, 2);
   lua_rawset(lua, -3);
-  functions->push_back(std::move(function));
+  registered_functions->push_back(std::move(function));
   return 0;
 }
 

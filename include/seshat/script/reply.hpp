@@ -34,9 +34,9 @@ namespace reply_detail {
 // Converts the RESP reply of a command to Lua values.
 class RespToLuaConverter {
  public:
-  RespToLuaConverter(lua_State* lua, std::string_view rest)
+  RespToLuaConverter(lua_State* lua, std::string_view reply)
       : lua_(lua),
-        unread_input_(rest),
+        unread_input_(reply),
         is_resp3_(Runtime::from_lua_state(lua).protocol == resp::Protocol::kResp3) {}
 
   // Parses the next RESP value, and pushes it onto the Lua stack.
@@ -103,15 +103,15 @@ class RespToLuaConverter {
   }
   void push_null() { is_resp3_ ? lua_pushnil(lua_) : lua_pushboolean(lua_, 0); }
   // Replaces the value at the top of the Lua stack by the table {name = value}.
-  void wrap_in_table(const char* name) {
+  void wrap_in_table(const char* field_name) {
     lua_createtable(lua_, 0, 1);
     lua_insert(lua_, -2);
-    lua_setfield(lua_, -2, name);
+    lua_setfield(lua_, -2, field_name);
   }
-  // Pushes a new Lua table whose only field, `name`, holds `text`.
-  void push_single_field_table(const char* name, std::string_view text) {
+  // Pushes a new Lua table whose only field, `field_name`, holds `text`.
+  void push_single_field_table(const char* field_name, std::string_view text) {
     push_string(lua_, text);
-    wrap_in_table(name);
+    wrap_in_table(field_name);
   }
   void push_array(std::int64_t count) {
     lua_createtable(lua_, static_cast<int>(count), 0);
@@ -122,18 +122,18 @@ class RespToLuaConverter {
   }
   // Reads a map or a set, and pushes {name = table}. Members of a set become keys with the value
   // true.
-  void push_map_or_set(const char* name, std::int64_t count, bool with_values) {
+  void push_map_or_set(const char* field_name, std::int64_t count, bool is_map) {
     lua_createtable(lua_, 0, static_cast<int>(count));
     for (std::int64_t i = 0; i < count; ++i) {
       push_next_value();
-      if (with_values) {
+      if (is_map) {
         push_next_value();
       } else {
         lua_pushboolean(lua_, 1);
       }
       raw_set_field(lua_, -3);
     }
-    wrap_in_table(name);
+    wrap_in_table(field_name);
   }
   void push_verbatim_string(std::string_view text) {
     constexpr std::size_t kFormatPrefixBytes = 3;
@@ -240,8 +240,8 @@ class LuaToRespConverter {
 
   // Appends a RESP3 verbatim string, from the Lua table's fields "format" and "string".
   void append_verbatim_string() {
-    const bool has_text = try_push_field("string", LUA_TSTRING);
-    if (!has_text) return reply_.null();
+    const bool has_string_field = try_push_field("string", LUA_TSTRING);
+    if (!has_string_field) return reply_.null();
     const std::string_view text = string_at(lua_, -1);
     lua_pop(lua_, 1);  // `text` stays valid, because the table refers to the string
     if (!try_push_field("format", LUA_TSTRING)) return reply_.null();
@@ -249,21 +249,21 @@ class LuaToRespConverter {
     lua_pop(lua_, 1);
   }
 
-  // Appends the table at the top of the stack as a map if `with_values` is true. Otherwise appends
+  // Appends the table at the top of the stack as a map if `is_map` is true. Otherwise appends
   // only the keys, as a set.
-  void append_map_or_set(int depth, bool with_values) {
-    std::size_t count = 0;
+  void append_map_or_set(int depth, bool is_map) {
+    std::size_t element_count = 0;
     begin_table_traversal(lua_, -1);
-    for (; next_table_entry(lua_, -2); ++count) {
+    for (; next_table_entry(lua_, -2); ++element_count) {
       charge_steps(lua_, 1);
       lua_pop(lua_, 1);
     }
-    with_values ? reply_.map(count) : reply_.set(count);
+    is_map ? reply_.map(element_count) : reply_.set(element_count);
     begin_table_traversal(lua_, -1);
     while (next_table_entry(lua_, -2)) {
       lua_pushvalue(lua_, -2);
       pop_and_append_value(depth + 1);
-      if (with_values) {
+      if (is_map) {
         pop_and_append_value(depth + 1);
       } else {
         lua_pop(lua_, 1);
@@ -273,17 +273,17 @@ class LuaToRespConverter {
 
   // Appends the table at the top of the stack as an array, stopping at the first nil element.
   void append_array(int depth) {
-    int count = 0;
+    int element_count = 0;
     for (bool is_end = false; !is_end;) {
       charge_steps(lua_, 1);
-      lua_rawgeti(lua_, -1, count + 1);
+      lua_rawgeti(lua_, -1, element_count + 1);
       is_end = lua_isnil(lua_, -1);
-      count += is_end ? 0 : 1;
+      element_count += is_end ? 0 : 1;
       lua_pop(lua_, 1);
     }
-    charge_integer_key_lookups(lua_, -1, 1, count + 1, 2);
-    reply_.array(static_cast<std::size_t>(count));
-    for (int i = 1; i <= count; ++i) {
+    charge_integer_key_lookups(lua_, -1, 1, element_count + 1, 2);
+    reply_.array(static_cast<std::size_t>(element_count));
+    for (int i = 1; i <= element_count; ++i) {
       lua_rawgeti(lua_, -1, i);
       pop_and_append_value(depth + 1);
     }

@@ -130,24 +130,25 @@ struct JsonSettings {
 // passes this key continues a traversal, so the script is not charged for a new one.
 class TraversalCursors {
  public:
-  [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key) const {
-    return std::ranges::any_of(
-        cursors_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
+  [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key_id) const {
+    return std::ranges::any_of(cursors_, [&](const Cursor& cursor) {
+      return cursor.table == table && cursor.key_id == key_id;
+    });
   }
-  void set_last_returned_key(const void* table, std::uint64_t key) {
+  void set_last_returned_key(const void* table, std::uint64_t key_id) {
     const auto existing =
         std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
     Cursor& cursor = existing != cursors_.end()
                          ? *existing
                          : cursors_[next_cursor_to_replace_++ % cursors_.size()];
-    cursor = {table, key};
+    cursor = {table, key_id};
   }
 
  private:
   // A Lua table, and the last key that next() returned for it.
   struct Cursor {
     const void* table = nullptr;
-    std::uint64_t key = 0;
+    std::uint64_t key_id = 0;
   };
   std::array<Cursor, 8> cursors_{};
   std::size_t next_cursor_to_replace_ = 0;
@@ -165,20 +166,20 @@ class Runtime {
 
   // Returns the Runtime that belongs to `lua`. The Runtime is stored as the allocator's user data.
   [[nodiscard]] static Runtime& from_lua_state(lua_State* lua) {
-    void* self = nullptr;
-    (void)lua_getallocf(lua, &self);
-    return *static_cast<Runtime*>(self);
+    void* user_data = nullptr;
+    (void)lua_getallocf(lua, &user_data);
+    return *static_cast<Runtime*>(user_data);
   }
 
   // Resets the state for a new script. Resource usage is counted from now until end_script().
-  void begin_script(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
+  void begin_script(lua_State* lua, std::int64_t max_steps, std::uint32_t seed) {
     constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
     json_settings = {};
     traversal_cursors = {};
     random.seed(seed);
     cost_sampling_rng_.seed(seed * kSeedMixer + kSeedMixer);
-    steps_left_ = steps;
+    steps_left_ = max_steps;
     spent_steps_ = 0;
     stop_reason_ = StopReason::kNone;
     is_metering_exact_ = false;
@@ -253,28 +254,28 @@ class Runtime {
   }
   static constexpr std::size_t kLargeAllocationBytes = 16 << 10;
 
-  // Implements lua_Alloc, and charges the script for the memory. `self` is a Runtime.
-  static void* allocate(void* self, void* block, std::size_t old_size, std::size_t size) {
-    Runtime& runtime = *static_cast<Runtime*>(self);
-    if (size > old_size && runtime.is_running_) {
+  // Implements lua_Alloc, and charges the script for the memory. `user_data` is a Runtime.
+  static void* allocate(void* user_data, void* block, std::size_t old_size, std::size_t new_size) {
+    Runtime& runtime = *static_cast<Runtime*>(user_data);
+    if (new_size > old_size && runtime.is_running_) {
       if (runtime.stop_reason_ != StopReason::kNone) return nullptr;
-      if (!runtime.try_spend_steps(runtime.steps_to_allocate(size))) {
+      if (!runtime.try_spend_steps(runtime.steps_to_allocate(new_size))) {
         runtime.set_stop_reason(StopReason::kStepLimit);
         return nullptr;
       }
-      if (is_hash_part_allocation(old_size, size) &&
-          !runtime.try_spend_steps(runtime.steps_to_rehash(size / sizeof(vm::HashNode)))) {
+      if (is_hash_part_allocation(old_size, new_size) &&
+          !runtime.try_spend_steps(runtime.steps_to_rehash(new_size / sizeof(vm::HashNode)))) {
         runtime.set_stop_reason(StopReason::kStepLimit);
         return nullptr;
       }
-      if (is_large_allocation(old_size, size)) {
+      if (is_large_allocation(old_size, new_size)) {
         // Only a new block can be a string, because Lua never resizes strings.
         runtime.has_allocated_large_string_ = runtime.has_allocated_large_string_ || old_size == 0;
         runtime.enable_exact_metering();
       }
     }
-    void* const resized = runtime.arena.reallocate(block, old_size, size);
-    if (resized == nullptr && size != 0) runtime.set_stop_reason(StopReason::kMemoryLimit);
+    void* const resized = runtime.arena.reallocate(block, old_size, new_size);
+    if (resized == nullptr && new_size != 0) runtime.set_stop_reason(StopReason::kMemoryLimit);
     return resized;
   }
 
@@ -298,10 +299,10 @@ class Runtime {
   [[nodiscard]] std::uint64_t steps_to_allocate(std::size_t size) {
     constexpr std::uint64_t kStepsPerAllocation = 16;
     constexpr std::size_t kHeapGrowthBytesPerStep = 4;
-    const std::size_t before = peak_arena_bytes_;
-    peak_arena_bytes_ = std::max(before, arena.used_bytes());
+    const std::size_t previous_peak_bytes = peak_arena_bytes_;
+    peak_arena_bytes_ = std::max(previous_peak_bytes, arena.used_bytes());
     return kStepsPerAllocation + 2 * cache_miss_steps() + size / kBytesCopiedPerStep +
-           (peak_arena_bytes_ - before) / kHeapGrowthBytesPerStep;
+           (peak_arena_bytes_ - previous_peak_bytes) / kHeapGrowthBytesPerStep;
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
   // nodes.
@@ -312,12 +313,13 @@ class Runtime {
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
     return size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, size);
   }
-  // Returns the cost of rehashing the table that is now growing. `nodes` is the table's new number
+  // Returns the cost of rehashing the table that is now growing. `node_count` is the table's new number
   // of hash slots. Small tables cost nothing.
-  [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
-    const vm::Table* const table =
-        nodes > vm::kMaxUnchargedChainLength ? vm::table_being_rehashed(current_thread_) : nullptr;
-    return table != nullptr ? vm::steps_to_rehash(*table, nodes) : 0;
+  [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t node_count) const {
+    const vm::Table* const table = node_count > vm::kMaxUnchargedChainLength
+                                       ? vm::table_being_rehashed(current_thread_)
+                                       : nullptr;
+    return table != nullptr ? vm::steps_to_rehash(*table, node_count) : 0;
   }
 
   bool is_running_ = false;
@@ -363,12 +365,12 @@ inline void charge_for_scan(lua_State* lua, std::size_t char_count) {
 }
 
 // Keeps a script from evading its limits with pcall(). If the script was stopped, raises the error
-// again. Otherwise, a caught error (`has_caught`) counts towards the work limit, because Lua errors
+// again. Otherwise, a caught error (`has_caught_error`) counts towards the work limit, because Lua errors
 // are slow C++ exceptions.
-inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught) {
+inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught_error) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
-  if (has_caught) charge_steps(lua, kStepsPerError);
+  if (has_caught_error) charge_steps(lua, kStepsPerError);
 }
 
 // Returns the cost of searching a hash chain of `chain_length` keys. Short chains are free.
@@ -391,8 +393,8 @@ inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught) {
                                                             std::string_view b) {
   constexpr std::uint64_t kStepsPerSegment = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
-  const auto parts = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
-  return kStepsPerSegment * (1 + parts) + shorter.size() / kCharsScannedPerStep / 4;
+  const auto zero_byte_count = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
+  return kStepsPerSegment * (1 + zero_byte_count) + shorter.size() / kCharsScannedPerStep / 4;
 }
 
 inline constexpr std::uint64_t kStepsPerExponentiation = 400;
@@ -400,9 +402,9 @@ inline constexpr std::uint64_t kStepsPerExponentiation = 400;
 // ---- Arguments and results of library functions -------------------------------------------------
 
 // Raises a Lua error with a formatted message.
-template <class... Values>
-[[noreturn]] void raise_error(lua_State* lua, const char* format, Values... values) {
-  (void)luaL_error(lua, format, values...);
+template <class... Arguments>
+[[noreturn]] void raise_error(lua_State* lua, const char* format, Arguments... arguments) {
+  (void)luaL_error(lua, format, arguments...);
   std::abort();
 }
 
@@ -416,8 +418,8 @@ template <class... Values>
 // machine.
 [[nodiscard]] inline std::int64_t truncate_to_int64(double number) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
-  const bool fits = number >= -kTwoToThe63 && number < kTwoToThe63;
-  return fits ? static_cast<std::int64_t>(number) : std::numeric_limits<std::int64_t>::min();
+  const bool is_in_range = number >= -kTwoToThe63 && number < kTwoToThe63;
+  return is_in_range ? static_cast<std::int64_t>(number) : std::numeric_limits<std::int64_t>::min();
 }
 
 // Truncates `number` to an unsigned integer, identically on every machine. Negative numbers wrap.
@@ -443,10 +445,11 @@ inline void prepare_number_for_tostring(lua_State* lua, int index) {
   charge_steps(lua, kStepsToFormatNumber);
   const double number = lua_tonumber(lua, index);
   if (!std::isnan(number)) return;
-  const int position = index < 0 && index > LUA_REGISTRYINDEX ? lua_gettop(lua) + 1 + index : index;
+  const int absolute_index =
+      index < 0 && index > LUA_REGISTRYINDEX ? lua_gettop(lua) + 1 + index : index;
   luaL_checkstack(lua, 1, "too many values");
   lua_pushnumber(lua, with_canonical_nan(number));
-  lua_replace(lua, position);
+  lua_replace(lua, absolute_index);
 }
 
 // Returns the argument at `index` as a string. A number is converted to a string. The view is valid
@@ -465,17 +468,18 @@ inline void prepare_number_for_tostring(lua_State* lua, int index) {
   return {text, size};
 }
 
-// Formats `number` like "%g" with `digits` significant digits. NaN is always "-nan", because its
+// Formats `number` like "%g" with `significant_digits` significant digits. NaN is always "-nan", because its
 // real sign differs between machines.
-[[nodiscard]] inline std::string format_lua_number(lua_State* lua, double number, int digits = 14) {
+[[nodiscard]] inline std::string format_lua_number(lua_State* lua, double number,
+                                                   int significant_digits = 14) {
   // The cost of formatting one number, which counts towards the script's work limit.
   constexpr std::uint64_t kFormattingSteps = 40;
   charge_steps(lua, kFormattingSteps);
   if (std::isnan(number)) return "-nan";
   std::array<char, 40> text{};
-  const auto written =
-      std::to_chars(text.begin(), text.end(), number, std::chars_format::general, digits);
-  return {text.data(), written.ptr};
+  const auto format_result = std::to_chars(text.begin(), text.end(), number,
+                                           std::chars_format::general, significant_digits);
+  return {text.data(), format_result.ptr};
 }
 
 inline void push_string(lua_State* lua, std::string_view text) {
@@ -578,22 +582,22 @@ inline void raw_set_field(lua_State* lua, int index) {
 
 // Charges the script for accessing table[first] to table[last]. `accesses_per_key` is the number of accesses
 // to each element. Call this function before the accesses.
-inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t first,
-                                       std::int64_t last, std::uint64_t accesses_per_key = 1) {
+inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t first_key,
+                                       std::int64_t last_key, std::uint64_t accesses_per_key = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   if (std::size_t{1} << table.header.log2_hash_node_count <= vm::kMaxUnchargedChainLength) return;
-  for (std::int64_t i = first; i <= last; ++i) {
-    vm::LookupCostCounter lookups(lua);
-    (void)lookups.probe_integer_key(table, i);
-    charge_steps(lua, 1 + accesses_per_key * lookups.steps());
+  for (std::int64_t i = first_key; i <= last_key; ++i) {
+    vm::LookupCostCounter lookup_cost(lua);
+    (void)lookup_cost.probe_integer_key(table, i);
+    charge_steps(lua, 1 + accesses_per_key * lookup_cost.steps());
   }
 }
 
 // Returns the length (`#`) of the table at `index`, and charges the script for the computation.
 [[nodiscard]] inline int table_length(lua_State* lua, int index) {
-  vm::LookupCostCounter lookups(lua);
-  lookups.add_length_operator_cost(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
-  charge_steps(lua, lookups.steps());
+  vm::LookupCostCounter lookup_cost(lua);
+  lookup_cost.add_length_operator_cost(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
+  charge_steps(lua, lookup_cost.steps());
   return static_cast<int>(lua_objlen(lua, index));
 }
 
@@ -610,8 +614,8 @@ inline void add_functions_to_table(lua_State* lua, std::initializer_list<NamedFu
   }
 }
 // Opens one of Lua's standard libraries, and pushes the library's table.
-inline void open_lua_library(lua_State* lua, lua_CFunction open, const char* name) {
-  lua_pushcfunction(lua, open);
+inline void open_lua_library(lua_State* lua, lua_CFunction open_function, const char* name) {
+  lua_pushcfunction(lua, open_function);
   lua_call(lua, 0, 0);
   lua_getglobal(lua, name);
 }

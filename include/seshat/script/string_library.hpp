@@ -29,25 +29,26 @@ namespace seshat::script {
 namespace string_library {
 
 // Converts a negative string position (-1 is the last byte) to a 1-based position from the front.
-[[nodiscard]] inline std::int64_t absolute_position(std::int64_t position, std::size_t size) {
+[[nodiscard]] inline std::int64_t absolute_position(std::int64_t position,
+                                                    std::size_t string_size) {
   if (position >= 0) return position;
-  const auto end = static_cast<std::int64_t>(size);
-  return position < -end ? 0 : end + position + 1;
+  const auto signed_size = static_cast<std::int64_t>(string_size);
+  return position < -signed_size ? 0 : signed_size + position + 1;
 }
 
 // ---- Simple functions ---------------------------------------------------------------------------
 
 [[nodiscard]] inline std::string_view substring_from_arguments(lua_State* lua,
                                                                std::string_view text,
-                                                               std::int64_t first,
-                                                               std::int64_t last) {
-  first =
-      std::max<std::int64_t>(1, absolute_position(integer_argument(lua, 2, first), text.size()));
-  last = std::min(static_cast<std::int64_t>(text.size()),
-                  absolute_position(integer_argument(lua, 3, last), text.size()));
-  if (first > last) return {};
-  return text.substr(static_cast<std::size_t>(first - 1),
-                     static_cast<std::size_t>(last - first + 1));
+                                                               std::int64_t first_position,
+                                                               std::int64_t last_position) {
+  first_position = std::max<std::int64_t>(
+      1, absolute_position(integer_argument(lua, 2, first_position), text.size()));
+  last_position = std::min(static_cast<std::int64_t>(text.size()),
+                           absolute_position(integer_argument(lua, 3, last_position), text.size()));
+  if (first_position > last_position) return {};
+  return text.substr(static_cast<std::size_t>(first_position - 1),
+                     static_cast<std::size_t>(last_position - first_position + 1));
 }
 
 // Implements string.sub().
@@ -59,14 +60,14 @@ inline int sub(lua_State* lua) {
 
 inline int byte(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
-  const std::int64_t first = integer_argument(lua, 2, 1);
+  const std::int64_t first_position = integer_argument(lua, 2, 1);
   const std::string_view bytes =
-      substring_from_arguments(lua, text, 1, absolute_position(first, text.size()));
-  const auto count = static_cast<int>(bytes.size());
+      substring_from_arguments(lua, text, 1, absolute_position(first_position, text.size()));
+  const auto byte_count = static_cast<int>(bytes.size());
   charge_steps(lua, bytes.size());
-  luaL_checkstack(lua, count, "string slice too long");
+  luaL_checkstack(lua, byte_count, "string slice too long");
   for (const char c : bytes) lua_pushinteger(lua, static_cast<unsigned char>(c));
-  return count;
+  return byte_count;
 }
 
 // Implements string.char().
@@ -86,12 +87,12 @@ inline int length(lua_State* lua) {
 }
 
 // Calls change() on a copy of the string in Lua argument 1, and pushes the result.
-template <class Change>
-int push_transformed_string(lua_State* lua, Change change) {
+template <class Transform>
+int push_transformed_string(lua_State* lua, Transform transform) {
   StringBuilder text(lua);
   text.append(string_argument(lua, 1));
   charge_steps(lua, text.bytes().size() / kCharsScannedPerStep);
-  change(text.bytes());
+  transform(text.bytes());
   return text.push_result();
 }
 
@@ -114,24 +115,24 @@ inline int reverse(lua_State* lua) {
 
 inline int repeat(lua_State* lua) {
   const std::string_view piece = string_argument(lua, 1);
-  const std::int64_t count = integer_argument(lua, 2);
+  const std::int64_t repeat_count = integer_argument(lua, 2);
   StringBuilder text(lua);
-  if (piece.size() == 1 && count > 0) {
-    text.append(static_cast<std::size_t>(count), piece[0]);
+  if (piece.size() == 1 && repeat_count > 0) {
+    text.append(static_cast<std::size_t>(repeat_count), piece[0]);
   } else if (!piece.empty()) {
-    for (std::int64_t i = 0; i < count; ++i) text.append(piece);
+    for (std::int64_t i = 0; i < repeat_count; ++i) text.append(piece);
   }
   return text.push_result();
 }
 
 // ---- Patterns -----------------------------------------------------------------------------------
 
-// Returns the offset of the substring `wanted` in `text`, or npos. Takes linear time.
+// Returns the offset of the substring `needle` in `text`, or npos. Takes linear time.
 [[nodiscard]] inline std::size_t find_substring(lua_State* lua, std::string_view text,
-                                                std::string_view wanted) {
-  charge_steps(lua, (text.size() + wanted.size()) / 8);
-  if (wanted.empty()) return 0;
-  const void* const found = memmem(text.data(), text.size(), wanted.data(), wanted.size());
+                                                std::string_view needle) {
+  charge_steps(lua, (text.size() + needle.size()) / 8);
+  if (needle.empty()) return 0;
+  const void* const found = memmem(text.data(), text.size(), needle.data(), needle.size());
   if (found == nullptr) return text.npos;
   return static_cast<std::size_t>(static_cast<const char*>(found) - text.data());
 }
@@ -145,17 +146,18 @@ inline int repeat(lua_State* lua) {
 inline int find_or_match(lua_State* lua, bool wants_positions) {
   const std::string_view text = string_argument(lua, 1);
   std::string_view pattern = string_argument(lua, 2);
-  const std::int64_t start = absolute_position(integer_argument(lua, 3, 1), text.size()) - 1;
-  std::size_t from =
-      std::min(static_cast<std::size_t>(std::max<std::int64_t>(start, 0)), text.size());
+  const std::int64_t requested_offset =
+      absolute_position(integer_argument(lua, 3, 1), text.size()) - 1;
+  std::size_t start_offset =
+      std::min(static_cast<std::size_t>(std::max<std::int64_t>(requested_offset, 0)), text.size());
   const auto push_range = [&](std::size_t begin, std::size_t end) {
     lua_pushnumber(lua, static_cast<double>(begin + 1));
     lua_pushnumber(lua, static_cast<double>(end));
   };
   if (wants_positions && (lua_toboolean(lua, 4) != 0 || is_literal_pattern(pattern))) {
-    const std::size_t found = find_substring(lua, text.substr(from), pattern);
-    if (found != text.npos) {
-      push_range(from + found, from + found + pattern.size());
+    const std::size_t relative_offset = find_substring(lua, text.substr(start_offset), pattern);
+    if (relative_offset != text.npos) {
+      push_range(start_offset + relative_offset, start_offset + relative_offset + pattern.size());
       return 2;
     }
     lua_pushnil(lua);
@@ -164,11 +166,12 @@ inline int find_or_match(lua_State* lua, bool wants_positions) {
   const bool is_anchored = pattern.starts_with('^');
   if (is_anchored) pattern.remove_prefix(1);
   PatternMatcher matcher(lua, text, pattern);
-  for (; from <= text.size(); ++from) {
-    const std::size_t end = matcher.match(from);
-    if (end != PatternMatcher::kNoMatch) {
-      if (wants_positions) push_range(from, end);
-      return (wants_positions ? 2 : 0) + matcher.push_captures(from, end, !wants_positions);
+  for (; start_offset <= text.size(); ++start_offset) {
+    const std::size_t match_end = matcher.match(start_offset);
+    if (match_end != PatternMatcher::kNoMatch) {
+      if (wants_positions) push_range(start_offset, match_end);
+      return (wants_positions ? 2 : 0) +
+             matcher.push_captures(start_offset, match_end, !wants_positions);
     }
     if (is_anchored) break;
   }
@@ -184,12 +187,13 @@ inline int gmatch_next(lua_State* lua) {
   const std::string_view text = string_at(lua, lua_upvalueindex(1));
   PatternMatcher matcher(lua, text, string_at(lua, lua_upvalueindex(2)));
   const double next_offset = lua_tonumber(lua, lua_upvalueindex(3));
-  for (auto from = static_cast<std::size_t>(next_offset); from <= text.size(); ++from) {
-    const std::size_t end = matcher.match(from);
-    if (end == PatternMatcher::kNoMatch) continue;
-    lua_pushnumber(lua, static_cast<double>(end == from ? end + 1 : end));
+  for (auto start_offset = static_cast<std::size_t>(next_offset); start_offset <= text.size();
+       ++start_offset) {
+    const std::size_t match_end = matcher.match(start_offset);
+    if (match_end == PatternMatcher::kNoMatch) continue;
+    lua_pushnumber(lua, static_cast<double>(match_end == start_offset ? match_end + 1 : match_end));
     lua_replace(lua, lua_upvalueindex(3));
-    return matcher.push_captures(from, end);
+    return matcher.push_captures(start_offset, match_end);
   }
   return 0;
 }
@@ -206,7 +210,7 @@ inline int gmatch(lua_State* lua) {
 // One match that gsub() replaces.
 struct Match {
   PatternMatcher& matcher;
-  std::string_view text;
+  std::string_view subject;
   std::size_t begin;
   std::size_t end;
 };
@@ -217,16 +221,16 @@ inline void expand_replacement_string(lua_State* lua, const Match& match, String
   const std::string_view replacement = string_at(lua, 3);
   for (std::size_t i = 0; i < replacement.size(); ++i) {
     if (replacement[i] != '%') {
-      const std::size_t end = std::min(replacement.find('%', i), replacement.size());
-      out.append(replacement.substr(i, end - i));
-      i = end - 1;
+      const std::size_t literal_end = std::min(replacement.find('%', i), replacement.size());
+      out.append(replacement.substr(i, literal_end - i));
+      i = literal_end - 1;
       continue;
     }
     const char c = ++i < replacement.size() ? replacement[i] : '\0';
     if (c < '0' || c > '9') {
       out.append(c);
     } else if (c == '0') {
-      out.append(match.text.substr(match.begin, match.end - match.begin));
+      out.append(match.subject.substr(match.begin, match.end - match.begin));
     } else {
       match.matcher.push_capture(static_cast<std::size_t>(c - '1'), match.begin, match.end);
       out.append(string_at(lua, -1));
@@ -238,9 +242,10 @@ inline void expand_replacement_string(lua_State* lua, const Match& match, String
 // Appends the replacement for one match of string.gsub(). The replacement comes from the third Lua
 // argument: a string, number, function or table.
 inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
-  const int type = lua_type(lua, 3);
-  if (type == LUA_TSTRING || type == LUA_TNUMBER) return expand_replacement_string(lua, match, out);
-  if (type == LUA_TFUNCTION) {
+  const int replacement_type = lua_type(lua, 3);
+  if (replacement_type == LUA_TSTRING || replacement_type == LUA_TNUMBER)
+    return expand_replacement_string(lua, match, out);
+  if (replacement_type == LUA_TFUNCTION) {
     lua_pushvalue(lua, 3);
     lua_call(lua, match.matcher.push_captures(match.begin, match.end), 1);
   } else {
@@ -249,7 +254,7 @@ inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBu
     lua_gettable(lua, 3);
   }
   if (lua_toboolean(lua, -1) == 0) {
-    out.append(match.text.substr(match.begin, match.end - match.begin));
+    out.append(match.subject.substr(match.begin, match.end - match.begin));
   } else if (lua_isstring(lua, -1) != 0) {
     out.append(string_at(lua, -1));
   } else {
@@ -261,37 +266,37 @@ inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBu
 inline int gsub(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
   std::string_view pattern = string_argument(lua, 2);
-  const int type = lua_type(lua, 3);
-  luaL_argcheck(
-      lua,
-      type == LUA_TNUMBER || type == LUA_TSTRING || type == LUA_TFUNCTION || type == LUA_TTABLE, 3,
-      "string/function/table expected");
+  const int replacement_type = lua_type(lua, 3);
+  luaL_argcheck(lua,
+                replacement_type == LUA_TNUMBER || replacement_type == LUA_TSTRING ||
+                    replacement_type == LUA_TFUNCTION || replacement_type == LUA_TTABLE,
+                3, "string/function/table expected");
   const std::int64_t max_replacements =
       integer_argument(lua, 4, static_cast<std::int64_t>(text.size()) + 1);
   const bool is_anchored = pattern.starts_with('^');
   if (is_anchored) pattern.remove_prefix(1);
   PatternMatcher matcher(lua, text, pattern);
   StringBuilder out(lua);
-  std::size_t from = 0;
-  std::int64_t count = 0;
-  while (count < max_replacements) {
-    const std::size_t end = matcher.match(from);
-    if (end != PatternMatcher::kNoMatch) {
-      ++count;
-      append_gsub_replacement(lua, {matcher, text, from, end}, out);
+  std::size_t scan_offset = 0;
+  std::int64_t replacement_count = 0;
+  while (replacement_count < max_replacements) {
+    const std::size_t match_end = matcher.match(scan_offset);
+    if (match_end != PatternMatcher::kNoMatch) {
+      ++replacement_count;
+      append_gsub_replacement(lua, {matcher, text, scan_offset, match_end}, out);
     }
-    if (end != PatternMatcher::kNoMatch && end > from) {
-      from = end;
-    } else if (from < text.size()) {
-      out.append(text[from++]);
+    if (match_end != PatternMatcher::kNoMatch && match_end > scan_offset) {
+      scan_offset = match_end;
+    } else if (scan_offset < text.size()) {
+      out.append(text[scan_offset++]);
     } else {
       break;
     }
     if (is_anchored) break;
   }
-  out.append(text.substr(from));
+  out.append(text.substr(scan_offset));
   out.push_result();
-  lua_pushnumber(lua, static_cast<double>(count));
+  lua_pushnumber(lua, static_cast<double>(replacement_count));
   return 2;
 }
 
@@ -301,39 +306,46 @@ inline int gsub(lua_State* lua) {
 struct FormatSpecifier {
   std::array<char, 24> format{};  // printf() format, including the length modifier
   // The conversion character: 'f' for "%.2f".
-  char type = '\0';
+  char conversion = '\0';
   bool has_precision = false;
   unsigned precision = 0;  // for example, 2 for "%.2f"
 };
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
 
-// Parses the specifier that follows a "%", and advances `rest` past the specifier.
-inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& rest) {
+// Parses the specifier that follows a "%", and advances `unread_format` past the specifier.
+inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& unread_format) {
   constexpr std::string_view kFlagCharacters = "-+ #0";
-  const auto char_at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
-  std::size_t end = std::min(
-      rest.substr(0, kFlagCharacters.size() + 1).find_first_not_of(kFlagCharacters), rest.size());
-  if (end > kFlagCharacters.size()) raise_error(lua, "invalid format (repeated flags)");
+  const auto char_at = [&](std::size_t i) {
+    return i < unread_format.size() ? unread_format[i] : '\0';
+  };
+  std::size_t specifier_end = std::min(
+      unread_format.substr(0, kFlagCharacters.size() + 1).find_first_not_of(kFlagCharacters),
+      unread_format.size());
+  if (specifier_end > kFlagCharacters.size()) raise_error(lua, "invalid format (repeated flags)");
   const auto skip_number = [&] {
-    for (int digits = 0; digits < 2 && is_digit(char_at(end)); ++digits) ++end;
+    for (int digit_count = 0; digit_count < 2 && is_digit(char_at(specifier_end)); ++digit_count)
+      ++specifier_end;
   };
   FormatSpecifier specifier;
   skip_number();
-  if (char_at(end) == '.') {
+  if (char_at(specifier_end) == '.') {
     specifier.has_precision = true;
-    const std::size_t first = ++end;
+    const std::size_t precision_start = ++specifier_end;
     skip_number();
-    (void)std::from_chars(rest.data() + first, rest.data() + end, specifier.precision);
+    (void)std::from_chars(unread_format.data() + precision_start,
+                          unread_format.data() + specifier_end, specifier.precision);
   }
-  if (is_digit(char_at(end))) raise_error(lua, "invalid format (width or precision too long)");
-  specifier.type = char_at(end);
-  const bool is_integer = std::string_view("diouxX").find(specifier.type) != rest.npos;
-  std::string format = "%" + std::string(rest.substr(0, end));
+  if (is_digit(char_at(specifier_end)))
+    raise_error(lua, "invalid format (width or precision too long)");
+  specifier.conversion = char_at(specifier_end);
+  const bool is_integer =
+      std::string_view("diouxX").find(specifier.conversion) != unread_format.npos;
+  std::string format = "%" + std::string(unread_format.substr(0, specifier_end));
   if (is_integer) format += "ll";
-  format += specifier.type;
+  format += specifier.conversion;
   std::copy(format.begin(), format.end(), specifier.format.begin());
-  rest.remove_prefix(std::min(end + 1, rest.size()));
+  unread_format.remove_prefix(std::min(specifier_end + 1, unread_format.size()));
   return specifier;
 }
 
@@ -368,16 +380,18 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& spe
   // A "%s" without a precision copies strings of at least this size directly.
   constexpr std::size_t kMinBytesToBypassPrintf = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
-  const char type = specifier.type;
-  const auto is_one_of = [&](std::string_view types) { return types.find(type) != types.npos; };
-  if (type == 'c') {
+  const char conversion = specifier.conversion;
+  const auto is_conversion_one_of = [&](std::string_view conversions) {
+    return conversions.find(conversion) != conversions.npos;
+  };
+  if (conversion == 'c') {
     append_with_snprintf(specifier, static_cast<int>(integer_argument(lua, index)), out);
-  } else if (is_one_of("di")) {
+  } else if (is_conversion_one_of("di")) {
     append_with_snprintf<long long>(specifier, integer_argument(lua, index), out);
-  } else if (is_one_of("ouxX")) {
+  } else if (is_conversion_one_of("ouxX")) {
     append_with_snprintf<unsigned long long>(specifier,
                                              truncate_to_uint64(luaL_checknumber(lua, index)), out);
-  } else if (is_one_of("eEfgG")) {
+  } else if (is_conversion_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
     // snprintf() computes every decimal digit, so its cost grows with the exponent.
     constexpr std::uint64_t kStepsPerDigit = 6;
@@ -385,33 +399,34 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& spe
     charge_steps(lua, kStepsToFormatNumber +
                           kStepsPerDigit * (specifier.precision + std::abs(exponent) / 3));
     append_with_snprintf(specifier, with_canonical_nan(number), out);
-  } else if (type == 'q') {
+  } else if (conversion == 'q') {
     append_quoted(string_argument(lua, index), out);
-  } else if (type == 's') {
+  } else if (conversion == 's') {
     const std::string_view text = string_argument(lua, index);
     const bool is_verbatim = !specifier.has_precision && text.size() >= kMinBytesToBypassPrintf;
     is_verbatim ? out.append(text) : append_with_snprintf(specifier, text.data(), out);
   } else {
-    raise_error(lua, "invalid option '%%%c' to 'format'", type);
+    raise_error(lua, "invalid option '%%%c' to 'format'", conversion);
   }
 }
 
 inline int format(lua_State* lua) {
-  std::string_view rest = string_argument(lua, 1);
+  std::string_view unread_format = string_argument(lua, 1);
   StringBuilder out(lua);
-  int index = 1;
-  while (!rest.empty()) {
-    const std::size_t literal_bytes = std::min(rest.find('%'), rest.size());
-    out.append(rest.substr(0, literal_bytes));
-    rest.remove_prefix(literal_bytes);
-    if (rest.empty()) break;
-    rest.remove_prefix(1);
+  int argument_index = 1;
+  while (!unread_format.empty()) {
+    const std::size_t literal_bytes = std::min(unread_format.find('%'), unread_format.size());
+    out.append(unread_format.substr(0, literal_bytes));
+    unread_format.remove_prefix(literal_bytes);
+    if (unread_format.empty()) break;
+    unread_format.remove_prefix(1);
     charge_steps(lua, 100);
-    if (rest.starts_with('%')) {
+    if (unread_format.starts_with('%')) {
       out.append('%');
-      rest.remove_prefix(1);
+      unread_format.remove_prefix(1);
     } else {
-      append_formatted_argument(lua, parse_format_specifier(lua, rest), ++index, out);
+      append_formatted_argument(lua, parse_format_specifier(lua, unread_format), ++argument_index,
+                                out);
     }
   }
   return out.push_result();

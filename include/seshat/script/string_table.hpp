@@ -31,7 +31,7 @@ namespace seshat::script::string_table {
 // luaS_newudata.
 void* reallocate(lua_State* lua, void* block, std::size_t old_size,
                  std::size_t size) asm("_Z13luaM_realloc_P9lua_StatePvmm");
-inline void resize(lua_State* lua, int buckets) asm("_Z11luaS_resizeP9lua_Statei");
+inline void resize(lua_State* lua, int bucket_count) asm("_Z11luaS_resizeP9lua_Statei");
 // Returns the interned Lua string with these bytes, and creates it if necessary.
 inline vm::String* intern(lua_State* lua, const char* bytes,
                           std::size_t size) asm("_Z12luaS_newlstrP9lua_StatePKcm");
@@ -45,7 +45,7 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns Lua's internal global_State, which contains the string table.
 [[nodiscard]] inline vm::GlobalState& global_state_of(lua_State* lua) {
-  return *reinterpret_cast<vm::Thread*>(lua)->global;
+  return *reinterpret_cast<vm::Thread*>(lua)->global_state;
 }
 
 // Returns the hash of a string. Changing the algorithm requires a new cluster version. Otherwise,
@@ -62,35 +62,37 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns the head of the bucket for `hash` in Lua's table of interned strings.
 [[nodiscard]] inline vm::String*& bucket_head(vm::GlobalState& global, std::uint32_t hash) {
-  return global.strings[hash & static_cast<std::uint32_t>(global.string_bucket_count - 1)];
+  return global.string_buckets[hash & static_cast<std::uint32_t>(global.string_bucket_count - 1)];
 }
 
-// Allocates an object followed by `size + padding` bytes. Raises a Lua error if memory runs out.
+// Allocates an object followed by `size + padding_bytes` bytes. Raises a Lua error if memory runs out.
 template <class Object>
 [[nodiscard]] Object& allocate_gc_object(lua_State* lua, std::uint8_t type, std::size_t size,
-                                         std::size_t padding) {
+                                         std::size_t padding_bytes) {
   constexpr std::size_t kMaxAllocationBytes = std::numeric_limits<std::size_t>::max() / 2;
   auto& object = *new (reallocate(
-      lua, nullptr, 0, sizeof(Object) + std::min(size, kMaxAllocationBytes) + padding)) Object{};
+      lua, nullptr, 0, sizeof(Object) + std::min(size, kMaxAllocationBytes) + padding_bytes))
+                     Object{};
   object.type = type;
   object.gc_mark_bits = global_state_of(lua).current_white & kGcWhiteBits;
   object.size = size;
   return object;
 }
 
-[[gnu::used]] inline void resize(lua_State* lua, int buckets) {
+[[gnu::used]] inline void resize(lua_State* lua, int bucket_count) {
   constexpr std::uint8_t kSweepStringsPhase = 2;
   vm::GlobalState& global = global_state_of(lua);
   if (global.collector_state == kSweepStringsPhase) return;
-  const std::span old_buckets(global.strings, static_cast<std::size_t>(global.string_bucket_count));
-  global.strings = static_cast<vm::String**>(
-      reallocate(lua, nullptr, 0, static_cast<std::size_t>(buckets) * sizeof(void*)));
-  global.string_bucket_count = buckets;
-  std::fill_n(global.strings, buckets, nullptr);
+  const std::span old_buckets(global.string_buckets,
+                              static_cast<std::size_t>(global.string_bucket_count));
+  global.string_buckets = static_cast<vm::String**>(
+      reallocate(lua, nullptr, 0, static_cast<std::size_t>(bucket_count) * sizeof(void*)));
+  global.string_bucket_count = bucket_count;
+  std::fill_n(global.string_buckets, bucket_count, nullptr);
   for (vm::String* chain : old_buckets) {
     while (chain != nullptr) {
-      vm::String* const text = std::exchange(chain, chain->next);
-      text->next = std::exchange(bucket_head(global, text->hash), text);
+      vm::String* const interned = std::exchange(chain, chain->next);
+      interned->next = std::exchange(bucket_head(global, interned->hash), interned);
     }
   }
   (void)reallocate(lua, old_buckets.data(), old_buckets.size_bytes(), 0);
@@ -98,41 +100,42 @@ template <class Object>
 
 [[gnu::used]] inline vm::String* intern(lua_State* lua, const char* bytes, std::size_t size) {
   vm::GlobalState& global = global_state_of(lua);
-  const std::string_view wanted(bytes, size);
+  const std::string_view wanted_text(bytes, size);
   const bool is_seshat_state = global.allocate == &Runtime::allocate;
   Runtime* const runtime =
       is_seshat_state ? static_cast<Runtime*>(global.allocator_user_data) : nullptr;
   const ClusterVersion version = is_seshat_state ? runtime->cluster_version : ClusterVersion::k1_0;
-  const std::uint32_t hash = hash_of(wanted, version);
-  for (vm::String* text = bucket_head(global, hash); text != nullptr; text = text->next) {
-    if (text->hash != hash ||
-        wanted != std::string_view(reinterpret_cast<char*>(text + 1), text->size))
+  const std::uint32_t hash = hash_of(wanted_text, version);
+  for (vm::String* interned = bucket_head(global, hash); interned != nullptr;
+       interned = interned->next) {
+    if (interned->hash != hash ||
+        wanted_text != std::string_view(reinterpret_cast<char*>(interned + 1), interned->size))
       continue;
-    const bool was_garbage = (text->gc_mark_bits & ~global.current_white & kGcWhiteBits) != 0;
-    if (was_garbage) text->gc_mark_bits ^= kGcWhiteBits;
+    const bool was_garbage = (interned->gc_mark_bits & ~global.current_white & kGcWhiteBits) != 0;
+    if (was_garbage) interned->gc_mark_bits ^= kGcWhiteBits;
     // The string already exists. Charge the lookup to the script's work limit. If the limit is
     // exceeded, the instruction hook stops the script later.
     if (version >= ClusterVersion::k1_1)
       (void)runtime->try_spend_steps(2 * (size / kBytesCopiedPerStep));
-    return text;
+    return interned;
   }
-  auto& text = allocate_gc_object<vm::String>(lua, LUA_TSTRING, size, 1);
-  *std::copy_n(bytes, size, reinterpret_cast<char*>(&text + 1)) = '\0';
-  text.hash = hash;
-  text.next = std::exchange(bucket_head(global, hash), &text);
-  const int buckets = global.string_bucket_count;
-  if (std::cmp_greater(++global.string_count, buckets) && buckets < 1 << 30)
-    resize(lua, 2 * buckets);
-  return &text;
+  auto& interned = allocate_gc_object<vm::String>(lua, LUA_TSTRING, size, 1);
+  *std::copy_n(bytes, size, reinterpret_cast<char*>(&interned + 1)) = '\0';
+  interned.hash = hash;
+  interned.next = std::exchange(bucket_head(global, hash), &interned);
+  const int bucket_count = global.string_bucket_count;
+  if (std::cmp_greater(++global.string_count, bucket_count) && bucket_count < 1 << 30)
+    resize(lua, 2 * bucket_count);
+  return &interned;
 }
 
 [[gnu::used]] inline vm::UserData* new_user_data(lua_State* lua, std::size_t size,
                                                  const vm::Table* environment) {
-  auto& data = allocate_gc_object<vm::UserData>(lua, LUA_TUSERDATA, size, 0);
-  data.environment = environment;
-  data.next =
-      std::exchange(global_state_of(lua).main_thread->next, reinterpret_cast<vm::GcHeader*>(&data));
-  return &data;
+  auto& user_data = allocate_gc_object<vm::UserData>(lua, LUA_TUSERDATA, size, 0);
+  user_data.environment = environment;
+  user_data.next = std::exchange(global_state_of(lua).main_thread->next,
+                                 reinterpret_cast<vm::GcHeader*>(&user_data));
+  return &user_data;
 }
 
 // Returns whether this file's string table functions have replaced those of the Lua library. `lua`

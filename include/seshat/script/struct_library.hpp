@@ -39,8 +39,8 @@ inline constexpr std::string_view kIntegerFormatCodes = "bBhHlLTiI";
 // A parser for the format strings of the `struct` library.
 class FormatParser {
  public:
-  FormatParser(lua_State* lua, std::string_view text)
-      : lua_(lua), unread_format_(text.substr(0, text.find('\0'))) {
+  FormatParser(lua_State* lua, std::string_view format_string)
+      : lua_(lua), unread_format_(format_string.substr(0, format_string.find('\0'))) {
     charge_for_scan(lua, unread_format_.size());
   }
 
@@ -50,18 +50,18 @@ class FormatParser {
     if (unread_format_.empty()) return false;
     format_code_ = unread_format_[0];
     unread_format_.remove_prefix(1);
-    value_size_ = read_value_size();
-    padding_ = 0;
-    if (value_size_ != 0 && format_code_ != 'c') {
-      const std::size_t alignment = std::min(value_size_, alignment_);
-      padding_ = (alignment - (position & (alignment - 1))) & (alignment - 1);
+    value_size_bytes_ = read_value_size_bytes();
+    padding_bytes_ = 0;
+    if (value_size_bytes_ != 0 && format_code_ != 'c') {
+      const std::size_t alignment = std::min(value_size_bytes_, alignment_bytes_);
+      padding_bytes_ = (alignment - (position & (alignment - 1))) & (alignment - 1);
     }
-    charge_steps(lua_, 12 + value_size_ / kBytesCopiedPerStep);
+    charge_steps(lua_, 12 + value_size_bytes_ / kBytesCopiedPerStep);
     return true;
   }
   [[nodiscard]] char format_code() const { return format_code_; }
-  [[nodiscard]] std::size_t value_size() const { return value_size_; }
-  [[nodiscard]] std::size_t padding() const { return padding_; }
+  [[nodiscard]] std::size_t value_size_bytes() const { return value_size_bytes_; }
+  [[nodiscard]] std::size_t padding_bytes() const { return padding_bytes_; }
   [[nodiscard]] bool is_little_endian() const { return is_little_endian_; }
   [[nodiscard]] bool is_integer_format_code() const {
     return kIntegerFormatCodes.find(format_code_) != kIntegerFormatCodes.npos;
@@ -72,9 +72,9 @@ class FormatParser {
     if (format_code_ == '<' || format_code_ == '>') {
       is_little_endian_ = format_code_ == '<';
     } else if (format_code_ == '!') {
-      alignment_ = read_number(8);
-      if (!std::has_single_bit(alignment_)) {
-        raise_error(lua_, "alignment %d is not a power of 2", static_cast<int>(alignment_));
+      alignment_bytes_ = read_number(8);
+      if (!std::has_single_bit(alignment_bytes_)) {
+        raise_error(lua_, "alignment %d is not a power of 2", static_cast<int>(alignment_bytes_));
       }
     } else if (format_code_ != ' ') {
       luaL_argerror(lua_, 1, lua_pushfstring(lua_, "invalid format option '%c'", format_code_));
@@ -84,12 +84,12 @@ class FormatParser {
  private:
   // Consumes a decimal number from the format string. Returns `fallback` if no digit follows.
   [[nodiscard]] std::size_t read_number(std::size_t fallback) {
-    const auto is_digit = [&] {
+    const auto is_next_char_digit = [&] {
       return !unread_format_.empty() && unread_format_[0] >= '0' && unread_format_[0] <= '9';
     };
-    if (!is_digit()) return fallback;
+    if (!is_next_char_digit()) return fallback;
     std::size_t number = 0;
-    for (; is_digit(); unread_format_.remove_prefix(1)) {
+    for (; is_next_char_digit(); unread_format_.remove_prefix(1)) {
       number = 10 * number + static_cast<std::size_t>(unread_format_[0] - '0');
       if (number > std::numeric_limits<int>::max()) raise_error(lua_, "integral size overflow");
     }
@@ -97,20 +97,20 @@ class FormatParser {
   }
   // Returns the size in bytes of the value for the current format code. For 'c', 'i' and 'I', the
   // size is read from the format string.
-  [[nodiscard]] std::size_t read_value_size() {
+  [[nodiscard]] std::size_t read_value_size_bytes() {
     constexpr std::size_t kMaxIntegerBytes = 32;
-    const auto is_one_of = [&](std::string_view options) {
-      return options.find(format_code_) != options.npos;
+    const auto is_format_code_one_of = [&](std::string_view format_codes) {
+      return format_codes.find(format_code_) != format_codes.npos;
     };
-    if (is_one_of("bBx")) return 1;
-    if (is_one_of("hH")) return 2;
+    if (is_format_code_one_of("bBx")) return 1;
+    if (is_format_code_one_of("hH")) return 2;
     if (format_code_ == 'f') return 4;
-    if (is_one_of("lLTd")) return 8;
+    if (is_format_code_one_of("lLTd")) return 8;
     if (format_code_ == 'c') return read_number(1);
-    if (!is_one_of("iI")) return 0;
-    const std::size_t size = read_number(4);
-    if (size <= kMaxIntegerBytes) return size;
-    raise_error(lua_, "integral size %d is larger than limit of %d", static_cast<int>(size),
+    if (!is_format_code_one_of("iI")) return 0;
+    const std::size_t size_bytes = read_number(4);
+    if (size_bytes <= kMaxIntegerBytes) return size_bytes;
+    raise_error(lua_, "integral size %d is larger than limit of %d", static_cast<int>(size_bytes),
                 static_cast<int>(kMaxIntegerBytes));
   }
 
@@ -119,18 +119,19 @@ class FormatParser {
   // The current character of the format string, such as 'i' or '<'.
   char format_code_ = '\0';
   // The size in bytes of the value that `format_code_` describes.
-  std::size_t value_size_ = 0;
-  std::size_t padding_ = 0;
+  std::size_t value_size_bytes_ = 0;
+  std::size_t padding_bytes_ = 0;
   bool is_little_endian_ = true;
-  std::size_t alignment_ = 1;
+  std::size_t alignment_bytes_ = 1;
 };
 
 // ---- Bytes --------------------------------------------------------------------------------------
 
-inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t size,
+inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t size_bytes,
                            bool is_little_endian) {
-  std::string bytes(size, '\0');
-  std::copy_n(to_little_endian(number).begin(), std::min<std::size_t>(size, 8), bytes.begin());
+  std::string bytes(size_bytes, '\0');
+  std::copy_n(to_little_endian(number).begin(), std::min<std::size_t>(size_bytes, 8),
+              bytes.begin());
   if (!is_little_endian) std::reverse(bytes.begin(), bytes.end());
   out.append(bytes);
 }
@@ -139,22 +140,23 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
   return is_little_endian ? read_little_endian(bytes) : read_big_endian(bytes);
 }
 
-// Converts an integer of `size` bytes to a Lua number, with sign extension if `is_signed`.
-[[nodiscard]] inline double integer_to_lua_number(std::uint64_t number, std::size_t size,
+// Converts an integer of `size_bytes` bytes to a Lua number, with sign extension if `is_signed`.
+[[nodiscard]] inline double integer_to_lua_number(std::uint64_t number, std::size_t size_bytes,
                                                   bool is_signed) {
   if (!is_signed) return static_cast<double>(number);
-  const int unused_bits = static_cast<int>(size < 8 ? 64 - 8 * size : 0);
-  if (size == 0) return 0;
+  const int unused_bits = static_cast<int>(size_bytes < 8 ? 64 - 8 * size_bytes : 0);
+  if (size_bytes == 0) return 0;
   return static_cast<double>(static_cast<std::int64_t>(number << unused_bits) >> unused_bits);
 }
 
 // ---- Functions ----------------------------------------------------------------------------------
 
-// Appends the string argument at `index` to the output of struct.pack().
-inline void pack_string(lua_State* lua, const FormatParser& format, int index, StringBuilder& out) {
-  const std::string_view text = string_argument(lua, index);
-  const std::size_t size = format.value_size() == 0 ? text.size() : format.value_size();
-  luaL_argcheck(lua, text.size() >= size, index + 1, "string too short");
+// Appends the string argument at `argument_index` to the output of struct.pack().
+inline void pack_string(lua_State* lua, const FormatParser& format, int argument_index,
+                        StringBuilder& out) {
+  const std::string_view text = string_argument(lua, argument_index);
+  const std::size_t size = format.value_size_bytes() == 0 ? text.size() : format.value_size_bytes();
+  luaL_argcheck(lua, text.size() >= size, argument_index + 1, "string too short");
   out.append(text.substr(0, size));
   if (format.format_code() == 's') out.append('\0');
 }
@@ -162,24 +164,26 @@ inline void pack_string(lua_State* lua, const FormatParser& format, int index, S
 inline int pack(lua_State* lua) {
   FormatParser format(lua, string_argument(lua, 1));
   StringBuilder out(lua);
-  int index = 1;
+  int argument_index = 1;
   while (format.read_next_format_code(out.bytes().size())) {
-    out.append(format.padding(), '\0');
+    out.append(format.padding_bytes(), '\0');
     const bool is_little_endian = format.is_little_endian();
     if (format.is_integer_format_code()) {
-      append_integer(out, truncate_to_uint64(luaL_checknumber(lua, ++index)), format.value_size(),
-                     is_little_endian);
+      append_integer(out, truncate_to_uint64(luaL_checknumber(lua, ++argument_index)),
+                     format.value_size_bytes(), is_little_endian);
     } else if (format.format_code() == 'x') {
       out.append('\0');
     } else if (format.format_code() == 'f') {
-      const auto number = static_cast<float>(with_canonical_nan(luaL_checknumber(lua, ++index)));
+      const auto number =
+          static_cast<float>(with_canonical_nan(luaL_checknumber(lua, ++argument_index)));
       append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little_endian);
     } else if (format.format_code() == 'd') {
       append_integer(
-          out, std::bit_cast<std::uint64_t>(with_canonical_nan(luaL_checknumber(lua, ++index))),
+          out,
+          std::bit_cast<std::uint64_t>(with_canonical_nan(luaL_checknumber(lua, ++argument_index))),
           sizeof(double), is_little_endian);
     } else if (format.format_code() == 'c' || format.format_code() == 's') {
-      pack_string(lua, format, ++index, out);
+      pack_string(lua, format, ++argument_index, out);
     } else {
       format.set_byte_order_or_alignment();
     }
@@ -189,16 +193,16 @@ inline int pack(lua_State* lua) {
 
 // Unpacks and pushes a string for the format code "s" or "c". Returns the number of bytes consumed.
 // For "c0", the previously unpacked value is popped and used as the length.
-inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std::string_view rest,
-                                 int& result_count) {
-  std::size_t size = format.value_size();
+inline std::size_t unpack_string(lua_State* lua, const FormatParser& format,
+                                 std::string_view unread_data, int& result_count) {
+  std::size_t size = format.value_size_bytes();
   if (format.format_code() == 's') {
-    size = rest.find('\0');
-    if (size == rest.npos) {
-      charge_for_scan(lua, rest.size());
+    size = unread_data.find('\0');
+    if (size == unread_data.npos) {
+      charge_for_scan(lua, unread_data.size());
       raise_error(lua, "unfinished string in data");
     }
-    push_string(lua, rest.substr(0, size));
+    push_string(lua, unread_data.substr(0, size));
     ++result_count;
     return size + 1;
   }
@@ -208,9 +212,9 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std
     size = static_cast<std::size_t>(truncate_to_int64(lua_tonumber(lua, -1)));
     lua_pop(lua, 1);
     --result_count;
-    luaL_argcheck(lua, size <= rest.size(), 2, "data string too short");
+    luaL_argcheck(lua, size <= unread_data.size(), 2, "data string too short");
   }
-  push_string(lua, rest.substr(0, size));
+  push_string(lua, unread_data.substr(0, size));
   ++result_count;
   return size;
 }
@@ -218,32 +222,33 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std
 inline int unpack(lua_State* lua) {
   FormatParser format(lua, string_argument(lua, 1));
   const std::string_view data = string_argument(lua, 2);
-  const std::int64_t first = integer_argument(lua, 3, 1);
-  luaL_argcheck(lua, first > 0, 3, "offset must be 1 or greater");
-  std::size_t position = static_cast<std::size_t>(first - 1);
+  const std::int64_t start_position = integer_argument(lua, 3, 1);
+  luaL_argcheck(lua, start_position > 0, 3, "offset must be 1 or greater");
+  std::size_t position = static_cast<std::size_t>(start_position - 1);
   int result_count = 0;
   while (format.read_next_format_code(position)) {
-    position += format.padding();
-    std::size_t size = format.value_size();
+    position += format.padding_bytes();
+    std::size_t size = format.value_size_bytes();
     luaL_argcheck(lua, size <= data.size() && position <= data.size() - size, 2,
                   "data string too short");
     luaL_checkstack(lua, 2, "too many results");
-    const std::string_view rest = data.substr(position);
-    const std::uint64_t number =
-        format.format_code() == 'c' ? 0
-                                    : read_integer(rest.substr(0, size), format.is_little_endian());
+    const std::string_view unread_data = data.substr(position);
+    const std::uint64_t value_bits =
+        format.format_code() == 'c'
+            ? 0
+            : read_integer(unread_data.substr(0, size), format.is_little_endian());
     if (format.is_integer_format_code()) {
       const bool is_signed = format.format_code() >= 'a';
-      lua_pushnumber(lua, integer_to_lua_number(number, size, is_signed));
+      lua_pushnumber(lua, integer_to_lua_number(value_bits, size, is_signed));
       ++result_count;
     } else if (format.format_code() == 'f') {
-      lua_pushnumber(lua, std::bit_cast<float>(static_cast<std::uint32_t>(number)));
+      lua_pushnumber(lua, std::bit_cast<float>(static_cast<std::uint32_t>(value_bits)));
       ++result_count;
     } else if (format.format_code() == 'd') {
-      lua_pushnumber(lua, std::bit_cast<double>(number));
+      lua_pushnumber(lua, std::bit_cast<double>(value_bits));
       ++result_count;
     } else if (format.format_code() == 'c' || format.format_code() == 's') {
-      size = unpack_string(lua, format, rest, result_count);
+      size = unpack_string(lua, format, unread_data, result_count);
     } else if (format.format_code() != 'x') {
       format.set_byte_order_or_alignment();
     }
@@ -257,15 +262,15 @@ inline int size(lua_State* lua) {
   FormatParser format(lua, string_argument(lua, 1));
   std::size_t position = 0;
   while (format.read_next_format_code(position)) {
-    position += format.padding();
-    const char option = format.format_code();
-    if (option == 's') luaL_argerror(lua, 1, "option 's' has no fixed size");
-    if (option == 'c' && format.value_size() == 0) {
+    position += format.padding_bytes();
+    const char format_code = format.format_code();
+    if (format_code == 's') luaL_argerror(lua, 1, "option 's' has no fixed size");
+    if (format_code == 'c' && format.value_size_bytes() == 0) {
       luaL_argerror(lua, 1, "option 'c0' has no fixed size");
     }
-    if (format.value_size() == 0 && !format.is_integer_format_code())
+    if (format.value_size_bytes() == 0 && !format.is_integer_format_code())
       format.set_byte_order_or_alignment();
-    position += format.value_size();
+    position += format.value_size_bytes();
   }
   lua_pushnumber(lua, static_cast<double>(position));
   return 1;

@@ -28,8 +28,8 @@ inline int table_argument_length(lua_State* lua) {
 }
 
 // Returns an optional integer argument, clamped to half the range of int.
-inline int clamped_index_argument(lua_State* lua, int index, int fallback) {
-  const std::int64_t number = integer_argument(lua, index, fallback);
+inline int clamped_index_argument(lua_State* lua, int argument_index, int fallback) {
+  const std::int64_t number = integer_argument(lua, argument_index, fallback);
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max() / 2;
   return static_cast<int>(std::clamp(number, -kMaxIndex, kMaxIndex));
 }
@@ -38,12 +38,12 @@ inline int clamped_index_argument(lua_State* lua, int index, int fallback) {
 inline int concat(lua_State* lua) {
   const std::string_view separator =
       lua_isnoneornil(lua, 2) ? std::string_view() : string_argument(lua, 2);
-  const int count = table_argument_length(lua);
-  const int first = clamped_index_argument(lua, 3, 1);
-  const int last = clamped_index_argument(lua, 4, count);
-  charge_integer_key_lookups(lua, 1, first, last);
+  const int element_count = table_argument_length(lua);
+  const int first_index = clamped_index_argument(lua, 3, 1);
+  const int last_index = clamped_index_argument(lua, 4, element_count);
+  charge_integer_key_lookups(lua, 1, first_index, last_index);
   StringBuilder text(lua);
-  for (int i = first; i <= last; ++i) {
+  for (int i = first_index; i <= last_index; ++i) {
     charge_steps(lua, 6);
     lua_rawgeti(lua, 1, i);
     if (lua_isstring(lua, -1) == 0) {
@@ -51,7 +51,7 @@ inline int concat(lua_State* lua) {
                   luaL_typename(lua, -1), i);
     }
     text.append(string_at(lua, -1));
-    if (i < last) text.append(separator);
+    if (i < last_index) text.append(separator);
     lua_pop(lua, 1);
   }
   return text.push_result();
@@ -67,48 +67,49 @@ inline void shift_elements_up(lua_State* lua, int from, int to) {
 }
 
 inline int insert(lua_State* lua) {
-  const int end = table_argument_length(lua) + 1;
-  int at = end;
+  const int end_index = table_argument_length(lua) + 1;
+  int position = end_index;
   if (lua_gettop(lua) == 3) {
     (void)luaL_checknumber(lua, 2);
-    at = clamped_index_argument(lua, 2, end);
-    charge_integer_key_lookups(lua, 1, at, end, 2);
-    shift_elements_up(lua, at, std::max(at, end));
+    position = clamped_index_argument(lua, 2, end_index);
+    charge_integer_key_lookups(lua, 1, position, end_index, 2);
+    shift_elements_up(lua, position, std::max(position, end_index));
   } else if (lua_gettop(lua) != 2) {
     raise_error(lua, "wrong number of arguments to 'insert'");
   }
-  charge_integer_key_lookups(lua, 1, at, at);
-  lua_rawseti(lua, 1, at);
+  charge_integer_key_lookups(lua, 1, position, position);
+  lua_rawseti(lua, 1, position);
   return 0;
 }
 
 inline int remove(lua_State* lua) {
-  const int last = table_argument_length(lua);
-  const int at = clamped_index_argument(lua, 2, last);
-  if (at >= 1) charge_integer_key_lookups(lua, 1, at, last, 2);
-  if (at < 1 || at > last) return 0;
-  charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last - at));
-  lua_rawgeti(lua, 1, at);
-  for (int i = at; i < last; ++i) {
+  const int last_index = table_argument_length(lua);
+  const int position = clamped_index_argument(lua, 2, last_index);
+  if (position >= 1) charge_integer_key_lookups(lua, 1, position, last_index, 2);
+  if (position < 1 || position > last_index) return 0;
+  charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last_index - position));
+  lua_rawgeti(lua, 1, position);
+  for (int i = position; i < last_index; ++i) {
     lua_rawgeti(lua, 1, i + 1);
     lua_rawseti(lua, 1, i);
   }
   lua_pushnil(lua);
-  lua_rawseti(lua, 1, last);
+  lua_rawseti(lua, 1, last_index);
   return 1;
 }
 
 // Implements table.maxn(): finds the largest positive numeric key of a table.
 inline int largest_numeric_key(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  double greatest = 0;
+  double largest_key = 0;
   begin_table_traversal(lua, 1);
   while (next_table_entry(lua, 1)) {
     charge_steps(lua, 1);
     lua_pop(lua, 1);
-    if (lua_type(lua, -1) == LUA_TNUMBER) greatest = std::max(greatest, lua_tonumber(lua, -1));
+    if (lua_type(lua, -1) == LUA_TNUMBER)
+      largest_key = std::max(largest_key, lua_tonumber(lua, -1));
   }
-  lua_pushnumber(lua, greatest);
+  lua_pushnumber(lua, largest_key);
   return 1;
 }
 
@@ -135,9 +136,9 @@ inline int getn(lua_State* lua) {
 
 // Implements table.foreachi(). Stops when the callback returns a value other than nil.
 inline int for_each_array_element(lua_State* lua) {
-  const int count = table_argument_length(lua);
+  const int element_count = table_argument_length(lua);
   luaL_checktype(lua, 2, LUA_TFUNCTION);
-  for (int i = 1; i <= count; ++i) {
+  for (int i = 1; i <= element_count; ++i) {
     constexpr std::uint64_t kStepsPerCallback = 10;
     charge_steps(lua, kStepsPerCallback);
     charge_integer_key_lookups(lua, 1, i, i);
@@ -175,8 +176,9 @@ inline int call_comparator(lua_State* lua) {
 // Implements table.sort(): calls Lua's own sort and charges the script for the work. Lua's sort is
 // stored in the upvalue.
 inline int sort(lua_State* lua) {
-  const int count = table_argument_length(lua);
-  charge_integer_key_lookups(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
+  const int element_count = table_argument_length(lua);
+  charge_integer_key_lookups(lua, 1, 1, element_count,
+                             2 * std::bit_width(static_cast<unsigned>(element_count)));
   if (!lua_isnoneornil(lua, 2)) luaL_checktype(lua, 2, LUA_TFUNCTION);
   lua_settop(lua, 2);
   if (lua_isnil(lua, 2)) {

@@ -59,7 +59,7 @@ struct Table {
   const void* metatable;
   const Value* array;
   const HashNode* nodes;
-  const void* last_free;
+  const void* last_free_node;
   const void* gray_list;
   // The size of the table's array part (`sizearray` in Lua's source).
   int array_size;
@@ -92,7 +92,7 @@ struct CallInfo {
 };
 // The first fields of Lua's global_State, which all coroutines share.
 struct GlobalState {
-  String** strings;  // hash table of all interned strings
+  String** string_buckets;  // hash table of all interned strings
   std::uint32_t string_count;
   int string_bucket_count;
   lua_Alloc allocate;
@@ -112,7 +112,7 @@ struct Thread {
   const Value* top;
   const Value* base;
   // The interpreter state that all coroutines share.
-  GlobalState* global;
+  GlobalState* global_state;
   const CallInfo* current_call;
   const std::uint32_t* next_instruction;
 };
@@ -145,14 +145,14 @@ enum Opcode : std::uint8_t {
 
 // One Lua bytecode instruction, with its operands.
 struct Instruction {
-  std::uint32_t code;
-  [[nodiscard]] unsigned opcode() const { return code & 0x3f; }
+  std::uint32_t encoded_bits;
+  [[nodiscard]] unsigned opcode() const { return encoded_bits & 0x3f; }
   // The operand fields A, B and C, as named in Lua's lopcodes.h.
-  [[nodiscard]] unsigned operand_a() const { return code >> 6 & 0xff; }
-  [[nodiscard]] unsigned operand_b() const { return code >> 23; }
-  [[nodiscard]] unsigned operand_c() const { return code >> 14 & 0x1ff; }
+  [[nodiscard]] unsigned operand_a() const { return encoded_bits >> 6 & 0xff; }
+  [[nodiscard]] unsigned operand_b() const { return encoded_bits >> 23; }
+  [[nodiscard]] unsigned operand_c() const { return encoded_bits >> 14 & 0x1ff; }
   // Returns the instruction's operand Bx, which spans the bits of B and C.
-  [[nodiscard]] unsigned operand_bx() const { return code >> 14; }
+  [[nodiscard]] unsigned operand_bx() const { return encoded_bits >> 14; }
 };
 
 // A view of the call frame of the running Lua function, for use in Lua's debug hooks.
@@ -164,44 +164,44 @@ class Frame {
   // Inside the instruction hook, the result is always true.
   [[nodiscard]] bool has_current_instruction() const {
     const Value& function = *thread_.current_call->function;
-    const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
-    return is_in_lua && thread_.next_instruction != closure().prototype->code;
+    const bool is_lua_function = function.type == LUA_TFUNCTION && function.object->flags == 0;
+    return is_lua_function && thread_.next_instruction != closure().prototype->code;
   }
   [[nodiscard]] Instruction current_instruction() const { return {thread_.next_instruction[-1]}; }
   // Returns the instruction that precedes the current one in the bytecode. That instruction has
   // usually just run. At the start of a function, returns a no-op.
   [[nodiscard]] Instruction previous_instruction() const {
-    const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
-    return {is_first ? 0 : thread_.next_instruction[-2]};
+    const bool is_first_instruction = thread_.next_instruction - 1 == closure().prototype->code;
+    return {is_first_instruction ? 0 : thread_.next_instruction[-2]};
   }
-  [[nodiscard]] const Value& register_value(unsigned number) const { return thread_.base[number]; }
-  [[nodiscard]] const Value& constant(unsigned number) const {
-    return closure().prototype->constants[number];
+  [[nodiscard]] const Value& register_value(unsigned index) const { return thread_.base[index]; }
+  [[nodiscard]] const Value& constant(unsigned index) const {
+    return closure().prototype->constants[index];
   }
   // Returns the register or the constant that an operand refers to ("RK" in Lua's source).
-  [[nodiscard]] const Value& register_or_constant(unsigned number) const {
+  [[nodiscard]] const Value& register_or_constant(unsigned operand) const {
     constexpr unsigned kFirstConstantOperand = 256;
-    return number < kFirstConstantOperand ? register_value(number)
-                                          : constant(number - kFirstConstantOperand);
+    return operand < kFirstConstantOperand ? register_value(operand)
+                                           : constant(operand - kFirstConstantOperand);
   }
   [[nodiscard]] const Table& globals() const { return *closure().environment; }
   [[nodiscard]] Value globals_as_value() const {
     return {{.object = &globals().header}, LUA_TTABLE};
   }
-  // Returns the number of values from register `from` to the top of the stack.
-  [[nodiscard]] std::uint64_t value_count_to_stack_top(unsigned from) const {
-    return stack_slots_between(thread_.base + from, thread_.top);
+  // Returns the number of values from register `first_register` to the top of the stack.
+  [[nodiscard]] std::uint64_t value_count_to_stack_top(unsigned first_register) const {
+    return stack_slot_count_between(thread_.base + first_register, thread_.top);
   }
   // Returns the number of stack slots that the running vararg function and its arguments occupy.
   [[nodiscard]] std::uint64_t vararg_slot_count() const {
-    return stack_slots_between(thread_.current_call->function, thread_.base);
+    return stack_slot_count_between(thread_.current_call->function, thread_.base);
   }
 
  private:
   [[nodiscard]] const Closure& closure() const {
     return *reinterpret_cast<const Closure*>(thread_.current_call->function->object);
   }
-  [[nodiscard]] static std::uint64_t stack_slots_between(const Value* from, const Value* to) {
+  [[nodiscard]] static std::uint64_t stack_slot_count_between(const Value* from, const Value* to) {
     return to > from ? static_cast<std::uint64_t>(to - from) : 0;
   }
   const Thread& thread_;
@@ -237,18 +237,18 @@ template <class Link>
   return length;
 }
 
-// Returns the hash bucket of `key` in a Lua table that has `size` buckets.
-[[nodiscard]] inline std::size_t bucket_of(const Value& key, std::size_t size) {
+// Returns the hash bucket of `key` in a Lua table that has `bucket_count` buckets.
+[[nodiscard]] inline std::size_t bucket_of(const Value& key, std::size_t bucket_count) {
   std::uint32_t hash = 0;
   std::size_t bucket = 0;
   if (key.type == LUA_TSTRING) {
-    bucket = reinterpret_cast<const String*>(key.object)->hash & (size - 1);
+    bucket = reinterpret_cast<const String*>(key.object)->hash & (bucket_count - 1);
   } else if (key.type == LUA_TBOOLEAN) {
-    bucket = static_cast<std::size_t>(key.boolean) & (size - 1);
+    bucket = static_cast<std::size_t>(key.boolean) & (bucket_count - 1);
   } else {
     hash = static_cast<std::uint32_t>(key.bits);
     if (key.type == LUA_TNUMBER) hash += static_cast<std::uint32_t>(key.bits >> 32);
-    bucket = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((size - 1) | 1);
+    bucket = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((bucket_count - 1) | 1);
   }
   return bucket;
 }
@@ -262,10 +262,11 @@ template <class Link>
 
 // Returns the length of the hash chain that Lua searches when it interns this string.
 [[nodiscard]] inline std::size_t string_chain_length(lua_State* lua, const Value& text) {
-  const GlobalState& global = *reinterpret_cast<const Thread*>(lua)->global;
+  const GlobalState& global_state = *reinterpret_cast<const Thread*>(lua)->global_state;
   const std::uint32_t hash = reinterpret_cast<const String*>(text.object)->hash;
   return hash_chain_length(
-      global.strings[hash & static_cast<std::uint32_t>(global.string_bucket_count - 1)]);
+      global_state
+          .string_buckets[hash & static_cast<std::uint32_t>(global_state.string_bucket_count - 1)]);
 }
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
@@ -278,22 +279,25 @@ struct HashChainStats {
 // Measures the hash chains of the interned strings and of the tables on the stack. Lua's compiler
 // keeps each function's constants in such a table. Must be called from the lua_Reader callback.
 [[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
-  HashChainStats chains;
+  HashChainStats chain_stats;
   const auto measure_chain = [&](const auto* next) {
-    chains.longest_chain_length = std::max(
-        chains.longest_chain_length, hash_chain_length(next, HashChainStats::kMaxCountedLength));
-    ++chains.bucket_count;
+    chain_stats.longest_chain_length =
+        std::max(chain_stats.longest_chain_length,
+                 hash_chain_length(next, HashChainStats::kMaxCountedLength));
+    ++chain_stats.bucket_count;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);
-  const auto string_bucket_count = static_cast<std::size_t>(thread.global->string_bucket_count);
-  for (std::size_t i = 0; i < string_bucket_count; ++i) measure_chain(thread.global->strings[i]);
+  const auto string_bucket_count =
+      static_cast<std::size_t>(thread.global_state->string_bucket_count);
+  for (std::size_t i = 0; i < string_bucket_count; ++i)
+    measure_chain(thread.global_state->string_buckets[i]);
   for (const Value* value = thread.base; value < thread.top; ++value) {
     if (value->type != LUA_TTABLE) continue;
     const Table& table = *reinterpret_cast<const Table*>(value->object);
     const std::size_t nodes = std::size_t{1} << table.header.log2_hash_node_count;
     for (std::size_t i = 0; i < nodes; ++i) measure_chain(table.nodes + i);
   }
-  return chains;
+  return chain_stats;
 }
 
 // Returns the value at a negative stack index; -1 is the top.

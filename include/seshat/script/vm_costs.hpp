@@ -34,9 +34,9 @@ namespace seshat::script {
 // Returns how many characters Lua may read to parse `text` as a number that is written with
 // letters, such as " -0xff", "inf" or "nan(abc)". Returns 0 if `text` does not begin like that.
 [[nodiscard]] inline std::size_t length_of_number_with_letters(const char* text) {
-  const char* const start = text + std::strspn(text, "+- \t\n\v\f\r");
+  const char* const after_sign = text + std::strspn(text, "+- \t\n\v\f\r");
   const auto begins_with = [&](const char* word) {
-    return strncasecmp(start, word, std::strlen(word)) == 0;
+    return strncasecmp(after_sign, word, std::strlen(word)) == 0;
   };
   if (begins_with("nan(")) return std::strlen(text);
   if (!begins_with("0x") && !begins_with("inf") && !begins_with("nan")) return 0;
@@ -54,10 +54,10 @@ namespace seshat::script {
       return kBaseParseSteps + length;
   }
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
-  const std::size_t digits =
+  const std::size_t numeric_prefix_length =
       std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
                                        : "0123456789eE.+- \t\n\v\f\r");
-  return digits == 0 ? 0 : kBaseParseSteps + digits;
+  return numeric_prefix_length == 0 ? 0 : kBaseParseSteps + numeric_prefix_length;
 }
 
 // Returns the cost of a call instruction. The cost includes parsing each string argument as a
@@ -65,10 +65,10 @@ namespace seshat::script {
 [[nodiscard]] inline std::uint64_t call_instruction_steps(lua_State* lua, const vm::Frame& frame,
                                                           vm::Instruction call) {
   constexpr std::uint64_t kStepsPerCall = 10;
-  const std::uint64_t values =
+  const std::uint64_t value_count =
       call.operand_b() == 0 ? frame.value_count_to_stack_top(call.operand_a()) : call.operand_b();
-  std::uint64_t steps = kStepsPerCall + values;
-  for (unsigned i = 1; i < values; ++i)
+  std::uint64_t steps = kStepsPerCall + value_count;
+  for (unsigned i = 1; i < value_count; ++i)
     steps += steps_to_parse_number(lua, frame.register_value(call.operand_a() + i));
   return steps;
 }
@@ -80,29 +80,29 @@ namespace seshat::script {
   constexpr std::uint64_t kStepsPerIteratorCall = 20;
   constexpr std::uint64_t kStepsPerConcat = 12;
   const vm::Frame frame(lua);
-  const vm::Instruction current = frame.current_instruction();
-  const unsigned opcode = current.opcode();
+  const vm::Instruction instruction = frame.current_instruction();
+  const unsigned opcode = instruction.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return 1 + steps_to_parse_number(lua, frame.register_or_constant(current.operand_b())) +
-           steps_to_parse_number(lua, frame.register_or_constant(current.operand_c()));
+    return 1 + steps_to_parse_number(lua, frame.register_or_constant(instruction.operand_b())) +
+           steps_to_parse_number(lua, frame.register_or_constant(instruction.operand_c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {
     case vm::kUnaryMinus:
-      return steps_to_parse_number(lua, frame.register_or_constant(current.operand_b()));
+      return steps_to_parse_number(lua, frame.register_or_constant(instruction.operand_b()));
     case vm::kForPrepare:
       for (unsigned i = 0; i < 3; ++i)
-        steps += steps_to_parse_number(lua, frame.register_value(current.operand_a() + i));
+        steps += steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + i));
       return steps;
     case vm::kForIn:
       if (Runtime::from_lua_state(lua).cluster_version < ClusterVersion::k1_1)
         return kStepsPerIteratorCall;
       // The iterator may be a library function that parses its two arguments as numbers.
       return kStepsPerIteratorCall +
-             steps_to_parse_number(lua, frame.register_value(current.operand_a() + 1)) +
-             steps_to_parse_number(lua, frame.register_value(current.operand_a() + 2));
+             steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + 1)) +
+             steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + 2));
     case vm::kConcat:
-      for (unsigned i = current.operand_b(); i <= current.operand_c(); ++i) {
+      for (unsigned i = instruction.operand_b(); i <= instruction.operand_c(); ++i) {
         const vm::Value& part = frame.register_value(i);
         steps += part.type == LUA_TNUMBER ? kStepsToFormatNumber
                                           : 2 + vm::string_length(part) / kBytesCopiedPerStep;
@@ -110,19 +110,19 @@ namespace seshat::script {
       return kStepsPerConcat + steps;
     case vm::kLess:
     case vm::kLessOrEqual:
-      if (frame.register_or_constant(current.operand_b()).type != LUA_TSTRING) return 0;
+      if (frame.register_or_constant(instruction.operand_b()).type != LUA_TSTRING) return 0;
       return steps_to_compare_strings(
-          vm::string_view_of(frame.register_or_constant(current.operand_b())),
-          vm::string_view_of(frame.register_or_constant(current.operand_c())));
+          vm::string_view_of(frame.register_or_constant(instruction.operand_b())),
+          vm::string_view_of(frame.register_or_constant(instruction.operand_c())));
     case vm::kCall:
     case vm::kTailCall:
-      return call_instruction_steps(lua, frame, current);
+      return call_instruction_steps(lua, frame, instruction);
     case vm::kReturn:
     case vm::kSetList:
-      return current.operand_b() == 0 ? frame.value_count_to_stack_top(current.operand_a())
-                                      : current.operand_b();
+      return instruction.operand_b() == 0 ? frame.value_count_to_stack_top(instruction.operand_a())
+                                          : instruction.operand_b();
     case vm::kVarArg:
-      return current.operand_b() == 0 ? frame.vararg_slot_count() : current.operand_b();
+      return instruction.operand_b() == 0 ? frame.vararg_slot_count() : instruction.operand_b();
     default:
       return 0;
   }
@@ -132,34 +132,34 @@ namespace seshat::script {
 // of interned strings. Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t instruction_lookup_steps(lua_State* lua) {
   const vm::Frame frame(lua);
-  const vm::Instruction current = frame.current_instruction();
-  const vm::Instruction previous = frame.previous_instruction();
+  const vm::Instruction instruction = frame.current_instruction();
+  const vm::Instruction previous_instruction = frame.previous_instruction();
   std::size_t total_chain_length = 0;
   std::uint64_t steps = 0;
-  if (previous.opcode() == vm::kConcat) {
-    const vm::Value& concatenated = frame.register_value(previous.operand_a());
+  if (previous_instruction.opcode() == vm::kConcat) {
+    const vm::Value& concatenated = frame.register_value(previous_instruction.operand_a());
     if (concatenated.type == LUA_TSTRING) steps = string_collision_steps(lua, concatenated);
   }
-  const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
+  const auto add_table_lookup_cost = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
     steps += 2 + Runtime::from_lua_state(lua).cache_miss_steps();
     total_chain_length +=
         vm::key_chain_length(*reinterpret_cast<const vm::Table*>(table.object), key);
   };
-  switch (current.opcode()) {
+  switch (instruction.opcode()) {
     case vm::kGetGlobal:
     case vm::kSetGlobal:
       total_chain_length +=
-          vm::key_chain_length(frame.globals(), frame.constant(current.operand_bx()));
+          vm::key_chain_length(frame.globals(), frame.constant(instruction.operand_bx()));
       break;
     case vm::kGetTable:
     case vm::kSelf:
-      look_up(frame.register_value(current.operand_b()),
-              frame.register_or_constant(current.operand_c()));
+      add_table_lookup_cost(frame.register_value(instruction.operand_b()),
+                            frame.register_or_constant(instruction.operand_c()));
       break;
     case vm::kSetTable:
-      look_up(frame.register_value(current.operand_a()),
-              frame.register_or_constant(current.operand_b()));
+      add_table_lookup_cost(frame.register_value(instruction.operand_a()),
+                            frame.register_or_constant(instruction.operand_b()));
       break;
     default:
       break;
@@ -170,17 +170,17 @@ namespace seshat::script {
 // Implements Lua's count hook: charges the script for the instructions since the hook last ran.
 inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   Runtime& runtime = Runtime::from_lua_state(lua);
-  const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
-  if (instructions == 1) {
+  const auto instruction_count = static_cast<std::uint64_t>(lua_gethookcount(lua));
+  if (instruction_count == 1) {
     const std::uint64_t lookup_steps =
         runtime.should_sample_cost() ? Runtime::kCallsPerCostSample * instruction_lookup_steps(lua)
                                      : 0;
     constexpr std::uint64_t kStepsPerHookCall = 8;
     return charge_steps(lua, kStepsPerHookCall + extra_instruction_steps(lua) + lookup_steps);
   }
-  charge_steps(lua,
-               instructions + Runtime::kMaxInstructionsBetweenHooks / 2 *
-                                  (extra_instruction_steps(lua) + instruction_lookup_steps(lua)));
+  charge_steps(
+      lua, instruction_count + Runtime::kMaxInstructionsBetweenHooks / 2 *
+                                   (extra_instruction_steps(lua) + instruction_lookup_steps(lua)));
   runtime.schedule_metering_hook(lua);
 }
 
@@ -189,19 +189,19 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
 // `lua`.
 [[nodiscard]] inline bool is_lua_layout_supported(lua_State* lua) {
   const std::string text(10'000, 'a');
-  const auto steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));
+  const auto expected_steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));
   if (luaL_loadstring(lua, "local a, b = ... return a < b") != 0) return false;
   push_string(lua, text);
   push_string(lua, text + 'b');
   Runtime& runtime = Runtime::from_lua_state(lua);
-  runtime.begin_script(lua, 100 * steps, 0);
+  runtime.begin_script(lua, 100 * expected_steps, 0);
   runtime.enable_exact_metering();
-  const std::int64_t before = runtime.steps_left();
+  const std::int64_t steps_left_before = runtime.steps_left();
   const bool is_less = lua_pcall(lua, 2, 1, 0) == 0 && lua_toboolean(lua, -1) != 0;
-  const std::int64_t spent = before - runtime.steps_left();
+  const std::int64_t spent_steps = steps_left_before - runtime.steps_left();
   runtime.end_script();
   lua_settop(lua, 0);
-  return is_less && spent >= steps && spent < steps + 200;
+  return is_less && spent_steps >= expected_steps && spent_steps < expected_steps + 200;
 }
 
 }  // namespace seshat::script

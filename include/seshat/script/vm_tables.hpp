@@ -38,7 +38,7 @@ inline constexpr int kMaxMetatableChainLength = 100;
 class LookupCostCounter {
  public:
   explicit LookupCostCounter(lua_State* lua)
-      : global_state_(*reinterpret_cast<const Thread*>(lua)->global) {}
+      : global_state_(*reinterpret_cast<const Thread*>(lua)->global_state) {}
 
   // Returns the cost of the lookups so far, in steps (Lua instructions).
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
@@ -52,19 +52,19 @@ class LookupCostCounter {
   // Adds the cost of Lua's length operator (`#table`) to `steps_`. Searches for the last element in
   // the same way as Lua does.
   void add_length_operator_cost(const Table& table) {
-    std::int64_t last = table.array_size;
+    std::int64_t non_nil_index = table.array_size;
     // If the array part ends with nil, Lua searches only the array part, without any hash lookup.
-    if (last > 0 && !probe_integer_key(table, last)) return;
-    std::int64_t after = last + 1;
-    for (; probe_integer_key(table, after); after *= 2) {
-      last = after;
-      if (2 * after <= std::numeric_limits<int>::max()) continue;
+    if (non_nil_index > 0 && !probe_integer_key(table, non_nil_index)) return;
+    std::int64_t nil_index = non_nil_index + 1;
+    for (; probe_integer_key(table, nil_index); nil_index *= 2) {
+      non_nil_index = nil_index;
+      if (2 * nil_index <= std::numeric_limits<int>::max()) continue;
       for (std::int64_t i = 1; probe_integer_key(table, i); ++i) ++steps_;
       return;
     }
-    while (after - last > 1) {
-      const std::int64_t middle = (last + after) / 2;
-      (probe_integer_key(table, middle) ? last : after) = middle;
+    while (nil_index - non_nil_index > 1) {
+      const std::int64_t middle = (non_nil_index + nil_index) / 2;
+      (probe_integer_key(table, middle) ? non_nil_index : nil_index) = middle;
     }
   }
   // Adds the cost of looking up every metamethod of `value`.
@@ -75,20 +75,21 @@ class LookupCostCounter {
   // set, follows __newindex instead.
   template <class Visit>
   void for_each_table_in_index_chain(const Value& value, bool is_store, Visit visit) {
-    const Value* next = &value;
-    for (int i = 0; i < kMaxMetatableChainLength && next != nullptr; ++i) {
-      if (const Table* table = as_table(*next)) visit(*table);
-      if (next->type == LUA_TFUNCTION) return;
-      next = find_metamethod(*next, global_state_.metamethod_names[is_store ? 1 : 0]);
+    const Value* current_value = &value;
+    for (int i = 0; i < kMaxMetatableChainLength && current_value != nullptr; ++i) {
+      if (const Table* table = as_table(*current_value)) visit(*table);
+      if (current_value->type == LUA_TFUNCTION) return;
+      current_value =
+          find_metamethod(*current_value, global_state_.metamethod_names[is_store ? 1 : 0]);
     }
   }
   // Adds the cost of looking up `key` along the __index chain of `value`. If `is_store` is set,
   // follows __newindex instead.
   void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
-    int tables = 0;
+    int visited_table_count = 0;
     for_each_table_in_index_chain(value, is_store, [&](const Table& table) {
-      if (tables++ == 0 && value.type == LUA_TTABLE) return;
+      if (visited_table_count++ == 0 && value.type == LUA_TTABLE) return;
       steps_ += kStepsPerTable;
       add_hash_chain_cost(key_chain_length(table, key));
     });
@@ -128,42 +129,45 @@ class LookupCostCounter {
 // Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t implicit_lookup_steps(lua_State* lua) {
   const Frame frame(lua);
-  const Instruction current = frame.current_instruction();
-  const unsigned opcode = current.opcode();
-  LookupCostCounter lookups(lua);
-  const auto find_metamethods = [&](const Value& value) {
-    if (value.type == LUA_TTABLE) lookups.add_metamethod_lookup_cost(value);
+  const Instruction instruction = frame.current_instruction();
+  const unsigned opcode = instruction.opcode();
+  LookupCostCounter cost_counter(lua);
+  const auto add_metamethod_cost_if_table = [&](const Value& value) {
+    if (value.type == LUA_TTABLE) cost_counter.add_metamethod_lookup_cost(value);
   };
   if (opcode == kGetTable || opcode == kSelf) {
-    lookups.add_inherited_lookup_cost(frame.register_value(current.operand_b()),
-                                      frame.register_or_constant(current.operand_c()), false);
+    cost_counter.add_inherited_lookup_cost(frame.register_value(instruction.operand_b()),
+                                           frame.register_or_constant(instruction.operand_c()),
+                                           false);
   } else if (opcode == kSetTable) {
-    lookups.add_inherited_lookup_cost(frame.register_value(current.operand_a()),
-                                      frame.register_or_constant(current.operand_b()), true);
+    cost_counter.add_inherited_lookup_cost(frame.register_value(instruction.operand_a()),
+                                           frame.register_or_constant(instruction.operand_b()),
+                                           true);
   } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
-    lookups.add_inherited_lookup_cost(frame.globals_as_value(),
-                                      frame.constant(current.operand_bx()), opcode == kSetGlobal);
+    cost_counter.add_inherited_lookup_cost(
+        frame.globals_as_value(), frame.constant(instruction.operand_bx()), opcode == kSetGlobal);
   } else if (opcode == kLength) {
-    if (const Table* table = as_table(frame.register_value(current.operand_b())))
-      lookups.add_length_operator_cost(*table);
+    if (const Table* table = as_table(frame.register_value(instruction.operand_b())))
+      cost_counter.add_length_operator_cost(*table);
   } else if (opcode == kCall || opcode == kTailCall) {
-    find_metamethods(frame.register_value(current.operand_a()));
+    add_metamethod_cost_if_table(frame.register_value(instruction.operand_a()));
   } else if ((opcode >= kAdd && opcode <= kUnaryMinus) || opcode == kConcat ||
              (opcode >= kEqual && opcode <= kLessOrEqual)) {
-    find_metamethods(frame.register_or_constant(current.operand_b()));
-    if (opcode != kUnaryMinus) find_metamethods(frame.register_or_constant(current.operand_c()));
+    add_metamethod_cost_if_table(frame.register_or_constant(instruction.operand_b()));
+    if (opcode != kUnaryMinus)
+      add_metamethod_cost_if_table(frame.register_or_constant(instruction.operand_c()));
   }
-  return lookups.steps();
+  return cost_counter.steps();
 }
 
 // ---- Tables that grow ---------------------------------------------------------------------------
 
 // Returns the table that Lua is rehashing right now, or null. During a rehash, a table's
-// `last_free` points below the first hash node.
+// `last_free_node` points below the first hash node.
 [[nodiscard]] inline const Table* table_being_rehashed(lua_State* lua) {
-  const Table* found = nullptr;
-  const auto check_table = [&](const Table& table) {
-    if (table.last_free < static_cast<const void*>(table.nodes)) found = &table;
+  const Table* rehashed_table = nullptr;
+  const auto record_if_rehashing = [&](const Table& table) {
+    if (table.last_free_node < static_cast<const void*>(table.nodes)) rehashed_table = &table;
   };
   const Frame frame(lua);
   if (!frame.has_current_instruction()) {
@@ -172,22 +176,22 @@ class LookupCostCounter {
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
     for (std::ptrdiff_t i = 1; i <= std::min(kMaxStackSlotsToSearch, thread.top - thread.base);
          ++i) {
-      if (const Table* table = as_table(thread.top[-i])) check_table(*table);
+      if (const Table* table = as_table(thread.top[-i])) record_if_rehashing(*table);
     }
   } else if (frame.current_instruction().opcode() == kSetTable) {
     LookupCostCounter(lua).for_each_table_in_index_chain(
-        frame.register_value(frame.current_instruction().operand_a()), true, check_table);
+        frame.register_value(frame.current_instruction().operand_a()), true, record_if_rehashing);
   } else if (frame.current_instruction().opcode() == kSetGlobal) {
     LookupCostCounter(lua).for_each_table_in_index_chain(frame.globals_as_value(), true,
-                                                         check_table);
+                                                         record_if_rehashing);
   }
-  return found;
+  return rehashed_table;
 }
 
-// Returns the cost of the hash collisions that occur when `table` is resized to `nodes` buckets.
+// Returns the cost of the hash collisions that occur when `table` is resized to `bucket_count` buckets.
 // Keys that are well spread now may all collide at the new size.
-[[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
-  std::vector<std::uint32_t> chain_lengths(nodes);
+[[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t bucket_count) {
+  std::vector<std::uint32_t> chain_lengths(bucket_count);
   std::uint64_t steps = 0;
   for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_hash_node_count; ++i) {
     const HashNode& node = table.nodes[i];
@@ -196,8 +200,8 @@ class LookupCostCounter {
     const bool moves_to_array_part =
         number >= 1 && number <= table.array_size && number == static_cast<int>(number);
     if (moves_to_array_part) continue;
-    const std::uint32_t length = ++chain_lengths[bucket_of(node.key, nodes)];
-    steps += length > kMaxUnchargedChainLength ? length : 0;
+    const std::uint32_t chain_length = ++chain_lengths[bucket_of(node.key, bucket_count)];
+    steps += chain_length > kMaxUnchargedChainLength ? chain_length : 0;
   }
   return steps;
 }

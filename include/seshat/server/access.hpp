@@ -41,15 +41,15 @@ namespace seshat {
 // Returns whether a client runs on this machine. That is the case if both ends of the connection
 // are loopback addresses or have the same IP address. A remote client can't fake this, because the
 // kernel drops packets that arrive from the network with a local source address.
-[[nodiscard]] inline bool is_local_client(std::string_view address,
+[[nodiscard]] inline bool is_local_client(std::string_view client_address,
                                           std::string_view local_address) {
-  const std::string_view client = host_of_address(address);
+  const std::string_view client_host = host_of_address(client_address);
   const std::string_view local_host = host_of_address(local_address);
   const auto is_loopback = [](std::string_view host) {
     return host == "::1" || host.starts_with("127.");
   };
-  if (client.empty() || local_host.empty()) return false;
-  return client == local_host || (is_loopback(client) && is_loopback(local_host));
+  if (client_host.empty() || local_host.empty()) return false;
+  return client_host == local_host || (is_loopback(client_host) && is_loopback(local_host));
 }
 
 using acl::kDefaultUserName;
@@ -95,18 +95,21 @@ class AclLog {
     for (std::string* text : {&entry.denied_object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }
-    const auto end = entries_.begin() +
-                     static_cast<std::ptrdiff_t>(std::min(kDuplicateSearchDepth, entries_.size()));
-    const auto duplicate = std::find_if(entries_.begin(), end, [&](const Entry& known) {
-      return known.reason == entry.reason && known.context == entry.context &&
-             known.denied_object == entry.denied_object && known.user == entry.user &&
-             entry.last_denied_at_ms - std::min(known.last_denied_at_ms, entry.last_denied_at_ms) <=
-                 kMergeWindowMs;
-    });
-    entry.id = duplicate != end ? duplicate->id : next_id_++;
+    const auto search_end = entries_.begin() + static_cast<std::ptrdiff_t>(std::min(
+                                                   kDuplicateSearchDepth, entries_.size()));
+    const auto duplicate =
+        std::find_if(entries_.begin(), search_end, [&](const Entry& existing_entry) {
+          return existing_entry.reason == entry.reason && existing_entry.context == entry.context &&
+                 existing_entry.denied_object == entry.denied_object &&
+                 existing_entry.user == entry.user &&
+                 entry.last_denied_at_ms -
+                         std::min(existing_entry.last_denied_at_ms, entry.last_denied_at_ms) <=
+                     kMergeWindowMs;
+        });
+    entry.id = duplicate != search_end ? duplicate->id : next_id_++;
     entry.first_denied_at_ms =
-        duplicate != end ? duplicate->first_denied_at_ms : entry.last_denied_at_ms;
-    if (duplicate != end) {
+        duplicate != search_end ? duplicate->first_denied_at_ms : entry.last_denied_at_ms;
+    if (duplicate != search_end) {
       entry.count += duplicate->count;
       entries_.erase(duplicate);
     }
@@ -155,25 +158,26 @@ class AccessControl {
     const acl::User& user = users.default_account().user;
     return !default_user_password.empty() || !user.accepts_any_password || !user.is_enabled;
   }
-  // Returns the account of `user` if `password` is a valid password for it. Returns null for a wrong
+  // Returns the account of `user_name` if `password` is a valid password for it. Returns null for a wrong
   // password, an unknown user or a disabled user. As in Redis, a user without a password accepts
   // any password, because some clients always send one. The password is hashed even for an unknown
   // user, so that the timing does not reveal which names exist.
-  [[nodiscard]] const Account* authenticate(std::string_view user,
+  [[nodiscard]] const Account* authenticate(std::string_view user_name,
                                             std::string_view password) const {
     static const acl::User kNobody;
-    const Account* account = users.find(user);
+    const Account* account = users.find(user_name);
     bool is_accepted = (account == nullptr ? kNobody : account->user).accepts_password(password);
     if (account == nullptr || !account->user.is_enabled) return nullptr;
-    if (user == kDefaultUserName && !default_user_password.empty()) {
+    if (user_name == kDefaultUserName && !default_user_password.empty()) {
       const bool matches_acl_password = is_accepted && !account->user.accepts_any_password;
       is_accepted = constant_time_equals(password, default_user_password) || matches_acl_password;
     }
     return is_accepted ? account : nullptr;
   }
-  [[nodiscard]] bool is_denied_by_protected_mode(std::string_view address,
+  [[nodiscard]] bool is_denied_by_protected_mode(std::string_view client_address,
                                                  std::string_view local_address) const {
-    return protected_mode && !requires_authentication() && !is_local_client(address, local_address);
+    return protected_mode && !requires_authentication() &&
+           !is_local_client(client_address, local_address);
   }
 
   // ---- CLIENT PAUSE

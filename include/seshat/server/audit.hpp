@@ -26,18 +26,18 @@ namespace seshat {
 namespace audit_detail {
 
 // Formats a command's arguments for the audit log. Hides passwords and their hashes.
-inline std::string redacted_arguments(std::string_view name, Args args) {
+inline std::string redacted_arguments(std::string_view command_name, Args args) {
   constexpr std::size_t kMaxLoggedBytes = 500;
   std::string text;
-  for (std::size_t i = name.find('|') == name.npos ? 1 : 2;
+  for (std::size_t i = command_name.find('|') == command_name.npos ? 1 : 2;
        i < args.size() && text.size() < kMaxLoggedBytes; ++i) {
-    bool is_secret = name == "acl|setuser" && args[i].find_first_of("><#!") != args[i].npos;
-    if (name == "config|set" && i % 2 == 1) is_secret = may_name_a_credential(args[i - 1]);
-    if (name == "seshat.sql" && i > 2) {
+    bool is_secret = command_name == "acl|setuser" && args[i].find_first_of("><#!") != args[i].npos;
+    if (command_name == "config|set" && i % 2 == 1) is_secret = may_name_a_credential(args[i - 1]);
+    if (command_name == "seshat.sql" && i > 2) {
       constexpr std::array kSubcommandsWithoutPassword = {"keys", "member", "remove", "extension"};
-      const bool is_database = to_lower(args[1]) == "reader" && i == 3 && args.size() == 5;
-      is_secret =
-          !is_database && std::ranges::count(kSubcommandsWithoutPassword, to_lower(args[1])) == 0;
+      const bool is_database_name = to_lower(args[1]) == "reader" && i == 3 && args.size() == 5;
+      is_secret = !is_database_name &&
+                  std::ranges::count(kSubcommandsWithoutPassword, to_lower(args[1])) == 0;
     }
     text.append(text.empty() ? "" : " ") +=
         is_secret ? "(hidden)" : args[i].substr(0, kMaxLoggedBytes);
@@ -57,13 +57,13 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
   constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
                                                 "read",   "done",  "end"};
   const std::string_view name = command.name;
-  if (server.clients_log == nullptr ||
+  if (server.client_logger == nullptr ||
       (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))
     return;
   const bool has_subcommands =
       command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
   if (has_subcommands && std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) != 0) return;
-  server.clients_log->info(
+  server.client_logger->info(
       "a client requests " + std::string(name),
       {{"user", session.user},
        {"client", session.address},

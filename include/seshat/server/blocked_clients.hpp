@@ -52,9 +52,9 @@ class BlockedRequest {
   // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(). It may do so before
   // wake() returns.
   virtual void wake() = 0;
-  // Stops waiting and replies to the client. The reply depends on `why`. Calls
+  // Stops waiting and replies to the client. The reply depends on `reason`. Calls
   // BlockedClients::remove() before it returns.
-  virtual void end_wait(UnblockReason why) = 0;
+  virtual void end_wait(UnblockReason reason) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
   // Returns whether only another node can serve the request now.
   [[nodiscard]] virtual bool must_redirect() const = 0;
@@ -83,7 +83,7 @@ class BlockedClients {
   // ---- Requests
   // Registers a blocking request, such as BLPOP, when it first runs. `request` must stay alive
   // until remove() is called.
-  [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
+  [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited_keys);
   // Blocks a request after its command has found no element. If unblock_request() or stop() was
   // called while the command ran, ends the request instead. Set `may_have_missed_key_change` if the
   // command may not have seen elements that arrived while it ran. That can happen to reads and
@@ -94,7 +94,7 @@ class BlockedClients {
   void retry_at(Id id, std::uint64_t due_at_ms);
   // Records that the request's keys have moved to `group`.
   void set_request_raft_group(Id id, GroupId group) {
-    requests_.at(id).awaited.group = group;
+    requests_.at(id).awaited_keys.group = group;
     last_redirect_state_by_group_.try_emplace(group);
   }
   // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the
@@ -102,7 +102,7 @@ class BlockedClients {
   void remove(Id id, std::string_view reply, bool may_have_missed_key_change);
   // Ends a blocked request. If the request is trying to get an element right now,
   // that attempt is not interrupted and may still succeed.
-  void unblock_request(Id id, UnblockReason why);
+  void unblock_request(Id id, UnblockReason reason);
 
   // ---- Events
   // Wakes the next request that waits for `key`. Call this function right after proposing a write
@@ -115,7 +115,7 @@ class BlockedClients {
     wake_blmove_target_waiters();
   }
   // Ends the blocked request of a client. Returns false if the client has no blocked request.
-  bool unblock_client(std::uint64_t client_id, UnblockReason why);
+  bool unblock_client(std::uint64_t client_id, UnblockReason reason);
   // Ends all waiting requests. From now on, new requests end instead of blocking.
   void stop();
   // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Must be
@@ -133,16 +133,16 @@ class BlockedClients {
   [[nodiscard]] std::size_t blocked_request_count() const { return requests_.size(); }
 
  private:
-  using Key = std::pair<std::uint32_t, std::string>;
+  using DatabaseAndKey = std::pair<std::uint32_t, std::string>;
   struct RequestState {
     BlockedRequest* request;
-    AwaitedKeys awaited;
+    AwaitedKeys awaited_keys;
     bool has_attempt_in_flight = true;
     // The key whose new element woke this request, if any. No other request is woken to take that
     // element.
-    std::optional<Key> woken_for_key = {};
+    std::optional<DatabaseAndKey> woken_for_key = {};
     // Whether one of the awaited keys changed while the request's command was running.
-    bool has_key_changed = false;
+    bool has_key_changed_in_flight = false;
     // Set if the request was unblocked while its command was running. If the command then finds no
     // element, the request ends for this reason instead of waiting again.
     std::optional<UnblockReason> unblock_reason = {};
@@ -150,7 +150,7 @@ class BlockedClients {
   };
   // The requests that wait for one key, grouped by the fields `takes_elements` and `competition_label`
   // of AwaitedKeys. A request is not listed while its command is running.
-  using WaitingRequestIds = std::map<std::pair<bool, std::string>, std::set<Id>>;
+  using WaitingRequestQueues = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   // Replaces the request's entry in deadlines_ with the time `due_at_ms`. If `due_at_ms` is 0, removes the entry.
   void set_due_time(Id id, RequestState& request_state, std::uint64_t due_at_ms) {
@@ -161,15 +161,15 @@ class BlockedClients {
   void set_attempt_in_flight(Id id, RequestState& request_state, bool has_attempt_in_flight);
   // Retries a blocked request, unless a retry is already in flight. `woken_for_key` is the key
   // whose change caused the retry, if any.
-  void start_attempt(Id id, const std::optional<Key>& woken_for_key);
+  void start_attempt(Id id, const std::optional<DatabaseAndKey>& woken_for_key);
   // Retries a blocked request, and keeps the request's `woken_for_key` unchanged.
   void repeat_attempt(Id id) {
     const auto found = requests_.find(id);
     if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
   }
-  void wake_waiters(const Key& key, std::uint64_t elements);
+  void wake_waiters(const DatabaseAndKey& key, std::uint64_t element_count);
   // Wakes the longest-waiting request for `key`, separately for each consumer group.
-  void wake_oldest_waiter(const Key& key);
+  void wake_oldest_waiter(const DatabaseAndKey& key);
   // Retries all blocked requests that wait for keys of `group`.
   void wake_all_in_group(GroupId group);
   // Wakes the requests that wait for a list to which a BLMOVE is about to add an element. A woken
@@ -177,7 +177,8 @@ class BlockedClients {
   // running request is not woken again.
   void wake_blmove_target_waiters() {
     while (!blmove_target_keys_.empty()) {
-      for (const Key& key : std::exchange(blmove_target_keys_, {})) wake_oldest_waiter(key);
+      for (const DatabaseAndKey& key : std::exchange(blmove_target_keys_, {}))
+        wake_oldest_waiter(key);
     }
   }
   // Redirects the Raft group's blocked requests that this node can no longer serve. Skips
@@ -187,7 +188,7 @@ class BlockedClients {
   void handle_deadlines(std::uint64_t now_ms);
 
   std::map<Id, RequestState> requests_;  // all requests, oldest first
-  std::map<Key, WaitingRequestIds> waiting_requests_by_key_;
+  std::map<DatabaseAndKey, WaitingRequestQueues> waiting_requests_by_key_;
   // The blocking requests whose command is being executed right now.
   std::set<Id> in_flight_request_ids_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
@@ -198,8 +199,8 @@ class BlockedClients {
   // Work for run_wakeups_and_timeouts(): requests to retry, and keys whose waiters must be woken.
   // The work is deferred to avoid recursion, because one wake-up can cause another.
   std::vector<Id> request_ids_to_retry_;
-  std::vector<Key> keys_with_pending_wakeup_;
-  std::vector<Key> blmove_target_keys_;  // see wake_blmove_target_waiters()
+  std::vector<DatabaseAndKey> keys_with_pending_wakeup_;
+  std::vector<DatabaseAndKey> blmove_target_keys_;  // see wake_blmove_target_waiters()
   Id last_request_id_ = 0;
   // Whether a blocked request was woken since run_wakeups_and_timeouts() last returned.
   bool has_woken_any_request_ = false;
@@ -216,28 +217,28 @@ namespace blocked_clients_detail {
 // begin with the key's name. A bulk reply (BLMOVE) always counts, because its command waits for
 // only one key.
 inline bool reply_has_element_from_key(std::string_view reply, std::string_view key) {
-  const bool names_key = reply.starts_with('*') || reply.starts_with('%');
+  const bool begins_with_key_name = reply.starts_with('*') || reply.starts_with('%');
   while (reply.starts_with('*') || reply.starts_with('%')) {
     reply.remove_prefix(std::min(reply.find('\n'), reply.size() - 1) + 1);
   }
   if (!reply.starts_with('$')) return false;
-  const std::string expected = "$" + std::to_string(key.size()) + "\r\n";
-  return !names_key ||
-         (reply.starts_with(expected) && reply.substr(expected.size()).starts_with(key));
+  const std::string key_bulk_header = "$" + std::to_string(key.size()) + "\r\n";
+  return !begins_with_key_name || (reply.starts_with(key_bulk_header) &&
+                                   reply.substr(key_bulk_header.size()).starts_with(key));
 }
 
 }  // namespace blocked_clients_detail
 
 // ---- Requests -----------------------------------------------------------------------------------
 
-inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKeys awaited) {
+inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKeys awaited_keys) {
   const Id id = ++last_request_id_;
-  last_redirect_state_by_group_.try_emplace(awaited.group);
+  last_redirect_state_by_group_.try_emplace(awaited_keys.group);
   in_flight_request_ids_.insert(id);
   RequestState& request_state =
-      requests_.emplace(id, RequestState{&request, std::move(awaited)}).first->second;
-  if (request_state.awaited.deadline_ms)
-    set_due_time(id, request_state, *request_state.awaited.deadline_ms);
+      requests_.emplace(id, RequestState{&request, std::move(awaited_keys)}).first->second;
+  if (request_state.awaited_keys.deadline_ms)
+    set_due_time(id, request_state, *request_state.awaited_keys.deadline_ms);
   return id;
 }
 
@@ -247,21 +248,21 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& request_s
                                                   bool has_attempt_in_flight) {
   if (request_state.has_attempt_in_flight == has_attempt_in_flight) return;
   request_state.has_attempt_in_flight = has_attempt_in_flight;
-  const AwaitedKeys& awaited = request_state.awaited;
-  const std::pair kind(awaited.takes_elements, awaited.competition_label);
+  const AwaitedKeys& awaited_keys = request_state.awaited_keys;
+  const std::pair queue_key(awaited_keys.takes_elements, awaited_keys.competition_label);
   if (!has_attempt_in_flight) {
     in_flight_request_ids_.erase(id);
-    for (const std::string& key : awaited.keys)
-      waiting_requests_by_key_[{awaited.database, key}][kind].insert(id);
+    for (const std::string& key : awaited_keys.keys)
+      waiting_requests_by_key_[{awaited_keys.database, key}][queue_key].insert(id);
     return;
   }
   in_flight_request_ids_.insert(id);
-  for (const std::string& key : awaited.keys) {
-    const auto found = waiting_requests_by_key_.find({awaited.database, key});
+  for (const std::string& key : awaited_keys.keys) {
+    const auto found = waiting_requests_by_key_.find({awaited_keys.database, key});
     if (found == waiting_requests_by_key_.end()) continue;
-    std::set<Id>& ids = found->second[kind];
+    std::set<Id>& ids = found->second[queue_key];
     ids.erase(id);
-    if (ids.empty()) found->second.erase(kind);
+    if (ids.empty()) found->second.erase(queue_key);
     if (found->second.empty()) waiting_requests_by_key_.erase(found);
   }
 }
@@ -273,7 +274,7 @@ inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed
     request_state.unblock_reason = UnblockReason::kNodeStopping;
   if (request_state.unblock_reason)
     return request_state.request->end_wait(*request_state.unblock_reason);
-  if (std::exchange(request_state.has_key_changed, false) && may_have_missed_key_change) {
+  if (std::exchange(request_state.has_key_changed_in_flight, false) && may_have_missed_key_change) {
     request_ids_to_retry_.push_back(id);
   } else {
     request_state.woken_for_key.reset();
@@ -281,13 +282,13 @@ inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed
 }
 
 inline void BlockedClients::retry_at(Id id, std::uint64_t due_at_ms) {
-  std::optional<Key> woken_for_key = requests_.at(id).woken_for_key;
+  std::optional<DatabaseAndKey> woken_for_key = requests_.at(id).woken_for_key;
   on_attempt_found_nothing(id, false);
   const auto found = requests_.find(id);
   if (found == requests_.end()) return;
   found->second.woken_for_key = std::move(woken_for_key);
-  const std::uint64_t until_ms = found->second.awaited.deadline_ms.value_or(due_at_ms);
-  set_due_time(id, found->second, std::min(due_at_ms, until_ms));
+  const std::uint64_t timeout_at_ms = found->second.awaited_keys.deadline_ms.value_or(due_at_ms);
+  set_due_time(id, found->second, std::min(due_at_ms, timeout_at_ms));
 }
 
 inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_missed_key_change) {
@@ -297,81 +298,87 @@ inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_
   set_due_time(id, request_state, 0);
   set_attempt_in_flight(id, request_state, true);
   in_flight_request_ids_.erase(id);
-  if (!request_state.woken_for_key || !request_state.awaited.takes_elements) return;
+  if (!request_state.woken_for_key || !request_state.awaited_keys.takes_elements) return;
   const bool has_taken_element = blocked_clients_detail::reply_has_element_from_key(
       reply, request_state.woken_for_key->second);
-  if (has_taken_element && !(may_have_missed_key_change && request_state.has_key_changed)) return;
+  if (has_taken_element && !(may_have_missed_key_change && request_state.has_key_changed_in_flight))
+    return;
   keys_with_pending_wakeup_.push_back(*std::move(request_state.woken_for_key));
 }
 
-inline void BlockedClients::unblock_request(Id id, UnblockReason why) {
+inline void BlockedClients::unblock_request(Id id, UnblockReason reason) {
   const auto found = requests_.find(id);
   if (found == requests_.end()) return;
-  found->second.unblock_reason = why;
-  if (!found->second.has_attempt_in_flight) found->second.request->end_wait(why);
+  found->second.unblock_reason = reason;
+  if (!found->second.has_attempt_in_flight) found->second.request->end_wait(reason);
 }
 
 // ---- Waking requests ----------------------------------------------------------------------------
 
-inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken_for_key) {
+inline void BlockedClients::start_attempt(Id id,
+                                          const std::optional<DatabaseAndKey>& woken_for_key) {
   const auto found = requests_.find(id);
   if (found == requests_.end() || found->second.has_attempt_in_flight) return;
   set_attempt_in_flight(id, found->second, true);
-  std::optional<Key>& previous_key = found->second.woken_for_key;
+  std::optional<DatabaseAndKey>& previous_key = found->second.woken_for_key;
   if (previous_key && previous_key != woken_for_key)
     keys_with_pending_wakeup_.push_back(*previous_key);
   previous_key = woken_for_key;
-  found->second.has_key_changed = false;
+  found->second.has_key_changed_in_flight = false;
   has_woken_any_request_ = true;
   found->second.request->wake();
-  const auto after_wake = requests_.find(id);
-  if (after_wake == requests_.end() || !after_wake->second.has_attempt_in_flight) return;
-  const AwaitedKeys& awaited = after_wake->second.awaited;
-  if (awaited.destination) blmove_target_keys_.emplace_back(awaited.database, *awaited.destination);
+  const auto found_after_wake = requests_.find(id);
+  if (found_after_wake == requests_.end() || !found_after_wake->second.has_attempt_in_flight)
+    return;
+  const AwaitedKeys& awaited_keys = found_after_wake->second.awaited_keys;
+  if (awaited_keys.destination)
+    blmove_target_keys_.emplace_back(awaited_keys.database, *awaited_keys.destination);
 }
 
-inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements) {
+inline void BlockedClients::wake_waiters(const DatabaseAndKey& key, std::uint64_t element_count) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
   // elements (equal AwaitedKeys::competition_label) share one counter.
   std::map<std::string, std::uint64_t> woken_counts;
   for (const Id id : in_flight_request_ids_) {
     RequestState& request_state = requests_.at(id);
-    const AwaitedKeys& awaited = request_state.awaited;
-    const bool awaits_key = awaited.database == key.first &&
-                            std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
-    request_state.has_key_changed = request_state.has_key_changed || awaits_key;
-    if (request_state.woken_for_key == key) ++woken_counts[awaited.competition_label];
+    const AwaitedKeys& awaited_keys = request_state.awaited_keys;
+    const bool awaits_key =
+        awaited_keys.database == key.first &&
+        std::ranges::find(awaited_keys.keys, key.second) != awaited_keys.keys.end();
+    request_state.has_key_changed_in_flight = request_state.has_key_changed_in_flight || awaits_key;
+    if (request_state.woken_for_key == key) ++woken_counts[awaited_keys.competition_label];
   }
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
-  std::vector<Id> chosen;
-  for (const auto& [kind, ids] : found->second) {
-    const auto& [takes_elements, label] = kind;
-    const std::uint64_t unclaimed_count = elements - std::min(elements, woken_counts[label]);
-    const auto count = static_cast<std::size_t>(
+  std::vector<Id> ids_to_wake;
+  for (const auto& [queue_key, ids] : found->second) {
+    const auto& [takes_elements, label] = queue_key;
+    const std::uint64_t unclaimed_count =
+        element_count - std::min(element_count, woken_counts[label]);
+    const auto wake_count = static_cast<std::size_t>(
         takes_elements ? std::min<std::uint64_t>(unclaimed_count, ids.size()) : ids.size());
-    std::copy_n(ids.begin(), count, std::back_inserter(chosen));
+    std::copy_n(ids.begin(), wake_count, std::back_inserter(ids_to_wake));
   }
-  for (const Id id : chosen) start_attempt(id, key);
+  for (const Id id : ids_to_wake) start_attempt(id, key);
 }
 
 // Wakes the request that has waited longest to take an element from `key`. Does this separately for
 // each consumer group.
-inline void BlockedClients::wake_oldest_waiter(const Key& key) {
+inline void BlockedClients::wake_oldest_waiter(const DatabaseAndKey& key) {
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
-  std::vector<Id> chosen;
-  for (const auto& [kind, ids] : found->second) {
-    if (kind.first) chosen.push_back(*ids.begin());
+  std::vector<Id> ids_to_wake;
+  for (const auto& [queue_key, ids] : found->second) {
+    if (queue_key.first) ids_to_wake.push_back(*ids.begin());
   }
-  for (const Id id : chosen) start_attempt(id, key);
+  for (const Id id : ids_to_wake) start_attempt(id, key);
 }
 
 inline void BlockedClients::wake_all_in_group(GroupId group) {
   std::vector<Id> ids;
   for (auto& [id, request_state] : requests_) {
-    if (request_state.awaited.group != group) continue;
-    request_state.has_key_changed = request_state.has_attempt_in_flight;
+    if (request_state.awaited_keys.group != group) continue;
+    request_state.has_key_changed_in_flight = request_state.has_attempt_in_flight;
     ids.push_back(id);
   }
   for (const Id id : ids) start_attempt(id, std::nullopt);
@@ -379,11 +386,11 @@ inline void BlockedClients::wake_all_in_group(GroupId group) {
 
 // ---- Ending requests ----------------------------------------------------------------------------
 
-inline bool BlockedClients::unblock_client(std::uint64_t client_id, UnblockReason why) {
+inline bool BlockedClients::unblock_client(std::uint64_t client_id, UnblockReason reason) {
   const auto found = std::ranges::find_if(
       requests_, [&](const auto& entry) { return entry.second.request->client_id() == client_id; });
   if (found == requests_.end()) return false;
-  unblock_request(found->first, why);
+  unblock_request(found->first, reason);
   return true;
 }
 
@@ -398,9 +405,9 @@ inline void BlockedClients::stop() {
 inline void BlockedClients::redirect_waiters(GroupId group) {
   std::vector<Id> ids;
   for (const auto& [id, request_state] : requests_) {
-    const bool is_idle =
-        request_state.awaited.group == group && !request_state.has_attempt_in_flight;
-    if (is_idle && request_state.request->must_redirect()) ids.push_back(id);
+    const bool is_waiting_in_group =
+        request_state.awaited_keys.group == group && !request_state.has_attempt_in_flight;
+    if (is_waiting_in_group && request_state.request->must_redirect()) ids.push_back(id);
   }
   for (const Id id : ids) unblock_request(id, UnblockReason::kRedirected);
 }
@@ -409,9 +416,9 @@ inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
   while (!deadlines_.empty() && deadlines_.begin()->first <= now_ms) {
     const Id id = deadlines_.begin()->second;
     RequestState& request_state = requests_.at(id);
-    const std::optional<std::uint64_t> until_ms = request_state.awaited.deadline_ms;
-    const bool has_timed_out = until_ms && *until_ms <= now_ms;
-    set_due_time(id, request_state, has_timed_out ? 0 : until_ms.value_or(0));
+    const std::optional<std::uint64_t> deadline_ms = request_state.awaited_keys.deadline_ms;
+    const bool has_timed_out = deadline_ms && *deadline_ms <= now_ms;
+    set_due_time(id, request_state, has_timed_out ? 0 : deadline_ms.value_or(0));
     has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : repeat_attempt(id);
   }
 }
@@ -430,7 +437,8 @@ inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std
       wake_waiters(entry->first, entry->second.elements);
   }
   for (const Id id : std::exchange(request_ids_to_retry_, {})) repeat_attempt(id);
-  for (const Key& key : std::exchange(keys_with_pending_wakeup_, {})) wake_oldest_waiter(key);
+  for (const DatabaseAndKey& key : std::exchange(keys_with_pending_wakeup_, {}))
+    wake_oldest_waiter(key);
   handle_deadlines(now_ms);
   wake_blmove_target_waiters();
   return std::exchange(has_woken_any_request_, false);

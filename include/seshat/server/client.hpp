@@ -26,9 +26,10 @@ namespace seshat {
 // Tracks one client's memory usage, and applies each change to the total for all clients.
 class ClientMemoryCounter {
  public:
-  // Creates a counter that contributes to `total`. Only one thread at a time may change `total`;
+  // Creates a counter that contributes to `all_clients_bytes`. Only one thread at a time may change `all_clients_bytes`;
   // any thread may read it.
-  explicit ClientMemoryCounter(std::atomic<std::uint64_t>& total) : all_clients_bytes_(total) {}
+  explicit ClientMemoryCounter(std::atomic<std::uint64_t>& all_clients_bytes)
+      : all_clients_bytes_(all_clients_bytes) {}
   ~ClientMemoryCounter() { set_size_bytes(0); }
   ClientMemoryCounter(const ClientMemoryCounter&) = delete;
   ClientMemoryCounter& operator=(const ClientMemoryCounter&) = delete;
@@ -52,10 +53,10 @@ struct Client final : ClientSocket {
   // The limit for buffered input while the client's requests are delayed.
   static constexpr std::size_t kMaxInputBytes = 4 << 20;
 
-  Client(asio::ip::tcp::socket accepted, IoThread* owner, ConnectionHost& host,
+  Client(asio::ip::tcp::socket accepted_socket, IoThread* owner_thread, ConnectionHost& host,
          const resp::Limits& limits, Session session,
          std::atomic<std::uint64_t>& total_memory_bytes)
-      : ClientSocket(std::move(accepted), owner),
+      : ClientSocket(std::move(accepted_socket), owner_thread),
         connection(host, limits, std::move(session)),
         memory_counter(total_memory_bytes) {}
 
@@ -76,8 +77,8 @@ struct Client final : ClientSocket {
     if (!is_reading) input_bytes = input.size();
     if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
     // Do not count the buffers of a closed client. They are about to be freed.
-    const std::size_t buffers = is_closed ? 0 : input_bytes + send_buffer_bytes;
-    memory_counter.set_size_bytes(buffers + connection.memory_bytes());
+    const std::size_t buffer_bytes = is_closed ? 0 : input_bytes + send_buffer_bytes;
+    memory_counter.set_size_bytes(buffer_bytes + connection.memory_bytes());
   }
   void free_buffers() {
     shared_message.reset();
@@ -95,11 +96,11 @@ struct Client final : ClientSocket {
   [[nodiscard]] bool exceeds_output_limit(const OutputBufferLimit& limit, std::uint64_t now_ms) {
     const std::uint64_t unsent_bytes = connection.output_bytes() + send_buffer_bytes +
                                        (shared_message ? shared_message->size() : 0);
-    const bool is_over_soft = limit.soft_bytes != 0 && unsent_bytes > limit.soft_bytes;
-    if (!is_over_soft) over_soft_limit_since_ms = 0;
-    if (is_over_soft && over_soft_limit_since_ms == 0) over_soft_limit_since_ms = now_ms;
+    const bool is_over_soft_limit = limit.soft_bytes != 0 && unsent_bytes > limit.soft_bytes;
+    if (!is_over_soft_limit) over_soft_limit_since_ms = 0;
+    if (is_over_soft_limit && over_soft_limit_since_ms == 0) over_soft_limit_since_ms = now_ms;
     return (limit.hard_bytes != 0 && unsent_bytes > limit.hard_bytes) ||
-           (is_over_soft && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
+           (is_over_soft_limit && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
   }
   // Returns whether the client's next requests must wait because too many replies are unsent.
   // Without this wait, a slow client would exceed its output limit and be disconnected. The node
@@ -109,8 +110,8 @@ struct Client final : ClientSocket {
   // input buffer, which that thread may reallocate at any time.
   [[nodiscard]] bool should_wait_for_output_drain() const {
     constexpr std::size_t kOutputHighWatermarkBytes = 4 << 20;
-    const bool may_reallocate = tls && io_thread != nullptr;
-    return is_writing && !may_reallocate &&
+    const bool may_reallocate_input = tls && io_thread != nullptr;
+    return is_writing && !may_reallocate_input &&
            connection.output_bytes() >= kOutputHighWatermarkBytes &&
            unconsumed_input().size() < kMaxInputBytes;
   }
@@ -121,9 +122,9 @@ struct Client final : ClientSocket {
   // read could reallocate the buffer while the event loop uses it. The node then notices a
   // disconnect only after the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
-    const bool may_reallocate = tls && io_thread != nullptr;
+    const bool may_reallocate_input = tls && io_thread != nullptr;
     return connection.is_blocked() &&
-           unconsumed_input().size() < (may_reallocate ? 1 : kMaxInputBytes);
+           unconsumed_input().size() < (may_reallocate_input ? 1 : kMaxInputBytes);
   }
 
   // Prepares the input buffer for a read, and returns whether to start the read. Returns false
@@ -131,7 +132,7 @@ struct Client final : ClientSocket {
   // or a protocol error, input is still read, but discarded. If the node stopped reading, a client
   // that sends all requests before it reads any reply could hang.
   [[nodiscard]] bool try_begin_read(bool is_memory_scarce) {
-    if (is_reading || is_closed || has_eof) return false;
+    if (is_reading || is_closed || has_received_eof) return false;
     const bool discards_input = is_lingering || connection.is_closing();
     if (discards_input) input_begin = input_end;
     if (!discards_input && !connection.can_process_input() && !should_read_while_blocked())
@@ -170,16 +171,17 @@ struct Client final : ClientSocket {
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
     if (connection.has_unanswered_request() || connection.session().subscriber.has_subscriptions())
       return 0;
-    const std::uint64_t total = total_sent_bytes.load(std::memory_order_relaxed);
-    if (std::exchange(sent_bytes_at_idle_check, total) != total) last_io_at_ms = now_ms;
+    const std::uint64_t sent_bytes_now = total_sent_bytes.load(std::memory_order_relaxed);
+    if (std::exchange(sent_bytes_at_idle_check, sent_bytes_now) != sent_bytes_now)
+      last_io_at_ms = now_ms;
     return now_ms - std::min(last_io_at_ms, now_ms);
   }
-  void log_tls_error(std::string_view what, ServerStats& stats, const Logger& logger) const {
-    const bool in_handshake = !tls->is_established();
-    if (in_handshake) ++stats.tls_handshakes_failed;
+  void log_tls_error(std::string_view reason, ServerStats& stats, const Logger& logger) const {
+    const bool is_in_handshake = !tls->is_established();
+    if (is_in_handshake) ++stats.tls_handshakes_failed;
     logger.warn(
-        in_handshake ? "a client's TLS handshake failed" : "a client broke its TLS connection",
-        {{"from", connection.session().address}, {"reason", what}});
+        is_in_handshake ? "a client's TLS handshake failed" : "a client broke its TLS connection",
+        {{"from", connection.session().address}, {"reason", reason}});
   }
 
   Connection connection;
@@ -201,7 +203,7 @@ struct Client final : ClientSocket {
   bool is_refused = false;  // rejected by protected mode; its first request gets an error
   // The client is in Clients::unauthenticated_connections_.
   bool is_login_pending = false;
-  bool has_eof = false;       // the client sends nothing more, but may still read
+  bool has_received_eof = false;  // the client sends nothing more, but may still read
   bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
   bool is_closed = false;
   std::uint64_t close_deadline_ms = 0;  // when to close the connection; 0 if there is no deadline
@@ -228,7 +230,7 @@ using ClientPtr = std::shared_ptr<Client>;
       max_memory_per_write_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
   limits.max_retry_ms = config.limits.request_timeout_secs * 1000;
-  limits.databases =
+  limits.database_count =
       std::min(static_cast<std::uint32_t>(config.client.databases), routing.database_count());
   return limits;
 }

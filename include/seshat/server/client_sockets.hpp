@@ -69,7 +69,7 @@ struct ClientListener {
   [[nodiscard]] static bool is_empty_backlog_error(const asio::error_code& error) {
     return error == asio::error::would_block || error == asio::error::connection_aborted;
   }
-  [[nodiscard]] static bool is_out_of_descriptors(const asio::error_code& error) {
+  [[nodiscard]] static bool is_out_of_descriptors_error(const asio::error_code& error) {
     return error == asio::error::no_descriptors ||
            error == asio::error_code(ENFILE, asio::system_category());
   }
@@ -110,8 +110,8 @@ class IoThread;  // server/io_threads.hpp
 
 // A client's socket, with its input and output buffers.
 struct ClientSocket : WatchedSocket {
-  explicit ClientSocket(asio::ip::tcp::socket accepted, IoThread* owner = nullptr)
-      : WatchedSocket(std::move(accepted)), io_thread(owner) {}
+  explicit ClientSocket(asio::ip::tcp::socket accepted_socket, IoThread* owner_thread = nullptr)
+      : WatchedSocket(std::move(accepted_socket)), io_thread(owner_thread) {}
 
   // Returns the input bytes that were read from the socket but not consumed yet.
   [[nodiscard]] std::string_view unconsumed_input() const {
@@ -200,19 +200,20 @@ class ClientSockets {
 
   // Reads from the client's socket once, if a read is pending.
   void continue_read(ClientSocket& client);
-  void handle_received_bytes(ClientSocket& client, std::size_t size);
+  void handle_received_bytes(ClientSocket& client, std::size_t received_bytes);
   void continue_handshake(ClientSocket& client);
   void continue_write(ClientSocket& client);
   // Asks the poller to report when the socket is ready. If that fails, ends the pending read or
   // write with the error.
-  void watch_for_readiness(ClientSocket& client, SocketInterest what) {
-    const asio::error_code error = socket_poller_.watch_socket(client, what);
+  void watch_for_readiness(ClientSocket& client, SocketInterest interest) {
+    const asio::error_code error = socket_poller_.watch_socket(client, interest);
     if (!error) return;
-    what == SocketInterest::kReadable ? complete_read(client, error)
-                                      : complete_write(client, error);
+    interest == SocketInterest::kReadable ? complete_read(client, error)
+                                          : complete_write(client, error);
   }
   // Completes the client's pending read, and queues an event with the result for poll_events().
-  void complete_read(ClientSocket& client, const asio::error_code& error, std::size_t size = 0);
+  void complete_read(ClientSocket& client, const asio::error_code& error,
+                     std::size_t received_bytes = 0);
   // Completes a socket write: queues a kWritten event, or continues the TLS handshake.
   void complete_write(ClientSocket& client, const asio::error_code& error);
 
@@ -240,8 +241,8 @@ inline constexpr std::size_t kMaxRetainedBufferBytes = 64 * 1024;
 
 inline void reserve_input_space(ClientSocket& client) {
   namespace detail = client_sockets_detail;
-  const std::size_t size_bytes = client.input.size();
-  const bool was_filled = size_bytes > 0 && client.input_end == size_bytes;
+  const std::size_t old_buffer_bytes = client.input.size();
+  const bool was_filled = old_buffer_bytes > 0 && client.input_end == old_buffer_bytes;
   if (client.input_begin == client.input_end) {
     client.input_begin = client.input_end = 0;
     if (client.input.size() > detail::kMaxRetainedBufferBytes) client.input.resize(0);
@@ -314,9 +315,9 @@ inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) 
     client.sent_bytes = client.send_buffer.size();  // discard the output
     return true;
   }
-  const bool all_sent = client_sockets_detail::try_send_all_output(client, error);
-  if (all_sent && !error && client.half_close_after_write) half_close(client);
-  if (all_sent || error) return true;
+  const bool is_all_sent = client_sockets_detail::try_send_all_output(client, error);
+  if (is_all_sent && !error && client.half_close_after_write) half_close(client);
+  if (is_all_sent || error) return true;
   client.is_write_pending = true;
   watch_for_readiness(client, SocketInterest::kWritable);
   return false;
@@ -341,10 +342,10 @@ inline void ClientSockets::close(ClientSocket& client) {
 
 inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
   std::swap(readable_sockets_, sockets_being_read_);
-  const std::size_t count = std::min(sockets_being_read_.size(), kMaxReadsPerPoll);
-  for (std::size_t i = 0; i < count; ++i) continue_read(*sockets_being_read_[i]);
+  const std::size_t read_count = std::min(sockets_being_read_.size(), kMaxReadsPerPoll);
+  for (std::size_t i = 0; i < read_count; ++i) continue_read(*sockets_being_read_[i]);
   readable_sockets_.insert(readable_sockets_.begin(),
-                           sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(count),
+                           sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(read_count),
                            sockets_being_read_.end());
   sockets_being_read_.clear();
   socket_poller_.take_ready_sockets(
@@ -366,27 +367,28 @@ inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
 inline void ClientSockets::continue_read(ClientSocket& client) {
   if (!client.is_read_pending || client.is_writing_handshake) return;
   if (client.tls && client.tls->has_ended()) return complete_read(client, asio::error::eof);
-  const std::size_t room = client.input.size() - client.input_end;
+  const std::size_t free_bytes = client.input.size() - client.input_end;
   asio::error_code error;
-  const std::size_t size =
-      client.socket.read_some(asio::buffer(client.input.data() + client.input_end, room), error);
-  const bool was_empty = error == asio::error::would_block;
+  const std::size_t bytes_read = client.socket.read_some(
+      asio::buffer(client.input.data() + client.input_end, free_bytes), error);
+  const bool was_socket_empty = error == asio::error::would_block;
   // If the read did not fill the buffer, the socket is usually empty. The kernel reports any bytes
   // that come later.
-  client.is_readable = !was_empty && (size == room || client.is_readable_after_short_read);
-  if (was_empty) return watch_for_readiness(client, SocketInterest::kReadable);
-  error ? complete_read(client, error) : handle_received_bytes(client, size);
+  client.is_readable =
+      !was_socket_empty && (bytes_read == free_bytes || client.is_readable_after_short_read);
+  if (was_socket_empty) return watch_for_readiness(client, SocketInterest::kReadable);
+  error ? complete_read(client, error) : handle_received_bytes(client, bytes_read);
 }
 
-// Handles `size` bytes that were just read at input_end. With TLS, decrypts them in place.
-inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size_t size) {
-  if (!client.tls) return complete_read(client, {}, size);
+// Handles `received_bytes` bytes that were just read at input_end. With TLS, decrypts them in place.
+inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size_t received_bytes) {
+  if (!client.tls) return complete_read(client, {}, received_bytes);
   using Status = tls::Session::Status;
   const bool was_established = client.tls->is_established();
-  std::size_t end = client.input_end;
-  const std::string_view ciphertext(client.input.data() + end, size);
-  const Status status = client.tls->decrypt(ciphertext, client.input, end);
-  const std::size_t decrypted_bytes = end - client.input_end;
+  std::size_t plaintext_end = client.input_end;
+  const std::string_view ciphertext(client.input.data() + plaintext_end, received_bytes);
+  const Status status = client.tls->decrypt(ciphertext, client.input, plaintext_end);
+  const std::size_t decrypted_bytes = plaintext_end - client.input_end;
   if (decrypted_bytes > 0) return complete_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return complete_read(client, asio::error::eof);
   if (status == Status::kFailed) return complete_read(client, asio::error::invalid_argument);
@@ -407,18 +409,18 @@ inline void ClientSockets::continue_handshake(ClientSocket& client) {
 
 inline void ClientSockets::continue_write(ClientSocket& client) {
   asio::error_code error;
-  const bool all_sent = client_sockets_detail::try_send_all_output(client, error);
-  if (all_sent && !error && client.half_close_after_write) half_close(client);
-  const bool has_ended = all_sent || error;
-  has_ended ? complete_write(client, error)
-            : watch_for_readiness(client, SocketInterest::kWritable);
+  const bool is_all_sent = client_sockets_detail::try_send_all_output(client, error);
+  if (is_all_sent && !error && client.half_close_after_write) half_close(client);
+  const bool has_write_ended = is_all_sent || error;
+  has_write_ended ? complete_write(client, error)
+                  : watch_for_readiness(client, SocketInterest::kWritable);
 }
 
 inline void ClientSockets::complete_read(ClientSocket& client, const asio::error_code& error,
-                                         std::size_t size) {
+                                         std::size_t received_bytes) {
   client.is_read_pending = false;
-  queue_completed_event(
-      {SocketEvent::Kind::kRead, client_sockets_detail::shared_ptr_to(client), error, size});
+  queue_completed_event({SocketEvent::Kind::kRead, client_sockets_detail::shared_ptr_to(client),
+                         error, received_bytes});
 }
 
 inline void ClientSockets::complete_write(ClientSocket& client, const asio::error_code& error) {
@@ -440,9 +442,10 @@ inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t 
   address_description = setting_name + " " + join_host_port(host, static_cast<std::uint16_t>(port));
   asio::error_code error;
   Tcp::resolver resolver(acceptor.get_executor());
-  const auto found = resolver.resolve(host, std::to_string(port), Tcp::resolver::passive, error);
-  if (!error && found.empty()) error = asio::error::host_not_found;
-  const Tcp::endpoint endpoint = error ? Tcp::endpoint() : found.begin()->endpoint();
+  const auto endpoints =
+      resolver.resolve(host, std::to_string(port), Tcp::resolver::passive, error);
+  if (!error && endpoints.empty()) error = asio::error::host_not_found;
+  const Tcp::endpoint endpoint = error ? Tcp::endpoint() : endpoints.begin()->endpoint();
   if (!error) acceptor.open(endpoint.protocol(), error);
   if (!error) acceptor.set_option(Tcp::acceptor::reuse_address(true), error);
   if (!error) acceptor.bind(endpoint, error);

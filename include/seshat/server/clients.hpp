@@ -85,9 +85,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Applies a new shard map. If it is the node's first map and has several shards, disconnects all
   // clients. Without a map, the node may have given them wrong information about databases and
   // slots.
-  void apply_shard_map(const Config& config, bool is_first) {
+  void apply_shard_map(const Config& config, bool is_first_map) {
     limits_ = make_request_limits(config, store().routing_table());
-    if (!is_first || store().routing_table().is_unsharded_cluster())
+    if (!is_first_map || store().routing_table().is_unsharded_cluster())
       return unsubscribe_moved_shard_channels();
     for (const ClientPtr& client : connected_clients()) close(client);
   }
@@ -123,9 +123,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Retries paused requests. A request may be paused by CLIENT PAUSE, by a full Raft log, or while
   // waiting for other nodes.
   void resume_paused_clients();
-  // Sends a Pub/Sub message to the clients in `ids`. Returns the number of recipients.
+  // Sends a Pub/Sub message to the clients in `subscriber_ids`. Returns the number of recipients.
   std::size_t send_to_subscribers(const PublishedMessage& message, const std::string* pattern,
-                                  const Subscriptions::ClientIds& ids);
+                                  const Subscriptions::ClientIds& subscriber_ids);
 
   // ---- For commands; see ServerControl
   void for_each_session(const std::function<void(const Session&)>& visit) const {
@@ -133,7 +133,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     std::ranges::sort(clients, {}, &Client::id);
     for (const ClientPtr& client : clients) visit(client->connection.session());
   }
-  std::size_t kill_sessions(const std::function<bool(const Session&)>& matches, Session& self);
+  std::size_t kill_sessions(const std::function<bool(const Session&)>& matches,
+                            Session& calling_session);
   bool unblock_client(std::uint64_t client_id, bool with_error) {
     return blocked_clients_.unblock_client(
         client_id, with_error ? UnblockReason::kClientUnblockError : UnblockReason::kTimeout);
@@ -151,7 +152,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   [[nodiscard]] std::size_t blocked_count() const {
     return blocked_clients_.blocked_request_count();
   }
-  [[nodiscard]] bool has_io_threads() const { return io_threads_.count() > 0; }
+  [[nodiscard]] bool has_io_threads() const { return io_threads_.thread_count() > 0; }
 
   // Returns the memory usage of all clients. Any thread may call it.
   [[nodiscard]] std::uint64_t memory_bytes() const {
@@ -172,16 +173,16 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void drain_connections() {
     is_draining_ = true;
     for (const ClientPtr& client : connected_clients()) {
-      const bool has_requests =
+      const bool has_pending_requests =
           client->is_waiting_for_output_drain || !client->connection.needs_input();
-      if (has_requests || !exceeds_shutdown_idle_timeout(*client)) continue;
+      if (has_pending_requests || !exceeds_shutdown_idle_timeout(*client)) continue;
       client->connection.mark_closing_for_shutdown();
       add_to_serve_queue(client);
     }
   }
   // Returns whether all requests are answered, and all clients had time to read their replies.
   [[nodiscard]] bool are_connections_drained() const {
-    const auto awaits_exit = [](const auto& entry) {
+    const auto is_awaiting_server_exit = [](const auto& entry) {
       const Client& client = *entry.second;
       const Connection& connection = client.connection;
       return connection.session().has_sent_shutdown && connection.are_all_requests_answered() &&
@@ -190,7 +191,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     const auto has_timed_out = [this](const ClientPtr& client) {
       return exceeds_shutdown_idle_timeout(*client);
     };
-    return std::ranges::all_of(clients_, awaits_exit) &&
+    return std::ranges::all_of(clients_, is_awaiting_server_exit) &&
            std::ranges::all_of(lingering_clients_, has_timed_out) && in_process_clients_.is_idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
@@ -234,8 +235,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
-  void add_client(Tcp::socket socket, IoThread* thread, bool uses_tls);
-  void refuse_client(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
+  void add_client(Tcp::socket socket, IoThread* io_thread, bool uses_tls);
+  void refuse_client(Tcp::socket socket, IoThread* io_thread, Session session,
+                     std::string_view error_text);
   void remove_from_unauthenticated(Client& client) {
     if (std::exchange(client.is_login_pending, false))
       unauthenticated_connections_.remove(client.id());
@@ -262,7 +264,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     if (client->try_begin_read(max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4))
       io_threads_.read(client);
   }
-  void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t size);
+  void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t bytes_read);
   // Completes a write that had to wait for the client, or was made by an I/O thread.
   void handle_write_completion(const ClientPtr& client, const asio::error_code& error) {
     client->is_writing = false;
@@ -294,8 +296,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
 
   // ---- InvalidationSender::Host
-  [[nodiscard]] Connection* connection_of(std::uint64_t client) override {
-    const auto found = clients_.find(client);
+  [[nodiscard]] Connection* find_connection(std::uint64_t client_id) override {
+    const auto found = clients_.find(client_id);
     const bool is_gone = found == clients_.end() || found->second->connection.is_closing();
     return is_gone ? nullptr : &found->second->connection;
   }
@@ -320,13 +322,13 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Enforcing memory limits and timeouts
   void enforce_memory_limits(const ClientPtr& client);
   void evict_largest_clients();
-  void evict_client(const ClientPtr& client, std::string_view limit) {
+  void evict_client(const ClientPtr& client, std::string_view limit_name) {
     dependencies_.control.record_client_eviction(client->connection.session(),
-                                                 client->memory_counter.size_bytes(), limit);
+                                                 client->memory_counter.size_bytes(), limit_name);
     close(client);
   }
   void schedule_idle_check();
-  [[nodiscard]] bool serve_blocked_clients();
+  [[nodiscard]] bool retry_blocked_requests();
 
   [[nodiscard]] std::uint64_t now_ms() const { return dependencies_.loop.now_ms(); }
   [[nodiscard]] std::vector<ClientPtr> connected_clients() const {
@@ -392,7 +394,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 inline Clients::Clients(Dependencies dependencies, const Config& config)
     : dependencies_(dependencies),
       access_control_(dependencies.control.access),
-      max_lingering_clients_(open_file_budget(config).closing_clients),
+      max_lingering_clients_(open_file_budget(config).closing_client_files),
       io_threads_(dependencies.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
       handshake_timer_(dependencies.loop),
       unpause_timer_(dependencies.loop),
@@ -409,7 +411,7 @@ inline Clients::Clients(Dependencies dependencies, const Config& config)
 
 // Closes all sockets. The node is already destroyed, so no request may be executed any more.
 inline Clients::~Clients() {
-  io_threads_.stop_threads();
+  io_threads_.stop_without_handling_events();
   asio::error_code ignored;
   for (auto& [id, client] : clients_) client->socket.close(ignored);
   for (const ClientPtr& client : lingering_clients_) client->socket.close(ignored);
@@ -434,14 +436,14 @@ inline void Clients::apply_config(const Config& config) {
 }
 
 inline void Clients::on_acl_users_changed() {
-  const bool is_waiting = access_control_.users.is_awaiting_cluster_users();
-  const bool are_users_loaded = !is_waiting || dependencies_.store.has_loaded_acl_users();
-  ChangedUsers changed = dependencies_.store.take_changed_users();
-  if (!changed.empty()) {
-    access_control_.users.apply_cluster_user_changes(std::move(changed), all_commands());
+  const bool is_awaiting_users = access_control_.users.is_awaiting_cluster_users();
+  const bool are_users_loaded = !is_awaiting_users || dependencies_.store.has_loaded_acl_users();
+  ChangedUsers changed_users = dependencies_.store.take_changed_users();
+  if (!changed_users.empty()) {
+    access_control_.users.apply_cluster_user_changes(std::move(changed_users), all_commands());
     refresh_permissions();
   }
-  if (!is_waiting) return;
+  if (!is_awaiting_users) return;
   if (are_users_loaded) {
     access_control_.users.mark_cluster_users_loaded();
     for (const ClientPtr& client : connected_clients())
@@ -472,18 +474,18 @@ inline void Clients::refresh_permissions() {
 // before the client limit is reached. For example, a program that embeds the server may have opened
 // many files.
 inline void Clients::accept(ClientListener& listener, bool uses_tls, asio::error_code& error) {
-  IoThread* thread = io_threads_.thread_for_new_client(clients_.size());
-  Tcp::socket socket = listener.accept(io_threads_.io_context_for(thread), error);
-  if (!error) return add_client(std::move(socket), thread, uses_tls);
-  if (!ClientListener::is_out_of_descriptors(error)) return;
-  const std::string text = uses_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
-  if (!listener.refuse_next_client(text)) return;
+  IoThread* io_thread = io_threads_.thread_for_new_client(clients_.size());
+  Tcp::socket socket = listener.accept(io_threads_.io_context_for(io_thread), error);
+  if (!error) return add_client(std::move(socket), io_thread, uses_tls);
+  if (!ClientListener::is_out_of_descriptors_error(error)) return;
+  const std::string error_reply = uses_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
+  if (!listener.refuse_next_client(error_reply)) return;
   ++dependencies_.control.stats.connections_rejected;
   dependencies_.logger.warn("refused a client", {{"reason", error.message()}});
   error.clear();
 }
 
-inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool uses_tls) {
+inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool uses_tls) {
   ++dependencies_.control.stats.connections_received;
   const std::optional<ConnectionAddresses> addresses = addresses_of(socket);
   if (!addresses) return;  // the client has disconnected
@@ -495,7 +497,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool uses_
   session.id = next_client_id_++;
   session.address = addresses->peer;
   session.local_address = addresses->local;
-  session.database_count = limits_.databases;
+  session.database_count = limits_.database_count;
   session.closes_on_unknown_outcome = disconnects_on_unknown_outcome_;
   session.connected_at_ms = session.last_active_at_ms = now_ms();
   const bool is_denied =
@@ -512,7 +514,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool uses_
   const bool must_refuse = is_overloaded || is_denied;
   if (must_refuse) ++dependencies_.control.stats.connections_rejected;
   if (must_refuse && !uses_tls) {
-    return refuse_client(std::move(socket), thread, std::move(session),
+    return refuse_client(std::move(socket), io_thread, std::move(session),
                          is_overloaded ? kMaxClientsError : kProtectedModeError);
   }
   // If the node is overloaded, disconnect a TLS client without an error reply, as Redis does. The
@@ -521,12 +523,12 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool uses_
     return;
   connection_commands::reset_to_default_user(session, access_control_);
   session.uses_tls = uses_tls;
-  auto client = std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
+  auto client = std::make_shared<Client>(std::move(socket), io_thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
   client->last_io_at_ms = now_ms();
   client->is_refused = must_refuse;
   clients_.emplace(client->id(), client);
-  if (thread != nullptr) thread->increment_client_count();
+  if (io_thread != nullptr) io_thread->increment_client_count();
   if (uses_tls) start_tls_handshake(client);
   client->is_login_pending = !client->has_completed_login();
   if (client->is_login_pending) {
@@ -536,30 +538,30 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool uses_
   start_next_read(client);
 }
 
-// Sends an error reply with the text `why`, and ends the connection without waiting for a request,
+// Sends an error reply with the text `error_text`, and ends the connection without waiting for a request,
 // as Redis does.
-inline void Clients::refuse_client(Tcp::socket socket, IoThread* thread, Session session,
-                                   std::string_view why) {
-  const std::string text = "-" + std::string(why) + "\r\n";
+inline void Clients::refuse_client(Tcp::socket socket, IoThread* io_thread, Session session,
+                                   std::string_view error_text) {
+  const std::string error_reply = "-" + std::string(error_text) + "\r\n";
   asio::error_code error;
-  socket.write_some(asio::buffer(text), error);
+  socket.write_some(asio::buffer(error_reply), error);
   if (error) return;
-  if (thread != nullptr) thread->increment_client_count();
-  begin_lingering_close(std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
+  if (io_thread != nullptr) io_thread->increment_client_count();
+  begin_lingering_close(std::make_shared<Client>(std::move(socket), io_thread, *this, resp_limits_,
                                                  std::move(session), memory_bytes_));
 }
 
 inline void Clients::expire_tls_handshakes() {
   while (!handshake_deadlines_.empty()) {
-    const auto [due_ms, id] = handshake_deadlines_.front();
+    const auto [deadline_ms, id] = handshake_deadlines_.front();
     const auto found = clients_.find(id);
     const ClientPtr client = found == clients_.end() ? nullptr : found->second;
-    const bool is_done =
+    const bool is_handshake_over =
         !client || client->is_closed || (client->tls->is_established() && !client->is_refused);
-    if (!is_done && due_ms > now_ms()) return schedule_handshake_timeout();
-    if (!is_done && !client->is_refused)
+    if (!is_handshake_over && deadline_ms > now_ms()) return schedule_handshake_timeout();
+    if (!is_handshake_over && !client->is_refused)
       client->log_tls_error("the handshake timed out", control().stats, dependencies_.logger);
-    if (!is_done) close(client);
+    if (!is_handshake_over) close(client);
     handshake_deadlines_.pop_front();
   }
 }
@@ -579,20 +581,21 @@ inline void Clients::handle_socket_event(SocketEvent& event) {
 }
 
 inline void Clients::handle_read(const ClientPtr& client, const asio::error_code& error,
-                                 std::size_t size) {
+                                 std::size_t bytes_read) {
   client->is_reading = client->is_in_first_tls_read = false;
   if (client->is_closed) return;
   // Keep the connection open after EOF, because a half-closed client still waits for replies.
   const bool needs_handshake = client->tls && !client->tls->is_established();
-  client->has_eof = error == asio::error::eof && !needs_handshake;
-  if (client->has_eof) client->connection.on_input_eof();
-  const bool lingers_too_long =
-      !client->has_eof && client->close_deadline_ms != 0 && now_ms() > client->close_deadline_ms;
-  if ((error && !client->has_eof) || lingers_too_long) return close_after_io_error(client);
-  if (client->is_lingering) return client->has_eof ? close(client) : start_next_read(client);
-  client->input_end += size;
+  client->has_received_eof = error == asio::error::eof && !needs_handshake;
+  if (client->has_received_eof) client->connection.on_input_eof();
+  const bool lingers_too_long = !client->has_received_eof && client->close_deadline_ms != 0 &&
+                                now_ms() > client->close_deadline_ms;
+  if ((error && !client->has_received_eof) || lingers_too_long) return close_after_io_error(client);
+  if (client->is_lingering)
+    return client->has_received_eof ? close(client) : start_next_read(client);
+  client->input_end += bytes_read;
   client->last_io_at_ms = now_ms();
-  dependencies_.control.stats.bytes_read += size;
+  dependencies_.control.stats.bytes_read += bytes_read;
   ++dependencies_.control.stats.socket_reads;
   if (client->io_thread != nullptr) ++dependencies_.control.stats.threaded_reads;
   client->is_refused ? client->connection.close_with_error(kProtectedModeError)
@@ -604,14 +607,14 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 
 // Retries blocked requests, such as BLPOP, and sets the timer for their next deadline. Returns
 // whether any request was retried.
-inline bool Clients::serve_blocked_clients() {
+inline bool Clients::retry_blocked_requests() {
   const bool has_retried = blocked_clients_.run_wakeups_and_timeouts(dependencies_.store, now_ms());
-  if (const auto due_ms = blocked_clients_.next_deadline_ms();
-      due_ms != blocked_request_deadline_ms_) {
-    blocked_request_deadline_ms_ = due_ms;
+  if (const auto deadline_ms = blocked_clients_.next_deadline_ms();
+      deadline_ms != blocked_request_deadline_ms_) {
+    blocked_request_deadline_ms_ = deadline_ms;
     blocked_request_timer_.stop();
-    if (due_ms) {
-      blocked_request_timer_.start(dependencies_.loop.time_until(*due_ms),
+    if (deadline_ms) {
+      blocked_request_timer_.start(dependencies_.loop.time_until(*deadline_ms),
                                    [this] { blocked_request_deadline_ms_.reset(); });
     }
   }
@@ -620,7 +623,7 @@ inline bool Clients::serve_blocked_clients() {
 
 inline void Clients::serve() {
   on_acl_users_changed();
-  (void)serve_blocked_clients();
+  (void)retry_blocked_requests();
   invalidation_sender_.send_pending(dependencies_.store);
   if (std::exchange(dependencies_.control.tracked_keys.awaits_key_change_reports, false))
     resume_paused_clients();
@@ -634,7 +637,7 @@ inline void Clients::serve() {
 }
 
 inline void Clients::end_iteration() {
-  const bool has_retried = serve_blocked_clients();
+  const bool has_retried = retry_blocked_requests();
   invalidation_sender_.send_pending(dependencies_.store);
   if (has_retried || !serve_queue_.empty()) dependencies_.loop.schedule_iteration();
 }
@@ -656,9 +659,9 @@ inline void Clients::serve(const ClientPtr& client) {
   if (is_closing && client->close_deadline_ms == 0) {
     client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
   }
-  const bool is_input_done = is_closing || (client->has_eof && connection.needs_input());
+  const bool is_input_done = is_closing || (client->has_received_eof && connection.needs_input());
   if (is_input_done && connection.are_all_requests_answered() && !client->has_unsent_output()) {
-    return client->has_eof ? close(client) : begin_lingering_close(client);
+    return client->has_received_eof ? close(client) : begin_lingering_close(client);
   }
   if (!client->is_writing && !connection.peek_output().empty()) add_to_serve_queue(client);
   const bool should_read_more = client->is_waiting_for_output_drain || connection.needs_input() ||
@@ -681,35 +684,35 @@ inline void Clients::write_output(const ClientPtr& client) {
 
 inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
                                                 const std::string* pattern,
-                                                const Subscriptions::ClientIds& ids) {
-  std::size_t receivers = 0;
-  std::array<SharedText, 2> texts;  // the message, encoded in RESP2 and in RESP3
-  for (const std::uint64_t id : ids) {
+                                                const Subscriptions::ClientIds& subscriber_ids) {
+  std::size_t receiver_count = 0;
+  std::array<SharedText, 2> encoded_messages;  // the message, encoded in RESP2 and in RESP3
+  for (const std::uint64_t id : subscriber_ids) {
     const auto found = clients_.find(id);
     if (found == clients_.end() || found->second->connection.is_closing()) continue;
     Connection& connection = found->second->connection;
     const Session& session = connection.session();
     if (message.tls_filter && *message.tls_filter != session.uses_tls) continue;
     const resp::Protocol protocol = session.protocol;
-    SharedText& text = texts[protocol == resp::Protocol::kResp3 ? 1 : 0];
+    SharedText& text = encoded_messages[protocol == resp::Protocol::kResp3 ? 1 : 0];
     if (!text) text = make_shared_text(encode_pubsub_message(message, pattern, protocol));
     connection.send_push_message(text);
     add_to_serve_queue(found->second);
-    ++receivers;
+    ++receiver_count;
   }
-  dependencies_.control.stats.messages_delivered += receivers;
-  return receivers;
+  dependencies_.control.stats.messages_delivered += receiver_count;
+  return receiver_count;
 }
 
 // Wraps `text` in a shared pointer. The text counts towards memory_bytes_ until it is freed, which
 // must happen on the event loop.
 inline SharedText Clients::make_shared_text(std::string text) {
-  auto owned = std::make_unique<const std::string>(std::move(text));
-  const std::size_t size_bytes = owned->capacity();
+  auto owned_text = std::make_unique<const std::string>(std::move(text));
+  const std::size_t size_bytes = owned_text->capacity();
   memory_bytes_.fetch_add(size_bytes, std::memory_order_relaxed);
-  return SharedText(owned.release(), [this, size_bytes](const std::string* freed) {
+  return SharedText(owned_text.release(), [this, size_bytes](const std::string* text_to_free) {
     memory_bytes_.fetch_sub(size_bytes, std::memory_order_relaxed);
-    delete freed;
+    delete text_to_free;
   });
 }
 
@@ -817,15 +820,15 @@ inline void Clients::schedule_idle_check() {
 // ---- Commands -----------------------------------------------------------------------------------
 
 inline std::size_t Clients::kill_sessions(const std::function<bool(const Session&)>& matches,
-                                          Session& self) {
-  std::vector<ClientPtr> found = connected_clients();
-  std::erase_if(found,
+                                          Session& calling_session) {
+  std::vector<ClientPtr> clients_to_kill = connected_clients();
+  std::erase_if(clients_to_kill,
                 [&](const ClientPtr& client) { return !matches(client->connection.session()); });
-  for (const ClientPtr& client : found) {
-    if (client->id() == self.id) self.close_after_reply = true;
-    if (client->id() != self.id) close(client);
+  for (const ClientPtr& client : clients_to_kill) {
+    if (client->id() == calling_session.id) calling_session.close_after_reply = true;
+    if (client->id() != calling_session.id) close(client);
   }
-  return found.size();
+  return clients_to_kill.size();
 }
 
 inline void Clients::on_pause_changed() {
@@ -843,14 +846,14 @@ inline void Clients::on_pause_changed() {
 // has to wait is paused again.
 inline void Clients::resume_paused_clients() {
   in_process_clients_.on_pause_changed();
-  std::vector<ClientPtr> paused;
+  std::vector<ClientPtr> paused_clients;
   for (const auto& [id, client] : clients_) {
-    if (client->connection.is_paused()) paused.push_back(client);
+    if (client->connection.is_paused()) paused_clients.push_back(client);
   }
-  std::ranges::sort(paused, {}, [](const ClientPtr& client) {
+  std::ranges::sort(paused_clients, {}, [](const ClientPtr& client) {
     return std::pair(client->connection.session().last_active_at_ms, client->id());
   });
-  for (const ClientPtr& client : paused) {
+  for (const ClientPtr& client : paused_clients) {
     client->connection.resume_paused_requests();
     add_to_serve_queue(client);
   }

@@ -65,34 +65,37 @@ CommandTable all_commands() {
 [[nodiscard]] inline const Command* lookup_and_validate_command(Args args, const kv::Limits& limits,
                                                                 const Session& session,
                                                                 resp::Writer& reply) {
-  const auto refuse = [&](std::string_view text) -> const Command* {
+  const auto reply_with_error = [&](std::string_view text) -> const Command* {
     reply.error(text);
     return nullptr;
   };
   const Command* command = server_detail::command_index().find(args[0]);
-  if (command == nullptr) return refuse(command_docs::unknown_command_error(args));
+  if (command == nullptr) return reply_with_error(command_docs::unknown_command_error(args));
   const Command& top_level_command = *command;
   const bool asks_for_help = !top_level_command.subcommands.empty() && args.size() == 2 &&
                              equals_ignoring_case(args[1], "help");
   if (!top_level_command.subcommands.empty() && args.size() > 1 && !asks_for_help) {
     command = find_command(top_level_command.subcommands, args[1]);
-    if (command == nullptr) return refuse(command_docs::unknown_subcommand_error(args));
+    if (command == nullptr) return reply_with_error(command_docs::unknown_subcommand_error(args));
   }
-  if (!has_valid_arity(*command, args.size())) return refuse(wrong_arity_error(command->name));
-  if (!session.authenticated && !command->has_flag(kNoAuth)) return refuse(kNoAuthError);
+  if (!has_valid_arity(*command, args.size()))
+    return reply_with_error(wrong_arity_error(command->name));
+  if (!session.authenticated && !command->has_flag(kNoAuth)) return reply_with_error(kNoAuthError);
   if (asks_for_help) {
     command_docs::write_help(top_level_command, reply);
     return nullptr;
   }
   if (session.is_resp2_subscriber() &&
       (command->flags & (kAllowedWhileSubscribed | kRepliesWithPush)) == 0) {
-    return refuse("ERR Can't execute '" + std::string(command->name) +
-                  "': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
-                  "this context");
+    return reply_with_error(
+        "ERR Can't execute '" + std::string(command->name) +
+        "': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
+        "this context");
   }
-  const kv::TooLarge too_large = kv::too_large(*command, args, limits);
-  return too_large == kv::TooLarge::kNothing ? command
-                                             : refuse(kv::too_large_text(too_large, limits));
+  const kv::OversizedArgument oversized_argument = kv::oversized_argument(*command, args, limits);
+  return oversized_argument == kv::OversizedArgument::kNothing
+             ? command
+             : reply_with_error(kv::too_large_error_text(oversized_argument, limits));
 }
 
 }  // namespace seshat

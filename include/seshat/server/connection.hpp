@@ -67,11 +67,11 @@ class Connection {
     std::size_t consumed_bytes = 0;
     needs_input_ = false;
     std::uint64_t now_us = server_control_.now_us();
-    const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
+    const std::uint64_t slice_deadline_us = now_us + kTimeSliceUs;
     while (can_process_input()) {
       // Stop after a full block of output, or when the time slice is over. The server can then
       // serve other clients and check this client's memory use.
-      if (reply_queue_.end_block_if_full() || now_us > slice_ends_us) break;
+      if (reply_queue_.seal_output_block_if_full() || now_us > slice_deadline_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(consumed_bytes));
       if (status == resp::Status::kError) close_with_error(explain_parser_error(parser_.error()));
@@ -98,8 +98,8 @@ class Connection {
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.
   [[nodiscard]] const std::string& peek_output() const { return reply_queue_.peek_output(); }
-  // Removes the replies that peek_output() shows, and assigns them to the string `into`.
-  void take_output(std::string& into) { reply_queue_.take_output(into); }
+  // Removes the replies that peek_output() shows, and assigns them to the string `destination`.
+  void take_output(std::string& destination) { reply_queue_.take_output(destination); }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.
   [[nodiscard]] SharedText take_large_shared_message() {
@@ -202,12 +202,12 @@ class Connection {
   void on_tracking_redirect_broken() {
     session_.tracking.is_redirect_broken = true;
     if (session_.protocol != resp::Protocol::kResp3) return;
-    std::string text;
-    resp::Writer message(text, session_.protocol);
-    message.push(2);
-    message.bulk("tracking-redir-broken");
-    message.integer(reported_redirect_id(session_.tracking));
-    send_push_message(std::make_shared<const std::string>(std::move(text)));
+    std::string encoded_message;
+    resp::Writer writer(encoded_message, session_.protocol);
+    writer.push(2);
+    writer.bulk("tracking-redir-broken");
+    writer.integer(reported_redirect_id(session_.tracking));
+    send_push_message(std::make_shared<const std::string>(std::move(encoded_message)));
   }
   // Replies with `error` and accepts no further requests on this connection.
   void close_with_error(std::string_view error) {
@@ -246,15 +246,15 @@ class Connection {
     for (const auto& [kind, command] : {std::pair(SubscriptionKind::kChannel, "subscribe"),
                                         std::pair(SubscriptionKind::kPattern, "psubscribe"),
                                         std::pair(SubscriptionKind::kShardChannel, "ssubscribe")}) {
-      for (const std::string& name : session_.subscriber.subscribed_names(kind)) {
-        if (!is_allowed_by_acl({command, name})) return false;
+      for (const std::string& subscribed_name : session_.subscriber.subscribed_names(kind)) {
+        if (!is_allowed_by_acl({command, subscribed_name})) return false;
       }
     }
     return true;
   }
-  // Returns whether the user's ACL rules allow the command in `words`.
-  [[nodiscard]] bool is_allowed_by_acl(std::initializer_list<std::string_view> words) const {
-    const Args args(words.begin(), words.size());
+  // Returns whether the user's ACL rules allow the command in `command_args`.
+  [[nodiscard]] bool is_allowed_by_acl(std::initializer_list<std::string_view> command_args) const {
+    const Args args(command_args.begin(), command_args.size());
     return session_.permissions->check(*lookup_command(args), args).is_allowed();
   }
   // Executes or refuses one request. Returns false if the request has to wait.
@@ -268,13 +268,13 @@ class Connection {
     if (admission_control_.decide_admission(args) == AdmissionControl::Decision::kWait)
       return false;
     const Command* const command = admission_control_.admitted_command();
-    session_.skips_reply = std::exchange(session_.skips_next_reply, false);
+    session_.skips_current_reply = std::exchange(session_.skips_next_reply, false);
     session_.last_active_at_ms = server_control_.now_ms();
     ++server_control_.stats.commands_processed;
     // CLIENT REPLY may suppress this request's reply. If the reply queue is empty, the reply can go
     // straight to the output buffer. Save the buffer's size, so that the reply can be removed.
     const bool can_reply_directly = reply_queue_.empty();
-    const std::size_t output_size = reply_queue_.output_buffer().size();
+    const std::size_t output_size_before = reply_queue_.output_buffer().size();
     is_executing_request_ = true;
     if (command != nullptr) {
       execute_and_record_stats(*command, args, now_us);
@@ -285,7 +285,7 @@ class Connection {
     const bool is_push_reply = command != nullptr && command->has_flag(kRepliesWithPush) &&
                                !session_.should_queue(*command);
     if (can_reply_directly && session_.is_reply_suppressed() && !is_push_reply) {
-      reply_queue_.output_buffer().resize(output_size);
+      reply_queue_.output_buffer().resize(output_size_before);
     }
     is_executing_request_ = false;
     if (!deferred_push_messages_.empty()) send_deferred_push_messages();
@@ -297,18 +297,18 @@ class Connection {
   // CommandTimer does the recording at that time.
   void execute_and_record_stats(const Command& command, Args args, std::uint64_t& now_us) {
     if (session_.should_queue(command)) return executor_.execute(command, args);
-    const std::uint64_t began_us = now_us;
+    const std::uint64_t began_at_us = now_us;
     if (server_control_.tracer.is_enabled() || session_.next_trace_id != 0)
       maybe_begin_trace(command);
     const std::size_t queue_size_before = reply_queue_.size();
-    const std::size_t output_size = reply_queue_.output_buffer().size();
+    const std::size_t output_size_before = reply_queue_.output_buffer().size();
     executor_.execute(command, args);
     Request* queued_request =
         reply_queue_.size() > queue_size_before ? &reply_queue_.back() : nullptr;
     if (queued_request != nullptr && queued_request->reply_receiver != nullptr)
       queued_request = &queued_request->reply_receiver->parent_request();
     if (queued_request != nullptr && !queued_request->is_complete) {
-      queued_request->timer.emplace(command, args, began_us);
+      queued_request->timer.emplace(command, args, began_at_us);
       ++server_control_.stats.requests_in_flight;
       queued_request->timer->trace_handle = std::exchange(session_.current_trace, {});
       // Update `now_us`, because a read or script may have run on the event loop for a while before
@@ -319,15 +319,15 @@ class Connection {
     now_us = server_control_.now_us();
     const std::string_view reply =
         reply_queue_.empty()
-            ? std::string_view(reply_queue_.output_buffer()).substr(output_size)
+            ? std::string_view(reply_queue_.output_buffer()).substr(output_size_before)
             : std::string_view(
                   (queued_request != nullptr ? *queued_request : reply_queue_.back()).reply);
-    record_command_stats(server_control_, session_, command, now_us - began_us, reply,
+    record_command_stats(server_control_, session_, command, now_us - began_at_us, reply,
                          [&] { return format_arguments_for_log(args); });
     if (!session_.current_trace) return;
     server_control_.tracer.on_request_answered(std::exchange(session_.current_trace, {}),
                                                {.command = command.name,
-                                                .began_at_us = began_us,
+                                                .began_at_us = began_at_us,
                                                 .ended_at_us = now_us,
                                                 .has_failed = reply.starts_with('-'),
                                                 .is_read = command.is_read()},
@@ -350,9 +350,9 @@ class Connection {
   // Returns the error text for a request that the parser has rejected. For "request too large",
   // names the setting that limits the size.
   [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
-    std::string text(parser_error);
-    if (text != "ERR request too large") return text;
-    return text + ": " +
+    std::string error_text(parser_error);
+    if (error_text != "ERR request too large") return error_text;
+    return error_text + ": " +
            config::describe_exceeded_limit("limits.max_request_size_bytes",
                                            host_.limits().max_request_size_bytes);
   }

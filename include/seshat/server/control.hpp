@@ -79,13 +79,13 @@ struct Session {
   std::uint64_t user_id = 0;
   std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
   bool authenticated = true;                       // the password was right, or none is needed
-  bool gave_password = false;                      // the client has sent a correct password
+  bool has_sent_correct_password = false;          // the client has sent a correct password
   bool is_monitor = false;                         // set by MONITOR
   bool is_blocked = false;                         // the client waits in BLPOP or the like
   bool no_evict = false;                           // CLIENT NO-EVICT, which has no effect
   bool no_touch = false;                           // set by CLIENT NO-TOUCH
-  bool replies_off = false;                        // set by CLIENT REPLY OFF
-  bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
+  bool are_replies_off = false;                    // set by CLIENT REPLY OFF
+  bool skips_current_reply = false;                // CLIENT REPLY SKIP came before this request
   bool skips_next_reply = false;                   // set by CLIENT REPLY SKIP
   std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
   TraceHandle current_trace;        // trace of the request that is being executed
@@ -101,7 +101,7 @@ struct Session {
     return transaction.is_in_multi() && !command.has_flag(kNotQueuedInMulti);
   }
   // Returns whether CLIENT REPLY OFF or SKIP suppresses the reply to the current request.
-  [[nodiscard]] bool is_reply_suppressed() const { return replies_off || skips_reply; }
+  [[nodiscard]] bool is_reply_suppressed() const { return are_replies_off || skips_current_reply; }
   // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
   // replies, so it may send only subscription commands, PING, QUIT and RESET.
   [[nodiscard]] bool is_resp2_subscriber() const {
@@ -123,7 +123,7 @@ class ServerControl {
   TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
   // Announces a new leader to Redis Sentinel clients.
   SwitchMasterAnnouncer switch_master_announcer;
-  const Logger* clients_log = nullptr;  // logs exceeded limits and audited commands
+  const Logger* client_logger = nullptr;  // logs exceeded limits and audited commands
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
@@ -165,7 +165,7 @@ class ServerControl {
   }
   // Applies the settings that are fixed at startup. `logger` must outlive all requests.
   void apply_startup_settings(const Config::Client& settings, const Logger& logger) {
-    clients_log = &logger;
+    client_logger = &logger;
     master_names = settings.master_names;
     hides_cluster = settings.on_follower == Config::FollowerRequestPolicy::kAuto &&
                     settings.mode == Config::ReportedServerMode::kAuto;
@@ -178,31 +178,32 @@ class ServerControl {
   void record_limit_error(const Session& session, std::string_view command,
                           std::string_view error) {
     constexpr std::size_t kMaxSearchedErrorBytes = 256;
-    for (auto& [setting, count] : stats.limit_refusals) {
+    for (auto& [setting, refusal_count] : stats.limit_refusals) {
       if (error.substr(0, kMaxSearchedErrorBytes).find(setting) == error.npos ||
           command == "config|set")
         continue;
-      ++count;
-      if (clients_log == nullptr) continue;
-      clients_log->warn("a limit has refused a request", {{"client", session.address},
-                                                          {"name", session.name},
-                                                          {"user", session.user},
-                                                          {"command", command},
-                                                          {"setting", setting}});
+      ++refusal_count;
+      if (client_logger == nullptr) continue;
+      client_logger->warn("a limit has refused a request", {{"client", session.address},
+                                                            {"name", session.name},
+                                                            {"user", session.user},
+                                                            {"command", command},
+                                                            {"setting", setting}});
     }
   }
-  // Counts and logs the disconnection of a client that used too much memory. `limit` names the
+  // Counts and logs the disconnection of a client that used too much memory. `limit_setting` names the
   // exceeded setting, as CONFIG SET spells it.
   void record_client_eviction(const Session& session, std::uint64_t size_bytes,
-                              std::string_view limit) {
-    if (const auto count = stats.limit_refusals.find(limit); count != stats.limit_refusals.end())
-      ++count->second;
-    if (clients_log == nullptr) return;
-    clients_log->warn("disconnected a client that used too much memory",
-                      {{"client", session.address},
-                       {"bytes", size_bytes},
-                       {"limit", limit},
-                       {"last_command", session.last_command}});
+                              std::string_view limit_setting) {
+    if (const auto found = stats.limit_refusals.find(limit_setting);
+        found != stats.limit_refusals.end())
+      ++found->second;
+    if (client_logger == nullptr) return;
+    client_logger->warn("disconnected a client that used too much memory",
+                        {{"client", session.address},
+                         {"bytes", size_bytes},
+                         {"limit", limit_setting},
+                         {"last_command", session.last_command}});
   }
   void reset_statistics() {
     stats.reset();
@@ -211,10 +212,11 @@ class ServerControl {
   // Starts a BGSAVE. The caller must check with save_status() that no save is running.
   virtual void begin_save() = 0;
   [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
-  // Executes SESHAT.SQL. Calls `done` with the RESP3 reply on the event loop, possibly before
+  // Executes SESHAT.SQL. Calls `on_reply` with the RESP3 reply on the event loop, possibly before
   // returning.
-  virtual void run_sql_admin_command(Args /*words*/, const std::function<void(std::string)>& done) {
-    done("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
+  virtual void run_sql_admin_command(Args /*args*/,
+                                     const std::function<void(std::string)>& on_reply) {
+    on_reply("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
   }
   // Begins a graceful shutdown; see is_shutting_down.
   virtual void shut_down() = 0;
@@ -222,9 +224,9 @@ class ServerControl {
   // ---- Clients
   virtual void for_each_session(const std::function<void(const Session&)>& visit) const = 0;
   // Closes the connections for which `matches` is true, and returns their number. The caller's own
-  // connection, `self`, is closed only after its reply.
+  // connection, `calling_session`, is closed only after its reply.
   virtual std::size_t kill_sessions(const std::function<bool(const Session&)>& matches,
-                                    Session& self) = 0;
+                                    Session& calling_session) = 0;
   // Unblocks a client that waits for keys, either as if it had timed out or with an error. Returns
   // false if the client is not blocked.
   virtual bool unblock_client(std::uint64_t /*client_id*/, bool /*with_error*/) { return false; }
@@ -237,7 +239,7 @@ class ServerControl {
   // Records that a script has published Pub/Sub messages. Later messages wait until the script's
   // messages are delivered, which keeps them in order. The arguments identify the Raft log entry
   // that ran the script.
-  virtual void record_script_publish(GroupId /*group*/, Index /*entry*/) {}
+  virtual void record_script_publish(GroupId /*group*/, Index /*entry_index*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries the command when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
@@ -245,13 +247,14 @@ class ServerControl {
   // do. Otherwise, the caller's request must wait. The server retries it once the other nodes have
   // confirmed.
   [[nodiscard]] virtual bool try_subscribe_to_peers() = 0;
-  using Answers = std::vector<std::string>;
-  // Sends the encoded PUBSUB request `rpc` to the other nodes; see handle_subscriber_count_rpc().
-  // Calls `done` with the responses that arrive within a second. `done` may run before this call
+  using PeerResponses = std::vector<std::string>;
+  // Sends the encoded PUBSUB request `encoded_request` to the other nodes; see handle_subscriber_count_rpc().
+  // Calls `on_responses` with the responses that arrive within a second. `on_responses` may run before this call
   // returns.
-  virtual void query_peer_subscriber_counts(const std::string& /*rpc*/,
-                                            const std::function<void(const Answers&)>& done) {
-    done({});
+  virtual void query_peer_subscriber_counts(
+      const std::string& /*encoded_request*/,
+      const std::function<void(const PeerResponses&)>& on_responses) {
+    on_responses({});
   }
 };
 

@@ -147,9 +147,9 @@ class EventLoop {
   void set_socket_poller(const SocketPoller& poller) { socket_poller_ = &poller; }
   // Returns the value that Owner::clock_ms() had when this iteration began.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
-  // Returns the time left until `due_ms`, or 0 if it has passed.
-  [[nodiscard]] std::chrono::milliseconds time_until(std::uint64_t due_ms) const {
-    return std::chrono::milliseconds(due_ms - std::min(due_ms, now_ms_));
+  // Returns the time left until `deadline_ms`, or 0 if it has passed.
+  [[nodiscard]] std::chrono::milliseconds time_until(std::uint64_t deadline_ms) const {
+    return std::chrono::milliseconds(deadline_ms - std::min(deadline_ms, now_ms_));
   }
 
  private:
@@ -206,8 +206,8 @@ class EventLoop {
       if (error) return;
       enter_iteration();
       // Recompute the deadline, because another thread may have run tick() since the timer was set.
-      const auto due = last_tick_at_ + std::chrono::milliseconds(tick_interval_ms_);
-      due <= Clock::now() ? tick() : schedule_tick();
+      const auto next_tick_at = last_tick_at_ + std::chrono::milliseconds(tick_interval_ms_);
+      next_tick_at <= Clock::now() ? tick() : schedule_tick();
     });
   }
 
@@ -230,10 +230,10 @@ class LoopTimer {
  public:
   explicit LoopTimer(EventLoop& loop) : loop_(loop), timer_(loop.io_context()) {}
 
-  // Schedules `callback` for the time `at`, replacing any pending callback.
+  // Schedules `callback` for the time `deadline`, replacing any pending callback.
   template <class Callback>
-  void start_at(EventLoop::Clock::time_point at, Callback callback) {
-    timer_.expires_at(at);
+  void start_at(EventLoop::Clock::time_point deadline, Callback callback) {
+    timer_.expires_at(deadline);
     timer_.async_wait(
         [this, callback = std::move(callback)](const asio::error_code& error) mutable {
           if (!error) loop_.wrap_in_iteration(std::move(callback))();

@@ -17,19 +17,19 @@
 namespace seshat {
 
 // Returns the host names by which HTTP requests may address this node.
-[[nodiscard]] inline std::vector<std::string> own_host_names(const Config& config) {
+[[nodiscard]] inline std::vector<std::string> allowed_host_names(const Config& config) {
   std::vector<std::string> names = {"localhost", local_host_name()};
-  for (const std::string* addr :
+  for (const std::string* configured_addr :
        {&config.admin.http_addr, &config.admin.advertise_http_addr, &config.node.client_addr,
         &config.node.advertise_addr, &config.node.advertise_client_addr}) {
-    if (const auto address = split_host_port(*addr)) names.push_back(address->host);
+    if (const auto host_port = split_host_port(*configured_addr)) names.push_back(host_port->host);
   }
   return names;
 }
 
 struct BoundHttpEndpoint {
   std::unique_ptr<HttpEndpoint> endpoint;  // null if the node does not serve HTTP
-  std::string addr;                        // address at which browsers reach the endpoint
+  std::string advertised_addr;             // address at which browsers reach the endpoint
 };
 
 // Opens the HTTP endpoint at admin.http_addr. `options` supplies the certificate and the callbacks.
@@ -43,11 +43,12 @@ struct BoundHttpEndpoint {
   constexpr int kPortsToTry = 100;
   const std::optional<HostPort> address = split_host_port(config.admin.http_addr);
   if (!address || !kHasHttp) return BoundHttpEndpoint{};
-  options.access = {own_host_names(config), config.client.requirepass};
-  if (!config.admin.page_addr.empty()) options.access.member_addresses = {config.admin.page_addr};
-  options.max_connections = open_file_budget(config).http;
-  const auto open_at = [&](std::uint16_t port,
-                           const std::string& addr) -> Result<BoundHttpEndpoint> {
+  options.access_rules = {allowed_host_names(config), config.client.requirepass};
+  if (!config.admin.page_addr.empty())
+    options.access_rules.member_addresses = {config.admin.page_addr};
+  options.max_connections = open_file_budget(config).http_files;
+  const auto open_endpoint_on_port =
+      [&](std::uint16_t port, const std::string& advertised_addr) -> Result<BoundHttpEndpoint> {
     ClientListener listener(context);
     Result<void> result = listener.bind(address->host, port, "admin.http_addr");
     if (result) result = listener.start_listening();
@@ -55,23 +56,26 @@ struct BoundHttpEndpoint {
     options.listener_fd = listener.acceptor.release();
     auto endpoint = open_http_endpoint(options);
     if (!endpoint) return endpoint.error();
-    return BoundHttpEndpoint{*std::move(endpoint), addr};
+    return BoundHttpEndpoint{*std::move(endpoint), advertised_addr};
   };
 
-  Result<BoundHttpEndpoint> opened = open_at(address->port, config.admin.advertise_http_addr);
-  if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
+  Result<BoundHttpEndpoint> configured_endpoint =
+      open_endpoint_on_port(address->port, config.admin.advertise_http_addr);
+  if (configured_endpoint || config.admin.http_addr != Config().admin.http_addr)
+    return configured_endpoint;
   for (int i = 1; i < kPortsToTry && config.admin.can_use_fallback_port(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
     // Skip the ports that this node uses for other services. The OS would not report a conflict,
     // because those sockets are not listening yet.
-    const std::string suffix = ":" + std::to_string(port);
-    if (config.node.client_addr.ends_with(suffix) || config.node.internal_addr.ends_with(suffix) ||
-        config.client.tls_port == port)
+    const std::string port_suffix = ":" + std::to_string(port);
+    if (config.node.client_addr.ends_with(port_suffix) ||
+        config.node.internal_addr.ends_with(port_suffix) || config.client.tls_port == port)
       continue;
-    if (Result<BoundHttpEndpoint> next = open_at(port, join_host_port(address->host, port)))
-      return next;
+    if (Result<BoundHttpEndpoint> fallback_endpoint =
+            open_endpoint_on_port(port, join_host_port(address->host, port)))
+      return fallback_endpoint;
   }
-  logger.warn("no metrics and health probes", {{"reason", opened.error().text}});
+  logger.warn("no metrics and health probes", {{"reason", configured_endpoint.error().text}});
   return BoundHttpEndpoint{};
 }
 

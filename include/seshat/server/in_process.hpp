@@ -89,11 +89,13 @@ class InProcessClients final : private ConnectionHost {
       client.consumed_bytes +=
           connection.process_input(std::string_view(client.input).substr(client.consumed_bytes));
     }
-    for (std::string block; !connection.peek_output().empty(); client.replies += block) {
-      connection.take_output(block);
+    for (std::string output_block; !connection.peek_output().empty();
+         client.replies += output_block) {
+      connection.take_output(output_block);
     }
-    const bool has_ended = client.consumed_bytes == client.input.size() || connection.is_closing();
-    if (!has_ended || !connection.are_all_requests_answered()) return;
+    const bool is_input_done =
+        client.consumed_bytes == client.input.size() || connection.is_closing();
+    if (!is_input_done || !connection.are_all_requests_answered()) return;
     const ReplyCallback on_replies = std::move(client.on_replies);
     std::string replies = std::move(client.replies);
     clients_.erase(found);

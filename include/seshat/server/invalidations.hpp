@@ -40,9 +40,9 @@ class InvalidationSender {
   class Host {
    public:
     // Returns the client's connection, or null if the client has disconnected.
-    [[nodiscard]] virtual Connection* connection_of(std::uint64_t client) = 0;
+    [[nodiscard]] virtual Connection* find_connection(std::uint64_t client_id) = 0;
     // Tells the server that the client's connection has output to send.
-    virtual void schedule_connection(std::uint64_t client) = 0;
+    virtual void schedule_connection(std::uint64_t client_id) = 0;
     // Wraps `text` so that several clients can send it without copies.
     [[nodiscard]] virtual SharedText make_shared_text(std::string text) = 0;
 
@@ -50,7 +50,8 @@ class InvalidationSender {
     ~Host() = default;
   };
 
-  InvalidationSender(TrackedKeys& tracked, Host& host) : tracked_keys_(tracked), host_(host) {}
+  InvalidationSender(TrackedKeys& tracked_keys, Host& host)
+      : tracked_keys_(tracked_keys), host_(host) {}
 
   // Sends invalidation messages for the keys that log entries have changed since the last
   // send_pending(). Call it after the requests that waited for those entries have been answered.
@@ -80,8 +81,8 @@ class InvalidationSender {
     for (const GroupId shard : shards)
       invalidate_changed_keys(shard, store.key_change_tracker().take_changed_keys(shard));
     tracked_keys_.clear_log_entry_writers();
-    for (const auto& [client, key] : std::exchange(keys_to_track_again_, {}))
-      tracked_keys_.track_key(client, key);
+    for (const auto& [client_id, key] : std::exchange(keys_to_track_again_, {}))
+      tracked_keys_.track_key(client_id, key);
     if (!tracked_keys_.uncacheable_keys.empty()) invalidate_uncacheable_keys();
   }
 
@@ -90,76 +91,81 @@ class InvalidationSender {
   // encoding stays null until a client needs it.
   using EncodedMessages = std::array<SharedText, 2>;
 
-  void invalidate_changed_keys(GroupId shard, const ChangedKeys& changed) {
-    const auto notify_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
-      send_invalidation(shard, stale, ids);
+  void invalidate_changed_keys(GroupId shard, const ChangedKeys& changed_keys) {
+    const auto notify_clients = [&](const StaleKeys& stale_keys,
+                                    const TrackedKeys::ClientIds& client_ids) {
+      send_invalidation(shard, stale_keys, client_ids);
     };
-    if (changed.all_keys_changed()) {
+    if (changed_keys.all_keys_changed()) {
       invalidate_all();
-    } else if (!changed.empty()) {
-      tracked_keys_.invalidate_keys(changed, notify_clients);
+    } else if (!changed_keys.empty()) {
+      tracked_keys_.invalidate_keys(changed_keys, notify_clients);
     }
     tracked_keys_.evict_excess_keys(notify_clients);
   }
   void invalidate_all() {
     tracked_keys_.untrack_all_keys();
-    EncodedMessages texts;
+    EncodedMessages encoded_messages;
     for (const std::uint64_t id : tracked_keys_.tracking_client_ids()) {
-      Connection* const client = host_.connection_of(id);
-      if (client != nullptr) send_or_hold_message(*client, nullptr, texts);
+      Connection* const client = host_.find_connection(id);
+      if (client != nullptr) send_or_hold_message(*client, nullptr, encoded_messages);
     }
   }
-  // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips a client that has
+  // Sends an invalidation of the keys in `stale_keys` to the clients `client_ids`. Skips a client that has
   // turned tracking off, or toggled BCAST, after it read the keys.
-  void send_invalidation(GroupId group, const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
+  void send_invalidation(GroupId group, const StaleKeys& stale_keys,
+                         const TrackedKeys::ClientIds& client_ids) {
     using Mode = ClientTracking::Mode;
-    EncodedMessages texts;
-    for (const std::uint64_t id : ids) {
-      Connection* const client = host_.connection_of(id);
+    EncodedMessages encoded_messages;
+    for (const std::uint64_t id : client_ids) {
+      Connection* const client = host_.find_connection(id);
       if (client == nullptr) continue;
       const ClientTracking& tracking = client->session().tracking;
-      if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale.is_prefix_match)
+      if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale_keys.is_prefix_match)
         continue;
       const StaleKeys changed_by_others =
-          tracking.skips_own_writes ? keys_changed_by_others(group, stale, id) : StaleKeys{};
-      if (!tracking.skips_own_writes || changed_by_others.keys.size() == stale.keys.size()) {
-        send_or_hold_message(*client, &stale, texts);
+          tracking.skips_own_writes ? keys_changed_by_others(group, stale_keys, id) : StaleKeys{};
+      if (!tracking.skips_own_writes || changed_by_others.keys.size() == stale_keys.keys.size()) {
+        send_or_hold_message(*client, &stale_keys, encoded_messages);
         continue;
       }
-      if (!stale.is_prefix_match) keys_to_track_again_.emplace_back(id, stale.keys.front().first);
-      EncodedMessages own_texts;
+      if (!stale_keys.is_prefix_match)
+        keys_to_track_again_.emplace_back(id, stale_keys.keys.front().first);
+      EncodedMessages filtered_messages;
       if (!changed_by_others.keys.empty())
-        send_or_hold_message(*client, &changed_by_others, own_texts);
+        send_or_hold_message(*client, &changed_by_others, filtered_messages);
     }
   }
-  // Returns the keys in `stale` that the client has not changed itself, for NOLOOP.
-  [[nodiscard]] StaleKeys keys_changed_by_others(GroupId group, const StaleKeys& stale,
-                                                 std::uint64_t client) const {
-    StaleKeys changed_by_others = stale;
-    std::erase_if(changed_by_others.keys, [&](const auto& key) {
-      return tracked_keys_.did_client_write_log_entry(group, key.second, client);
+  // Returns the keys in `stale_keys` that the client has not changed itself, for NOLOOP.
+  [[nodiscard]] StaleKeys keys_changed_by_others(GroupId group, const StaleKeys& stale_keys,
+                                                 std::uint64_t client_id) const {
+    StaleKeys changed_by_others = stale_keys;
+    std::erase_if(changed_by_others.keys, [&](const auto& key_and_index) {
+      return tracked_keys_.did_client_write_log_entry(group, key_and_index.second, client_id);
     });
     return changed_by_others;
   }
-  // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
+  // Sends an invalidation to `client` or to its REDIRECT target. A null `stale_keys` invalidates all
   // keys. A RESP2 connection gets the message only if it is a REDIRECT target and has a
   // subscription.
-  void send_or_hold_message(Connection& client, const StaleKeys* stale, EncodedMessages& texts) {
+  void send_or_hold_message(Connection& client, const StaleKeys* stale_keys,
+                            EncodedMessages& encoded_messages) {
     const std::uint64_t redirect_client_id = client.session().tracking.redirect_client_id;
     Connection* const receiver =
-        redirect_client_id == 0 ? &client : host_.connection_of(redirect_client_id);
+        redirect_client_id == 0 ? &client : host_.find_connection(redirect_client_id);
     if (receiver == nullptr) {
       client.on_tracking_redirect_broken();
       return host_.schedule_connection(client.session().id);
     }
-    const bool is_push = receiver->session().protocol == resp::Protocol::kResp3;
+    const bool uses_resp3_push = receiver->session().protocol == resp::Protocol::kResp3;
     const bool is_subscribed_target =
         redirect_client_id != 0 && receiver->session().subscriber.has_subscriptions();
-    if (!is_push && !is_subscribed_target) return;
-    SharedText& text = texts[is_push ? 0 : 1];
+    if (!uses_resp3_push && !is_subscribed_target) return;
+    SharedText& text = encoded_messages[uses_resp3_push ? 0 : 1];
     if (!text) {
-      const auto encoding = is_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
-      text = host_.make_shared_text(encode_invalidation(stale, encoding));
+      const auto encoding =
+          uses_resp3_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
+      text = host_.make_shared_text(encode_invalidation(stale_keys, encoding));
     }
     // With REDIRECT, the invalidation goes to another connection, and could overtake a reply with
     // the old value. So delay it until the client's pending requests are answered. Don't wait for a
@@ -174,16 +180,16 @@ class InvalidationSender {
   }
   // Sends the delayed invalidation messages that no longer have to wait for earlier replies.
   void send_held_messages() {
-    std::erase_if(held_messages_, [this](const HeldMessage& held) {
-      const Connection* const client = host_.connection_of(held.client);
+    std::erase_if(held_messages_, [this](const HeldMessage& held_message) {
+      const Connection* const client = host_.find_connection(held_message.client);
       const bool must_hold = client != nullptr &&
-                             client->answered_request_count() < held.required_reply_count &&
+                             client->answered_request_count() < held_message.required_reply_count &&
                              !client->is_oldest_request_blocked();
       if (must_hold) return false;
-      Connection* const receiver = host_.connection_of(held.receiver);
+      Connection* const receiver = host_.find_connection(held_message.receiver);
       if (receiver != nullptr) {
-        receiver->send_push_message(held.text);
-        host_.schedule_connection(held.receiver);
+        receiver->send_push_message(held_message.text);
+        host_.schedule_connection(held_message.receiver);
       }
       return true;
     });
@@ -191,12 +197,12 @@ class InvalidationSender {
   // Sends invalidations for the keys that clients have read but must not cache.
   void invalidate_uncacheable_keys() {
     for (const auto& [id, key] : std::exchange(tracked_keys_.uncacheable_keys, {})) {
-      Connection* const client = host_.connection_of(id);
+      Connection* const client = host_.find_connection(id);
       if (client == nullptr) continue;
-      StaleKeys stale;
-      if (key) stale.keys.emplace_back(*key, Index{});
-      EncodedMessages texts;
-      send_or_hold_message(*client, key ? &stale : nullptr, texts);
+      StaleKeys stale_keys;
+      if (key) stale_keys.keys.emplace_back(*key, Index{});
+      EncodedMessages encoded_messages;
+      send_or_hold_message(*client, key ? &stale_keys : nullptr, encoded_messages);
     }
   }
 

@@ -44,8 +44,8 @@ class IoThread {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
 
-  // Starts the thread. `name` has at most 15 characters. Several threads may share `events`.
-  IoThread(std::string name, Mailbox<SocketEvent>& events);
+  // Starts the thread. `name` has at most 15 characters. Several threads may share `event_mailbox`.
+  IoThread(std::string name, Mailbox<SocketEvent>& event_mailbox);
   ~IoThread() { stop(); }
   IoThread(const IoThread&) = delete;
   IoThread& operator=(const IoThread&) = delete;
@@ -84,8 +84,8 @@ class IoThread {
   };
 
   // Queues a socket task, which is submitted to the I/O thread later.
-  void queue_task(Task::Kind what, ClientPtr client) {
-    unsubmitted_tasks_.push_back({what, std::move(client)});
+  void queue_task(Task::Kind kind, ClientPtr client) {
+    unsubmitted_tasks_.push_back({kind, std::move(client)});
   }
   // Runs the I/O thread's loop until stop(). `name` becomes the thread's name.
   void run(const std::string& name);
@@ -110,7 +110,7 @@ class IoThread {
   ClientSockets sockets_{io_};
   std::vector<Task> current_tasks_;
   std::vector<SocketEvent> completed_events_;
-  bool stopping_ = false;
+  bool is_stopping_ = false;
 
   std::thread thread_;
 };
@@ -120,21 +120,21 @@ class IoThreads {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
 
-  // Creates the pool without threads; see start(). The event loop calls `handle` for each
+  // Creates the pool without threads; see start(). The event loop calls `handle_event` for each
   // SocketEvent.
-  IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle);
+  IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle_event);
 
-  // Starts `count` I/O threads, in addition to the event loop's thread.
-  void start(std::size_t count) {
-    for (std::size_t number = 1; number <= count; ++number) {
+  // Starts `thread_count` I/O threads, in addition to the event loop's thread.
+  void start(std::size_t thread_count) {
+    for (std::size_t thread_number = 1; thread_number <= thread_count; ++thread_number) {
       threads_.push_back(
-          std::make_unique<IoThread>("seshat-io-" + std::to_string(number), event_mailbox_));
+          std::make_unique<IoThread>("seshat-io-" + std::to_string(thread_number), event_mailbox_));
     }
   }
-  [[nodiscard]] std::size_t count() const { return threads_.size(); }
-  // Picks the I/O thread for a new client. `clients` is the current number of clients. Returns null
+  [[nodiscard]] std::size_t thread_count() const { return threads_.size(); }
+  // Picks the I/O thread for a new client. `total_client_count` is the current number of clients. Returns null
   // if the event loop should handle the socket itself.
-  [[nodiscard]] IoThread* thread_for_new_client(std::size_t clients) const;
+  [[nodiscard]] IoThread* thread_for_new_client(std::size_t total_client_count) const;
   // Returns the io_context on which to accept a socket for `thread`. If `thread` is null, returns
   // the event loop's context.
   [[nodiscard]] asio::io_context& io_context_for(IoThread* thread) {
@@ -171,7 +171,7 @@ class IoThreads {
   // sockets directly.
   void stop();
   // Stops the I/O threads without handling their remaining events.
-  void stop_threads() {
+  void stop_without_handling_events() {
     for (const auto& thread : threads_) thread->stop();
   }
 
@@ -208,23 +208,23 @@ class IoThreads {
 
 // ---- One thread ---------------------------------------------------------------------------------
 
-inline IoThread::IoThread(std::string name, Mailbox<SocketEvent>& events)
+inline IoThread::IoThread(std::string name, Mailbox<SocketEvent>& event_mailbox)
     : task_mailbox_([this] { asio::post(io_, [this] { perform_tasks(); }); }, 0),
-      event_mailbox_(events) {
+      event_mailbox_(event_mailbox) {
   thread_ = std::thread([this, name = std::move(name)] { run(name); });
 }
 
 inline void IoThread::stop() {
   if (!thread_.joinable()) return;
   submit_tasks();
-  asio::post(io_, [this] { stopping_ = true; });  // runs after perform_tasks()
+  asio::post(io_, [this] { is_stopping_ = true; });  // runs after perform_tasks()
   thread_.join();
 }
 
 inline void IoThread::run(const std::string& name) {
   name_this_thread(name.c_str());
-  const auto keeps_running = asio::make_work_guard(io_);
-  while (!stopping_) {
+  const auto work_guard = asio::make_work_guard(io_);
+  while (!is_stopping_) {
     io_.run_one();
     if (!sockets_.socket_poller().has_ready_sockets()) run_ready_handlers(io_);
     sockets_.poll_events(completed_events_);
@@ -253,9 +253,9 @@ inline void IoThread::perform(Task& task) {
 
 // ---- All threads --------------------------------------------------------------------------------
 
-inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle)
+inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle_event)
     : loop_(loop),
-      handle_event_(std::move(handle)),
+      handle_event_(std::move(handle_event)),
       event_mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
   loop_.set_socket_poller(sockets_.socket_poller());
 }
@@ -264,14 +264,15 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
 // socket. A single I/O thread gets only half of the sockets. With all sockets, that thread and the
 // event loop would mostly wait for each other. Two or more I/O threads get all sockets, because
 // they supply enough requests to keep the event loop busy.
-inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
-  const auto least_loaded = std::min_element(
+inline IoThread* IoThreads::thread_for_new_client(std::size_t total_client_count) const {
+  const auto least_loaded_thread = std::min_element(
       threads_.begin(), threads_.end(),
       [](const auto& a, const auto& b) { return a->client_count() < b->client_count(); });
-  if (least_loaded == threads_.end()) return nullptr;
-  const std::size_t thread_clients = (*least_loaded)->client_count();
-  if (threads_.size() == 1 && clients - thread_clients <= thread_clients) return nullptr;
-  return least_loaded->get();
+  if (least_loaded_thread == threads_.end()) return nullptr;
+  const std::size_t thread_client_count = (*least_loaded_thread)->client_count();
+  if (threads_.size() == 1 && total_client_count - thread_client_count <= thread_client_count)
+    return nullptr;
+  return least_loaded_thread->get();
 }
 
 inline bool IoThreads::close(const ClientPtr& client) {
@@ -291,7 +292,7 @@ inline void IoThreads::submit_tasks() {
 }
 
 inline void IoThreads::stop() {
-  stop_threads();
+  stop_without_handling_events();
   do {
     remaining_event_budget_ = kMaxHandlersPerIteration;
     handle_thread_events();

@@ -9,7 +9,7 @@
 // docs/events.md describes the events. They never contain keys or values.
 //
 // Frequent kinds of events are rate-limited, because a busy node produces more than anyone can
-// read. Only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All nodes
+// read. Only the first kMaxEventsPerKindPerWindow of each kind are written in a 250 ms window. All nodes
 // align these windows to the wall clock, so that their events cover the same log entries. Events
 // about elections, members and snapshots are never dropped.
 //
@@ -53,11 +53,11 @@ namespace seshat {
   ServerMetrics metrics;
   metrics.node = node.view().metrics();
   metrics.commands.reserve(stats.stats_by_command().size());
-  for (const auto& [name, command] : stats.stats_by_command()) {
-    if (command.latencies.count() == 0) continue;  // every call of this command was refused
-    metrics.commands.push_back({name, command.latencies, command.failed_calls});
+  for (const auto& [name, command_stats] : stats.stats_by_command()) {
+    if (command_stats.latencies.count() == 0) continue;  // every call of this command was refused
+    metrics.commands.push_back({name, command_stats.latencies, command_stats.failed_calls});
   }
-  metrics.refused_requests = stats.refused_request_count();
+  metrics.refused_request_count = stats.refused_request_count();
   metrics.blocked_clients = clients.blocked_count();
   metrics.requests_in_flight =
       stats.requests_in_flight -
@@ -88,10 +88,10 @@ class LiveEventPublisher final : private EventSink {
     LocalNode& node;
     ServerStats& stats;
     const Clients& clients;
-    NodeId id;
+    NodeId node_id;
     std::string page_addr;  // the setting admin.page_addr
     // Returns the metrics of the SQL server, or nullopt if sql.enabled is off.
-    std::function<std::optional<sql::Metrics>()> sql_metrics;
+    std::function<std::optional<sql::Metrics>()> get_sql_metrics;
   };
   explicit LiveEventPublisher(Environment environment) : environment_(std::move(environment)) {}
   LiveEventPublisher(const LiveEventPublisher&) = delete;
@@ -108,7 +108,7 @@ class LiveEventPublisher final : private EventSink {
     const Clock& clock = environment_.node.view().clock();
     EventSink& sink = *this;
     event_writer_.emplace(
-        environment_.id,
+        environment_.node_id,
         [&clock] { return EventWriter::ClockReadings{wall_clock_us(), clock.now_ms()}; }, sink);
     environment_.node.raft_recorder().forward_events_to(&*event_writer_);
     environment_.stats.on_request_answered = [this](const ServerStats::RequestSummary& request) {
@@ -140,12 +140,12 @@ class LiveEventPublisher final : private EventSink {
   static constexpr std::uint64_t kOverviewIntervalMs = 900;
   static constexpr std::uint64_t kRateLimitWindowUs = 250'000;
   // The rate limit for frequent events: at most this many of each kind per kRateLimitWindowUs.
-  static constexpr unsigned kMaxEventsPerKind = 20;
+  static constexpr unsigned kMaxEventsPerKindPerWindow = 20;
 
   // Counts of successful requests, and request latencies, since the node started.
   struct RequestTotals {
-    std::uint64_t reads = 0;
-    std::uint64_t writes = 0;
+    std::uint64_t read_count = 0;
+    std::uint64_t write_count = 0;
     Histogram latencies;
   };
 
@@ -154,10 +154,11 @@ class LiveEventPublisher final : private EventSink {
     if (!is_rate_limited(kind)) return true;
     const std::uint64_t window_index = wall_clock_us() / kRateLimitWindowUs;
     if (std::exchange(rate_limit_window_index_, window_index) != window_index) {
-      events_in_window_ = {};
+      event_counts_in_window_ = {};
       report_dropped_events();
     }
-    if (++events_in_window_[static_cast<std::size_t>(kind)] <= kMaxEventsPerKind) return true;
+    if (++event_counts_in_window_[static_cast<std::size_t>(kind)] <= kMaxEventsPerKindPerWindow)
+      return true;
     ++dropped_event_count_;
     return false;
   }
@@ -195,7 +196,7 @@ class LiveEventPublisher final : private EventSink {
   void exclude_read_from_statistics(const ServerStats::RequestSummary& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
     // Hide the read by adding it to the baseline, which the next statistics event subtracts.
-    if (request.error.empty()) ++baseline_totals_.reads;
+    if (request.error.empty()) ++baseline_totals_.read_count;
     baseline_totals_.latencies.add(request.took_us);
   }
   // Writes an arrival event and a reply event for an answered request. The arrival event is
@@ -206,36 +207,36 @@ class LiveEventPublisher final : private EventSink {
     if (!wants_event(EventKind::kRequest)) return;
     const std::uint64_t request_id = next_request_id_++;
     const std::uint64_t now_us = wall_clock_us();
-    const auto write = [&](std::uint64_t time_us, EventKind kind, auto add_details) {
-      EventLine line(time_us, {.node = environment_.id}, kind);
+    const auto write_event = [&](std::uint64_t time_us, EventKind kind, auto add_details) {
+      EventLine line(time_us, {.node = environment_.node_id}, kind);
       line.add("client", request.client_address).add("request", request_id);
       add_details(line);
       this->write(kind, line.finish());
     };
-    write(now_us - request.took_us, EventKind::kRequest, [&](EventLine& line) {
+    write_event(now_us - request.took_us, EventKind::kRequest, [&](EventLine& line) {
       line.add("text", request.command).add("write", request.is_write);
     });
-    write(now_us, EventKind::kReply, [&](EventLine& line) {
+    write_event(now_us, EventKind::kReply, [&](EventLine& line) {
       line.add("ok", request.error.empty());
       if (!request.error.empty()) line.add("text", sanitized_error_code(request.error));
-      line.add_time("took", request.took_us);
+      line.add_time_as_ms("took", request.took_us);
     });
   }
   // Begins the JSON line of an event that happens now on this node.
   [[nodiscard]] EventLine begin_event_line(EventKind kind) const {
-    return {wall_clock_us(), {.node = environment_.id}, kind};
+    return {wall_clock_us(), {.node = environment_.node_id}, kind};
   }
   // Passes the members' HTTP addresses and admin.page_addr to the endpoint. Web pages from these
   // addresses may read this node's events.
   void update_member_http_addrs(const Topology& topology) {
-    std::vector<std::string> members;
+    std::vector<std::string> http_addrs;
     for (const ClusterNode& node : topology.nodes) {
-      if (!node.http_addr.empty()) members.push_back(node.http_addr);
+      if (!node.http_addr.empty()) http_addrs.push_back(node.http_addr);
     }
-    if (!environment_.page_addr.empty()) members.push_back(environment_.page_addr);
-    if (members == member_http_addrs_) return;
-    member_http_addrs_ = members;
-    environment_.endpoint.set_member_addresses(std::move(members));
+    if (!environment_.page_addr.empty()) http_addrs.push_back(environment_.page_addr);
+    if (http_addrs == member_http_addrs_) return;
+    member_http_addrs_ = http_addrs;
+    environment_.endpoint.set_member_addresses(std::move(http_addrs));
   }
   // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
   // since the previous overview, or 0 for the first.
@@ -249,25 +250,25 @@ class LiveEventPublisher final : private EventSink {
     if (elapsed_ms != 0) write_statistics_event(elapsed_ms);
   }
   void write_cluster_event(const Topology& topology) {
-    std::string nodes = "[";
+    std::string nodes_json = "[";
     for (const ClusterNode& node : topology.nodes) {
-      if (nodes.size() > 1) nodes += ',';
-      nodes += "{\"node\":" + std::to_string(node.id.value) + ",\"http\":";
-      append_json_string(nodes, node.http_addr);
-      nodes += ",\"client\":";
-      append_json_string(nodes, node.host.empty() ? "" : join_host_port(node.host, node.port));
-      nodes += '}';
+      if (nodes_json.size() > 1) nodes_json += ',';
+      nodes_json += "{\"node\":" + std::to_string(node.id.value) + ",\"http\":";
+      append_json_string(nodes_json, node.http_addr);
+      nodes_json += ",\"client\":";
+      append_json_string(nodes_json, node.host.empty() ? "" : join_host_port(node.host, node.port));
+      nodes_json += '}';
     }
     EventLine line = this->begin_event_line(EventKind::kCluster);
-    line.add_json("nodes", nodes + "]");
+    line.add_json("nodes", nodes_json + "]");
     if (topology.shards.size() > 1 || topology.moves.is_active)
       line.add_json("shards", shards_json(topology));
     if (const MoveStatus& moves = topology.moves; moves.is_active) {
-      std::string json = "{\"percent\":" + std::to_string(moves.percent);
-      append_json_string(json += ",\"goal\":", moves.goal);
-      append_json_string(json += ",\"step\":", moves.step);
-      append_json_string(json += ",\"problem\":", moves.problem);
-      line.add_json("move", json + "}");
+      std::string move_json = "{\"percent\":" + std::to_string(moves.percent_done);
+      append_json_string(move_json += ",\"goal\":", moves.goal);
+      append_json_string(move_json += ",\"step\":", moves.current_step);
+      append_json_string(move_json += ",\"problem\":", moves.problem);
+      line.add_json("move", move_json + "}");
     }
     write(EventKind::kCluster, line.finish());
   }
@@ -286,26 +287,28 @@ class LiveEventPublisher final : private EventSink {
   }
   // Emits a statistics event with the request rates and latencies of the last `elapsed_ms`.
   void write_statistics_event(std::uint64_t elapsed_ms) {
-    const RequestTotals before = std::exchange(baseline_totals_, request_totals());
+    const RequestTotals previous_totals = std::exchange(baseline_totals_, request_totals());
     // Converts two readings of a counter to a rate. CONFIG RESETSTAT may have reset the counter
     // between the readings.
-    const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
-      return (now < then ? now : now - then) * 1000 / elapsed_ms;
+    const auto rate_per_sec = [&](std::uint64_t current_count, std::uint64_t previous_count) {
+      return (current_count < previous_count ? current_count : current_count - previous_count) *
+             1000 / elapsed_ms;
     };
-    const Histogram recent_latencies = baseline_totals_.latencies.delta_since(before.latencies);
+    const Histogram recent_latencies =
+        baseline_totals_.latencies.delta_since(previous_totals.latencies);
     EventLine line = this->begin_event_line(EventKind::kRequestStats);
-    line.add("writes", per_sec(baseline_totals_.writes, before.writes));
-    line.add("reads", per_sec(baseline_totals_.reads, before.reads));
-    line.add_time("p50", recent_latencies.percentile_us(500))
-        .add_time("p99", recent_latencies.percentile_us(990));
-    std::uint64_t clients = 0;
+    line.add("writes", rate_per_sec(baseline_totals_.write_count, previous_totals.write_count));
+    line.add("reads", rate_per_sec(baseline_totals_.read_count, previous_totals.read_count));
+    line.add_time_as_ms("p50", recent_latencies.percentile_us(500))
+        .add_time_as_ms("p99", recent_latencies.percentile_us(990));
+    std::uint64_t client_count = 0;
     environment_.clients.for_each_session([&](const Session& session) {
-      clients += session.name.starts_with(kToolClientNamePrefix) ? 0 : 1;
+      client_count += session.name.starts_with(kToolClientNamePrefix) ? 0 : 1;
     });
-    line.add("clients", clients);
+    line.add("clients", client_count);
     line.add("lag", environment_.node.view().metrics().unapplied_entry_count);
-    line.add("all_writes", baseline_totals_.writes);
-    if (const auto metrics = environment_.sql_metrics()) {
+    line.add("all_writes", baseline_totals_.write_count);
+    if (const auto metrics = environment_.get_sql_metrics()) {
       line.add("sql", sql_role_name(*metrics)).add("sql_primary", metrics->primary_node_id);
       line.add("sql_commits_wait", metrics->are_commits_blocked);
     }
@@ -318,9 +321,9 @@ class LiveEventPublisher final : private EventSink {
   // Writes an event that says how many events were dropped, if any, and resets that count.
   void report_dropped_events() {
     if (dropped_event_count_ == 0) return;
-    const std::uint64_t count = std::exchange(dropped_event_count_, 0);
+    const std::uint64_t dropped_count = std::exchange(dropped_event_count_, 0);
     write(EventKind::kMissedEvents,
-          begin_event_line(EventKind::kMissedEvents).add("count", count).finish());
+          begin_event_line(EventKind::kMissedEvents).add("count", dropped_count).finish());
   }
   // Returns the read count, write count and latencies, summed over all commands that access keys.
   [[nodiscard]] RequestTotals request_totals() const {
@@ -329,7 +332,8 @@ class LiveEventPublisher final : private EventSink {
       const Command* command = find_command(kv::commands(), name);
       if (command == nullptr) continue;  // count only commands on keys
       const bool is_write = (command->flags & kWrite) != 0;
-      (is_write ? totals.writes : totals.reads) += stats.latencies.count() - stats.failed_calls;
+      (is_write ? totals.write_count : totals.read_count) +=
+          stats.latencies.count() - stats.failed_calls;
       totals.latencies.add(stats.latencies);
     }
     return totals;
@@ -344,7 +348,7 @@ class LiveEventPublisher final : private EventSink {
 
   // The number of the current rate limit window: the Unix time divided by kRateLimitWindowUs.
   std::uint64_t rate_limit_window_index_ = 0;
-  std::array<unsigned, kEventNames.size()> events_in_window_{};  // indexed by EventKind
+  std::array<unsigned, kEventNames.size()> event_counts_in_window_{};  // indexed by EventKind
   std::uint64_t dropped_event_count_ = 0;
 };
 

@@ -13,7 +13,7 @@
 // PUBLISH waits while must_queue_messages() is true, which slows publishers down. The other sources
 // of messages can't be slowed down: keyspace notifications, transactions, scripts and other nodes.
 //
-// Bounds:  once the queue holds kMaxBytes, further messages are dropped.
+// Bounds:  once the queue holds kMaxQueuedBytes, further messages are dropped.
 // Threads: one at a time (the event loop).
 #ifndef SESHAT_SERVER_MESSAGE_BACKLOG_HPP
 #define SESHAT_SERVER_MESSAGE_BACKLOG_HPP
@@ -35,15 +35,15 @@ class MessageBacklog {
  public:
   // The budget for pattern matching in one event loop iteration. A step compares about one byte.
   static constexpr std::uint64_t kMatchStepsPerIteration = 4'000'000;
-  static constexpr std::size_t kMaxBytes = 32 << 20;
+  static constexpr std::size_t kMaxQueuedBytes = 32 << 20;
 
   // A callback that sends a message to the given clients and returns the number of receivers. The
   // callback must not change subscriptions.
-  using Send = std::function<std::size_t(const PublishedMessage&, const std::string* pattern,
-                                         const Subscriptions::ClientIds&)>;
+  using SendCallback = std::function<std::size_t(
+      const PublishedMessage&, const std::string* pattern, const Subscriptions::ClientIds&)>;
 
-  MessageBacklog(const Subscriptions& subscriptions, Send send)
-      : subscriptions_(subscriptions), send_to_clients_(std::move(send)) {}
+  MessageBacklog(const Subscriptions& subscriptions, SendCallback send_to_clients)
+      : subscriptions_(subscriptions), send_to_clients_(std::move(send_to_clients)) {}
 
   // Returns whether new messages have to wait for resume_delivery().
   [[nodiscard]] bool must_queue_messages() const {
@@ -54,21 +54,21 @@ class MessageBacklog {
   // the number of receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver_or_enqueue(const PublishedMessage& message) {
     Subscriptions::MatchCursor cursor;
-    const std::size_t receivers = must_queue_messages() ? channel_subscriber_count(message)
-                                                        : send_to_subscribers(message, cursor);
+    const std::size_t receiver_count = must_queue_messages() ? channel_subscriber_count(message)
+                                                             : send_to_subscribers(message, cursor);
     if (!cursor.has_ended) enqueue_or_drop(message, std::move(cursor));
-    return receivers;
+    return receiver_count;
   }
   // Returns the number of receivers that deliver_or_enqueue() would report, without sending the
   // message.
   [[nodiscard]] std::size_t count_receivers(const PublishedMessage& message) {
     if (must_queue_messages()) return channel_subscriber_count(message);
     Subscriptions::MatchCursor cursor;
-    std::size_t receivers = 0;
+    std::size_t receiver_count = 0;
     match_steps_this_iteration_ += subscriptions_.visit_receivers(
         message, cursor, kMatchStepsPerIteration,
-        [&](const auto*, const auto& ids) { receivers += ids.size(); });
-    return receivers;
+        [&](const auto*, const auto& client_ids) { receiver_count += client_ids.size(); });
+    return receiver_count;
   }
 
   // Delivers queued Pub/Sub messages, up to a limit on pattern matching work. Call it once per
@@ -76,12 +76,13 @@ class MessageBacklog {
   void resume_delivery() {
     match_steps_this_iteration_ = 0;
     while (!queued_messages_.empty() && match_steps_this_iteration_ < kMatchStepsPerIteration) {
-      QueuedMessage& next = queued_messages_.front();
-      const PublishedMessage message{next.channel, next.text, next.is_sharded, next.tls_filter};
+      QueuedMessage& oldest_message = queued_messages_.front();
+      const PublishedMessage message{oldest_message.channel, oldest_message.text,
+                                     oldest_message.is_sharded, oldest_message.tls_filter};
       match_steps_this_iteration_ += Subscriptions::kMatchStepsPerDelivery;
-      (void)send_to_subscribers(message, next.match_cursor);
-      if (!next.match_cursor.has_ended) return;
-      size_bytes_ -= queued_size_bytes(message);
+      (void)send_to_subscribers(message, oldest_message.match_cursor);
+      if (!oldest_message.match_cursor.has_ended) return;
+      queued_bytes_ -= queued_size_bytes(message);
       queued_messages_.pop_front();
     }
   }
@@ -110,28 +111,29 @@ class MessageBacklog {
   // matching would often stop early, and PUBLISH would report too few receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
                                                 Subscriptions::MatchCursor& cursor) {
-    std::size_t receivers = 0;
-    const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
-      receivers += send_to_clients_(message, pattern, ids);
+    std::size_t receiver_count = 0;
+    const auto send_to_matching_clients = [&](const std::string* pattern,
+                                              const Subscriptions::ClientIds& client_ids) {
+      receiver_count += send_to_clients_(message, pattern, client_ids);
     };
-    match_steps_this_iteration_ +=
-        subscriptions_.visit_receivers(message, cursor, kMatchStepsPerIteration, visit);
-    return receivers;
+    match_steps_this_iteration_ += subscriptions_.visit_receivers(
+        message, cursor, kMatchStepsPerIteration, send_to_matching_clients);
+    return receiver_count;
   }
   void enqueue_or_drop(const PublishedMessage& message, Subscriptions::MatchCursor cursor) {
-    if (size_bytes_ >= kMaxBytes) {
+    if (queued_bytes_ >= kMaxQueuedBytes) {
       ++dropped_message_count_;
       return;
     }
-    size_bytes_ += queued_size_bytes(message);
+    queued_bytes_ += queued_size_bytes(message);
     queued_messages_.push_back({std::string(message.channel), std::string(message.text),
                                 message.is_sharded, message.tls_filter, std::move(cursor)});
   }
 
   const Subscriptions& subscriptions_;
-  const Send send_to_clients_;
+  const SendCallback send_to_clients_;
   std::deque<QueuedMessage> queued_messages_;
-  std::size_t size_bytes_ = 0;
+  std::size_t queued_bytes_ = 0;
   std::uint64_t match_steps_this_iteration_ = 0;
   std::uint64_t dropped_message_count_ = 0;
 };

@@ -92,10 +92,11 @@ class RedisServer final : public Server,
 
   // ---- Server
   [[nodiscard]] Result<void> run() override;
-  void execute(std::string requests, ReplyCallback answer) override {
-    loop_.post([this, requests = std::move(requests), answer = std::move(answer)]() mutable {
-      clients_->execute_in_process(std::move(requests), std::move(answer));
-    });
+  void execute(std::string requests, ReplyCallback on_replies) override {
+    loop_.post(
+        [this, requests = std::move(requests), on_replies = std::move(on_replies)]() mutable {
+          clients_->execute_in_process(std::move(requests), std::move(on_replies));
+        });
   }
   void stop() override;
 
@@ -118,7 +119,7 @@ class RedisServer final : public Server,
 
   // Starts an asynchronous loop that accepts connections on `listener`.
   void start_accept_loop(ClientListener& listener);
-  void accept_clients();
+  void ensure_accepting_clients();
   // Logs that the node is ready for clients, or what it still waits for.
   void report_readiness();
   void arm_signal_handler() {
@@ -131,12 +132,12 @@ class RedisServer final : public Server,
   }
   void begin_shutdown();
   void tick_shutdown();
-  // Wakes the event loop in time to send the batched Raft proposals. `until` is their deadline. A
+  // Wakes the event loop in time to send the batched Raft proposals. `deadline` is their deadline. A
   // timer that is already set for an earlier time is left unchanged.
-  void arm_proposal_batch_timer(std::chrono::steady_clock::time_point until) {
-    if (is_batch_timer_armed_ && proposal_batch_timer_.expiry() <= until) return;
+  void arm_proposal_batch_timer(std::chrono::steady_clock::time_point deadline) {
+    if (is_batch_timer_armed_ && proposal_batch_timer_.expiry() <= deadline) return;
     is_batch_timer_armed_ = true;
-    proposal_batch_timer_.start_at(until, [this] { is_batch_timer_armed_ = false; });
+    proposal_batch_timer_.start_at(deadline, [this] { is_batch_timer_armed_ = false; });
   }
   // Passes a changed shard map to clients_, and records whether an election is in progress.
   // When the election ends or times out, resumes the requests that waited for a leader.
@@ -153,12 +154,14 @@ class RedisServer final : public Server,
   // so they would not notice the partition otherwise.
   void disconnect_waiting_clients() {
     Session placeholder_session;
-    const std::uint64_t count = kill_sessions(
-        [](const Session& each) { return each.is_blocked || each.subscriber.has_subscriptions(); },
+    const std::uint64_t disconnected_count = kill_sessions(
+        [](const Session& session) {
+          return session.is_blocked || session.subscriber.has_subscriptions();
+        },
         placeholder_session);
-    if (count != 0)
+    if (disconnected_count != 0)
       logger_.warn("disconnects clients that wait or subscribe, because it has no leader",
-                   {{"clients", count}});
+                   {{"clients", disconnected_count}});
   }
 
   // ---- EventLoop::Owner
@@ -220,22 +223,22 @@ class RedisServer final : public Server,
   }
   [[nodiscard]] std::uint64_t unix_time_us() const override { return wall_clock_us(); }
   [[nodiscard]] std::vector<std::pair<std::string, std::string>> settings() const override {
-    auto all = all_settings(startup_config_, live_config_);
-    ignored_settings_.append_to(all);
-    return all;
+    auto setting_values = all_setting_values(startup_config_, live_config_);
+    ignored_settings_.append_to(setting_values);
+    return setting_values;
   }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override;
   [[nodiscard]] std::optional<std::string> reload_acl_file() override {
     if (startup_config_.client.acl_file.empty()) return ServerControl::reload_acl_file();
-    const Result<void> loaded = load_acl_file_users();
-    if (loaded) return std::nullopt;
-    return "ERR " + loaded.error().text + "; nothing was changed";
+    const Result<void> load_result = load_acl_file_users();
+    if (load_result) return std::nullopt;
+    return "ERR " + load_result.error().text + "; nothing was changed";
   }
-  void run_sql_admin_command(Args words, const std::function<void(std::string)>& done) override {
-    if (!sql_server_) return ServerControl::run_sql_admin_command(words, done);
-    sql_server_->run_admin_command({words.begin(), words.end()}, [this, done](std::string reply) {
-      node_->store().post([done, reply = std::move(reply)] { done(reply); });
+  void run_sql_admin_command(Args args, const std::function<void(std::string)>& on_reply) override {
+    if (!sql_server_) return ServerControl::run_sql_admin_command(args, on_reply);
+    sql_server_->run_admin_command({args.begin(), args.end()}, [this, on_reply](std::string reply) {
+      node_->store().post([on_reply, reply = std::move(reply)] { on_reply(reply); });
     });
   }
   void shut_down() override { begin_shutdown(); }
@@ -243,8 +246,8 @@ class RedisServer final : public Server,
     clients_->for_each_session(visit);
   }
   std::size_t kill_sessions(const std::function<bool(const Session&)>& matches,
-                            Session& self) override {
-    return clients_->kill_sessions(matches, self);
+                            Session& calling_session) override {
+    return clients_->kill_sessions(matches, calling_session);
   }
   bool unblock_client(std::uint64_t client_id, bool with_error) override {
     return clients_->unblock_client(client_id, with_error);
@@ -259,9 +262,9 @@ class RedisServer final : public Server,
     return must_deliver_now ? message_backlog_.deliver_or_enqueue(message)
                             : message_backlog_.count_receivers(message);
   }
-  // Records that the script in log entry `entry` has published Pub/Sub messages.
-  void record_script_publish(GroupId group, Index entry) override {
-    node_->pubsub_relay().on_script_published(group, entry);
+  // Records that the script in log entry `entry_index` has published Pub/Sub messages.
+  void record_script_publish(GroupId group, Index entry_index) override {
+    node_->pubsub_relay().on_script_published(group, entry_index);
   }
   [[nodiscard]] bool can_publish_now() const override {
     return !message_backlog_.must_queue_messages();
@@ -269,9 +272,10 @@ class RedisServer final : public Server,
   [[nodiscard]] bool try_subscribe_to_peers() override {
     return node_->pubsub_relay().try_resume_all_peers();
   }
-  void query_peer_subscriber_counts(const std::string& rpc,
-                                    const std::function<void(const Answers&)>& done) override {
-    node_->pubsub_relay().query_peer_subscriber_counts(rpc, done);
+  void query_peer_subscriber_counts(
+      const std::string& encoded_request,
+      const std::function<void(const PeerResponses&)>& on_responses) override {
+    node_->pubsub_relay().query_peer_subscriber_counts(encoded_request, on_responses);
   }
 
   // ---- LocalSubscribers
@@ -279,9 +283,10 @@ class RedisServer final : public Server,
     (void)message_backlog_.deliver_or_enqueue({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
-  // Returns this node's answer to the encoded PUBSUB request `rpc`.
-  [[nodiscard]] std::string answer_subscriber_count_query(std::string_view rpc) const override {
-    return pubsub_commands::handle_subscriber_count_rpc(subscriptions, rpc);
+  // Returns this node's answer to the encoded PUBSUB request `encoded_request`.
+  [[nodiscard]] std::string answer_subscriber_count_query(
+      std::string_view encoded_request) const override {
+    return pubsub_commands::handle_subscriber_count_rpc(subscriptions, encoded_request);
   }
   [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
 
@@ -297,18 +302,18 @@ class RedisServer final : public Server,
     clients_->refresh_permissions();
     return {};
   }
-  void set_client_limit(std::size_t wanted);
+  void set_client_limit(std::size_t requested_limit);
   // Reads the configuration again, and applies the settings that can change without a restart.
   void reload_config();
   // Switches to new certificates and secrets. Returns the number of changes.
-  std::size_t apply_credentials(Credentials reloaded) {
-    if (http_endpoint_ && reloaded.https_credentials != credentials_.https_credentials)
-      http_endpoint_->set_tls_files(reloaded.https_credentials);
-    const std::size_t changes =
-        merge_reloaded_credentials(logger_, credentials_, std::move(reloaded));
+  std::size_t apply_credentials(Credentials reloaded_credentials) {
+    if (http_endpoint_ && reloaded_credentials.https_credentials != credentials_.https_credentials)
+      http_endpoint_->set_tls_files(reloaded_credentials.https_credentials);
+    const std::size_t change_count =
+        merge_reloaded_credentials(logger_, credentials_, std::move(reloaded_credentials));
     if (sql_server_) sql_server_->set_tls(credentials_.sql_tls_context);
     node_->set_peer_security(credentials_.peer_security);
-    return changes;
+    return change_count;
   }
 
   const Config& startup_config_;
@@ -344,7 +349,7 @@ class RedisServer final : public Server,
   std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
   std::uint64_t started_at_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
-  bool accepts_clients_ = false;
+  bool is_accepting_clients_ = false;
   bool has_reported_ready_ = false;
   std::optional<std::uint64_t> applied_routing_epoch_;  // epoch of the shard map that clients_ uses
   std::string logged_not_ready_reason_;  // last logged reason why the node is not ready
@@ -392,15 +397,15 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
       reload_settings_(std::move(reload)),
       credentials_(credentials) {
   set_client_limit(config.limits.max_concurrent_client_connections);
-  if (open_file_budget(config).store < OpenFileBudget::kRecommendedStoreFiles) {
+  if (open_file_budget(config).store_files < OpenFileBudget::kRecommendedStoreFiles) {
     logger_.warn(
         "the limit of open files is too low for the store, which may fail when it has more data: "
         "raise it (ulimit -n, or LimitNOFILE= of the service)",
         {{"limit", std::uint64_t{open_file_limit()}}});
   }
 #ifdef SIGHUP
-  asio::error_code ignored;
-  if (reload_settings_) signals_.add(SIGHUP, ignored);  // a SIGHUP before run() stays pending
+  asio::error_code ignored_error;
+  if (reload_settings_) signals_.add(SIGHUP, ignored_error);  // a SIGHUP before run() stays pending
 #endif
 }
 
@@ -436,26 +441,26 @@ inline Result<void> RedisServer::open_http() {
   options.set_events_enabled = [this](bool enabled) {
     loop_.post([this, enabled] { live_event_publisher_->set_enabled(enabled, now_ms()); });
   };
-  Result<BoundHttpEndpoint> port =
+  Result<BoundHttpEndpoint> bound_endpoint =
       open_http_port(startup_config_, loop_.io_context(), std::move(options), logger_);
-  if (!port) return port.error();
-  http_endpoint_ = std::move(port->endpoint);
-  http_addr_ = port->addr;
+  if (!bound_endpoint) return bound_endpoint.error();
+  http_endpoint_ = std::move(bound_endpoint->endpoint);
+  http_addr_ = bound_endpoint->advertised_addr;
   return {};
 }
 
 inline Result<void> RedisServer::start_services() {
   started_at_ms_ = clock_ms();
   tracer.set_recorder(node_->raft_recorder());
-  if (const auto collector = split_host_port(startup_config_.trace.otlp_addr)) {
-    trace_exporter_.emplace(*collector, logger_);
-    tracer.on_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
+  if (const auto collector_address = split_host_port(startup_config_.trace.otlp_addr)) {
+    trace_exporter_.emplace(*collector_address, logger_);
+    tracer.on_trace_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
   }
   clients_.emplace(Clients::Dependencies{loop_, node_->store(), *this, credentials_, logger_},
                    startup_config_);
   apply_live_settings();
   node_->pubsub_relay().set_subscribers(this);
-  node_->set_remote_reader(&clients_->remote_reader());
+  node_->set_remote_read_handler(&clients_->remote_reader());
   apply_startup_settings(startup_config_.client, logger_);
   if (http_endpoint_) {
     live_event_publisher_.emplace(LiveEventPublisher::Environment{
@@ -473,8 +478,8 @@ inline Result<void> RedisServer::start_services() {
 inline Result<void> RedisServer::open_sql() {
   sql::RaftGroup* group = node_->sql_group();
   if (group == nullptr) {
-    std::error_code ignored;
-    if (std::filesystem::exists(startup_config_.node.data_dir + "/sql", ignored)) {
+    std::error_code ignored_error;
+    if (std::filesystem::exists(startup_config_.node.data_dir + "/sql", ignored_error)) {
       logger_.warn("the data directory has an SQL database, but sql.enabled is not set");
     }
     return {};
@@ -491,18 +496,18 @@ inline Result<void> RedisServer::open_sql() {
 
 inline Result<void> RedisServer::run() {
   if (reload_settings_) {
-    asio::error_code ignored;
-    for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
+    asio::error_code ignored_error;
+    for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored_error);
     arm_signal_handler();
     // Tell systemd that the node is ready, without waiting for a quorum. A deployment tool might
     // wait for this signal before it starts the other nodes.
     systemd::notify_ready();
   }
   cpu_contention_detector_.emplace();
-  certificate_watcher_.emplace(startup_config_, logger_, [this](Credentials renewed) {
-    loop_.post([this, renewed]() mutable {
-      renewed.peer_security.secrets = credentials_.peer_security.secrets;
-      apply_credentials(std::move(renewed));
+  certificate_watcher_.emplace(startup_config_, logger_, [this](Credentials renewed_credentials) {
+    loop_.post([this, renewed_credentials]() mutable {
+      renewed_credentials.peer_security.secrets = credentials_.peer_security.secrets;
+      apply_credentials(std::move(renewed_credentials));
     });
   });
   loop_.run();
@@ -524,24 +529,26 @@ inline void RedisServer::flush() {
   node_->end_loop_iteration();
   refresh_cluster_state();
   const bool has_write_pause_ended = node_->try_end_write_pause();
-  const bool had_backlog = message_backlog_.must_queue_messages();
+  const bool had_message_backlog = message_backlog_.must_queue_messages();
   message_backlog_.resume_delivery();
-  const bool has_caught_up = had_backlog && !message_backlog_.must_queue_messages();
-  if (node_->pubsub_relay().poll_all_peers_resumed() || has_write_pause_ended || has_caught_up)
+  const bool has_backlog_drained = had_message_backlog && !message_backlog_.must_queue_messages();
+  if (node_->pubsub_relay().poll_all_peers_resumed() || has_write_pause_ended ||
+      has_backlog_drained)
     clients_->resume_paused_clients();
   clients_->serve();
   node_->end_loop_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
   if (message_backlog_.must_queue_messages()) {
     loop_.schedule_iteration();
-  } else if (const std::uint64_t lost = message_backlog_.take_dropped_message_count(); lost != 0) {
+  } else if (const std::uint64_t dropped_count = message_backlog_.take_dropped_message_count();
+             dropped_count != 0) {
     logger_.warn(
         "messages were lost, because comparing them with the patterns of subscribers took "
         "too long; find these clients with CLIENT LIST TYPE pubsub",
-        {{"messages", lost}});
+        {{"messages", dropped_count}});
   }
   if (tracer.has_pending_traces()) tracer.finish_pending_traces(now_us());
-  if (const auto until = node_->batch_deadline()) arm_proposal_batch_timer(*until);
+  if (const auto deadline = node_->batch_deadline()) arm_proposal_batch_timer(*deadline);
 }
 
 // Announces new leaders to Sentinel clients. Skips a leader until its address is known.
@@ -550,13 +557,14 @@ inline void RedisServer::announce_leaders() {
     const NodeId leader = node_->view().leader(shard);
     if (leader == NodeId{} || leader == switch_master_announcer.last_known_leader(shard)) continue;
     const Topology topology = node_->view().topology();
-    const ClusterNode* node = topology.find_node(leader);
-    if (node == nullptr || node->host.empty()) continue;
+    const ClusterNode* leader_node = topology.find_node(leader);
+    if (leader_node == nullptr || leader_node->host.empty()) continue;
     clients_->unsubscribe_moved_shard_channels();
-    const SwitchMasterAnnouncer::Announcements texts =
-        switch_master_announcer.record_new_leader(routing(), shard, *node);
+    const SwitchMasterAnnouncer::Announcements announcements =
+        switch_master_announcer.record_new_leader(routing(), shard, *leader_node);
     for (const bool uses_tls : {false, true}) {
-      for (const std::string& text : uses_tls ? texts.tls : texts.plain)
+      for (const std::string& text :
+           uses_tls ? announcements.tls_messages : announcements.plain_messages)
         (void)message_backlog_.deliver_or_enqueue({kSwitchMasterChannel, text, false, uses_tls});
     }
   }
@@ -578,7 +586,7 @@ inline void RedisServer::tick() {
     disconnect_waiting_clients();
   if (is_shutting_down) tick_shutdown();
   if (live_event_publisher_) live_event_publisher_->tick(now_ms());
-  accept_clients();
+  ensure_accepting_clients();
 }
 
 inline void RedisServer::tick_sql() {
@@ -589,18 +597,22 @@ inline void RedisServer::tick_sql() {
           tls::PeerVerification::kRequired;
   const bool is_restricted = access.requires_authentication() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access mode = node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
-  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : mode);
+  const Access unrestricted_mode =
+      node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
+  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : unrestricted_mode);
   if (is_sql_handover_pending_) begin_shutdown();
 }
 
 // ---- Accepting clients --------------------------------------------------------------------------
 
 // Starts or resumes accepting clients. A single-node cluster first waits briefly to elect itself.
-inline void RedisServer::accept_clients() {
-  const bool has_waited = now_ms() - started_at_ms_ > startup_config_.raft.election_timeout_max_ms;
-  if (!accepts_clients_ && !has_waited && node_->view().is_awaiting_self_election()) return;
-  if (!std::exchange(accepts_clients_, true)) {
+inline void RedisServer::ensure_accepting_clients() {
+  const bool has_election_timeout_passed =
+      now_ms() - started_at_ms_ > startup_config_.raft.election_timeout_max_ms;
+  if (!is_accepting_clients_ && !has_election_timeout_passed &&
+      node_->view().is_awaiting_self_election())
+    return;
+  if (!std::exchange(is_accepting_clients_, true)) {
     const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     stats.used_memory_startup_bytes =
         used_bytes - std::min(used_bytes, node_->view().storage_memory_bytes());
@@ -640,7 +652,7 @@ inline void RedisServer::report_readiness() {
 inline void RedisServer::start_accept_loop(ClientListener& listener) {
   using Tcp = asio::ip::tcp;
   listener.is_accepting = true;
-  const auto accept = [this, &listener](asio::error_code error) {
+  const auto on_listener_ready = [this, &listener](asio::error_code error) {
     if (!listener.acceptor.is_open()) return;
     if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
     if (!error || ClientListener::is_empty_backlog_error(error)) return start_accept_loop(listener);
@@ -648,7 +660,8 @@ inline void RedisServer::start_accept_loop(ClientListener& listener) {
     logger_.warn("could not accept a client", {{"reason", error.message()}});
     listener.is_accepting = false;
   };
-  listener.acceptor.async_wait(Tcp::acceptor::wait_read, loop_.wrap_in_iteration(accept));
+  listener.acceptor.async_wait(Tcp::acceptor::wait_read,
+                               loop_.wrap_in_iteration(on_listener_ready));
 }
 
 // ---- Stopping -----------------------------------------------------------------------------------
@@ -670,14 +683,14 @@ inline void RedisServer::begin_shutdown() {
   is_shutting_down = true;
   if (live_event_publisher_) live_event_publisher_->write_stop_event();
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
-  asio::error_code ignored;
+  asio::error_code ignored_error;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     // Accept the clients in the listen backlog. They are connected and may have sent a request.
     asio::error_code error;
     for (int i = 0; i < SOMAXCONN && listener->is_accepting && !error; ++i) {
       clients_->accept(*listener, listener == &tls_listener_, error);
     }
-    listener->acceptor.close(ignored);
+    listener->acceptor.close(ignored_error);
   }
   clients_->begin_shutdown();
   node_->begin_shutdown();
@@ -686,9 +699,9 @@ inline void RedisServer::begin_shutdown() {
 // Closes the client connections when the node is ready to stop, or when the shutdown deadline is
 // near. In the second case, pending requests first get an error reply.
 inline void RedisServer::tick_shutdown() {
-  const bool is_late = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
-  if (is_late) node_->fail_pending_requests();
-  if (is_late || node_->is_ready_to_stop()) clients_->drain_connections();
+  const bool is_deadline_near = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
+  if (is_deadline_near) node_->fail_pending_requests();
+  if (is_deadline_near || node_->is_ready_to_stop()) clients_->drain_connections();
 }
 
 // ---- Clocks, statistics -------------------------------------------------------------------------
@@ -698,8 +711,8 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const
   if (sql_server_) metrics->sql = sql_server_->metrics();
   metrics->is_stopping = is_shutting_down || is_sql_handover_pending_;
   metrics->memory_limit_bytes = startup_config_.storage.memory_mb << 20;
-  if (const auto& tls = credentials_.client_tls_context)
-    metrics->client_certificate_expires_at_secs = tls->certificate_expires_at_secs();
+  if (const auto& tls_context = credentials_.client_tls_context)
+    metrics->client_certificate_expires_at_secs = tls_context->certificate_expires_at_secs();
   metrics->peer_certificate_expires_at_secs = credentials_.peer_cert_expires_at_secs;
   metrics->started_at_secs = (unix_time_us() / 1000 - (now_ms() - started_at_ms_)) / 1000;
   return metrics;
@@ -724,12 +737,13 @@ inline void RedisServer::apply_live_settings() {
   if (http_endpoint_) http_endpoint_->set_password(live_config_.client.requirepass);
 }
 
-// Sets the connection limit to `wanted`, or lower if there are too few file descriptors.
-inline void RedisServer::set_client_limit(std::size_t wanted) {
+// Sets the connection limit to `requested_limit`, or lower if there are too few file descriptors.
+inline void RedisServer::set_client_limit(std::size_t requested_limit) {
   const std::size_t current_limit = clients_ ? clients_->max_clients() : 0;
   const std::size_t achievable_limit =
-      wanted > current_limit ? reserve_client_descriptors(startup_config_, wanted) : wanted;
-  if (achievable_limit < wanted) {
+      requested_limit > current_limit ? reserve_client_descriptors(startup_config_, requested_limit)
+                                      : requested_limit;
+  if (achievable_limit < requested_limit) {
     logger_.warn("the limit of open files is too low for max_concurrent_client_connections",
                  {{"clients", std::uint64_t{achievable_limit}}});
   }
@@ -738,9 +752,10 @@ inline void RedisServer::set_client_limit(std::size_t wanted) {
 
 inline void RedisServer::reload_config() {
   systemd::notify_reloading();
-  Settings reloaded = reload_settings_();  // reads files, so it runs without the loop's lock
+  Settings reloaded_settings =
+      reload_settings_();  // reads files, so it runs without the loop's lock
   loop_.wrap_in_iteration([&] {
-    const CommandLine& command_line = reloaded.command_line;
+    const CommandLine& command_line = reloaded_settings.command_line;
     for (const ConfigDiagnostic& problem : command_line.problems) {
       logger_.error("the new configuration is invalid; nothing was changed",
                     {{"reason", problem.text()}});
@@ -755,13 +770,14 @@ inline void RedisServer::reload_config() {
     set_client_limit(live_config_.limits.max_concurrent_client_connections);
     apply_live_settings();
     node_->set_dial_overrides(live_config_.cluster.dial);
-    if (Result<void> users = load_acl_file_users(); !users) {
-      logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
+    if (Result<void> load_result = load_acl_file_users(); !load_result) {
+      logger_.error("the users of this node were not changed",
+                    {{"reason", load_result.error().text}});
     }
     certificate_watcher_->set_config(live_config_);
-    const std::size_t changes =
-        reload_result.changed_settings.size() + apply_credentials(std::move(reloaded.credentials));
-    logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
+    const std::size_t change_count = reload_result.changed_settings.size() +
+                                     apply_credentials(std::move(reloaded_settings.credentials));
+    logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{change_count}}});
     logger_.set_levels(log_levels(live_config_));
   })();
   systemd::notify_ready();
@@ -769,15 +785,16 @@ inline void RedisServer::reload_config() {
 
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
-  IgnoredSettings new_ignored = ignored_settings_;
-  std::vector<std::string_view> live_args;
-  if (auto problem = new_ignored.handle_config_set(names_and_values, live_args)) return problem;
-  Config changed = live_config_;
-  if (auto problem = change_live_settings(changed, live_args)) return problem;
-  const std::size_t clients = changed.limits.max_concurrent_client_connections;
-  if (clients > clients_->max_clients()) {
-    const std::size_t achievable_limit = reserve_client_descriptors(startup_config_, clients);
-    if (achievable_limit < clients) {
+  IgnoredSettings new_ignored_settings = ignored_settings_;
+  std::vector<std::string_view> live_setting_args;
+  if (auto problem = new_ignored_settings.handle_config_set(names_and_values, live_setting_args))
+    return problem;
+  Config new_config = live_config_;
+  if (auto problem = change_live_settings(new_config, live_setting_args)) return problem;
+  const std::size_t client_limit = new_config.limits.max_concurrent_client_connections;
+  if (client_limit > clients_->max_clients()) {
+    const std::size_t achievable_limit = reserve_client_descriptors(startup_config_, client_limit);
+    if (achievable_limit < client_limit) {
       return format_config_set_error(
           "maxclients",
           "The operating system is not able to handle the specified number of "
@@ -785,8 +802,8 @@ inline std::optional<std::string> RedisServer::change_settings(
               std::to_string(achievable_limit));
     }
   }
-  live_config_ = std::move(changed);
-  ignored_settings_ = std::move(new_ignored);
+  live_config_ = std::move(new_config);
+  ignored_settings_ = std::move(new_ignored_settings);
   apply_live_settings();
   logger_.set_levels(log_levels(live_config_));
   return std::nullopt;
@@ -798,9 +815,9 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   if (section == "server") {
     const ClientListener& listener =
         plaintext_listener_.acceptor.is_open() ? plaintext_listener_ : tls_listener_;
-    asio::error_code ignored;  // local_endpoint() fails once shutdown has begun
+    asio::error_code ignored_error;  // local_endpoint() fails once shutdown has begun
     return info_commands::append_server_section(
-        run_id_, listener.acceptor.local_endpoint(ignored).port(), clients_->has_io_threads(),
+        run_id_, listener.acceptor.local_endpoint(ignored_error).port(), clients_->has_io_threads(),
         (now_ms() - started_at_ms_) / 1000, out);
   }
   if (section == "clients") clients_->append_info_section(out);

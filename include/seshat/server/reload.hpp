@@ -12,10 +12,10 @@
 
 namespace seshat {
 
-inline void log_setting_changes(const Logger& logger, const Config& live,
+inline void log_setting_changes(const Logger& logger, const Config& live_config,
                                 const ReloadResult& reload_result) {
   for (const config::SettingDefinition* setting : reload_result.changed_settings) {
-    const config::Value value = setting->get(live);
+    const config::Value value = setting->get(live_config);
     const auto* text = std::get_if<std::string>(&value);
     logger.info("a setting has changed",
                 {{"key", setting->path},
@@ -32,10 +32,10 @@ inline void log_setting_changes(const Logger& logger, const Config& live,
 // the number of changes. TLS can't be switched on or off while the node runs.
 inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials& current,
                                               Credentials reloaded) {
-  std::size_t changes = 0;
-  const auto record_change = [&](bool has_changed, std::string_view what) {
-    if (has_changed) logger.info(what);
-    changes += has_changed ? 1 : 0;
+  std::size_t change_count = 0;
+  const auto record_change = [&](bool has_changed, std::string_view log_message) {
+    if (has_changed) logger.info(log_message);
+    change_count += has_changed ? 1 : 0;
   };
   if (current.client_tls_context && reloaded.client_tls_context &&
       reloaded.client_tls_hash != current.client_tls_hash) {
@@ -50,20 +50,20 @@ inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials&
     record_change(true, "the HTTP endpoint uses the new certificate, key and authorities");
     current.https_credentials = reloaded.https_credentials;
   }
-  PeerSecurity peers = current.peer_security;
-  peers.secrets = std::move(reloaded.peer_security.secrets);
+  PeerSecurity merged_peer_security = current.peer_security;
+  merged_peer_security.secrets = std::move(reloaded.peer_security.secrets);
   record_change(
-      peers.secrets != current.peer_security.secrets,
+      merged_peer_security.secrets != current.peer_security.secrets,
       "new connections between nodes use the new secrets: the first one is sent, all are accepted");
-  if (peers.has_tls() && reloaded.peer_security.has_tls()) {
-    reloaded.peer_security.secrets = peers.secrets;
-    record_change(reloaded.peer_security != peers,
+  if (merged_peer_security.has_tls() && reloaded.peer_security.has_tls()) {
+    reloaded.peer_security.secrets = merged_peer_security.secrets;
+    record_change(reloaded.peer_security != merged_peer_security,
                   "new connections between nodes use the new certificate, key and authorities");
-    peers = std::move(reloaded.peer_security);
+    merged_peer_security = std::move(reloaded.peer_security);
     current.peer_cert_expires_at_secs = reloaded.peer_cert_expires_at_secs;
   }
-  current.peer_security = peers;
-  return changes;
+  current.peer_security = merged_peer_security;
+  return change_count;
 }
 
 // Polls the TLS certificate, key and CA files, and reloads them when they change.
@@ -86,14 +86,14 @@ class CertificateWatcher {
 
  private:
   [[nodiscard]] static std::uint64_t hash_tls_files(const Config& config) {
-    std::ostringstream text;
+    std::ostringstream file_contents;
     for (const std::string& path :
          {config.client.tls_cert_file, config.client.tls_key_file, config.client.tls_ca_file,
           config.peer_tls.cert_file, config.peer_tls.key_file, config.peer_tls.ca_file}) {
-      text << std::ifstream(path).rdbuf();
-      text.clear();
+      file_contents << std::ifstream(path).rdbuf();
+      file_contents.clear();
     }
-    return fnv1a(text.str());
+    return fnv1a(file_contents.str());
   }
   // Reloads the certificates if their files have changed. First waits until two checks in a row see
   // the same contents. A renewal replaces the files one by one, so loading earlier could mix old
@@ -105,13 +105,15 @@ class CertificateWatcher {
       const std::lock_guard lock(mutex_);
       settings.command_line.config = config_;
     }
-    const std::uint64_t hash = hash_tls_files(settings.command_line.config);
-    if (std::exchange(last_seen_files_hash_, hash) != hash || hash == loaded_files_hash_) return;
+    const std::uint64_t files_hash = hash_tls_files(settings.command_line.config);
+    if (std::exchange(last_seen_files_hash_, files_hash) != files_hash ||
+        files_hash == loaded_files_hash_)
+      return;
     credentials_detail::CredentialsLoader(settings).load_certificates();
     if (settings.command_line.problems.empty()) {
-      loaded_files_hash_ = hash;
+      loaded_files_hash_ = files_hash;
       on_renewed_(std::move(settings.credentials));
-    } else if (std::exchange(invalid_files_hash_, hash) != hash) {
+    } else if (std::exchange(invalid_files_hash_, files_hash) != files_hash) {
       logger_.error("keeps its certificates, because the changed files are invalid",
                     {{"reason", settings.command_line.problems.front().text()}});
     }

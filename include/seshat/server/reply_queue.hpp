@@ -86,9 +86,9 @@ class ReplyQueue {
   // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `Type`
   // must derive from Reply.
   template <class Type>
-  Type& add(std::unique_ptr<Type> added, std::size_t reserved_bytes) {
-    Type& reply = *added;
-    replies_.push_back(std::move(added));
+  Type& add(std::unique_ptr<Type> new_reply, std::size_t reserved_bytes) {
+    Type& reply = *new_reply;
+    replies_.push_back(std::move(new_reply));
     reply.reserved_bytes = reserved_bytes;
     reserved_bytes_ += reserved_bytes;
     ++added_count_;
@@ -124,43 +124,47 @@ class ReplyQueue {
   // without add().
   [[nodiscard]] std::string& output_buffer() { return output_buffer_; }
   // Begins a new output block if the current one is full. Returns true if it began one.
-  bool end_block_if_full() {
+  bool seal_output_block_if_full() {
     if (output_buffer_.size() < kBlockSizeBytes) return false;
-    end_block();
+    seal_output_block();
     return true;
   }
   // Returns the next block to send, or an empty string if there is none.
   [[nodiscard]] const std::string& peek_output() const {
     return output_blocks_.empty() ? output_buffer_ : output_blocks_.front().bytes();
   }
-  // Moves the next block of output into `into`, replacing its contents. Consecutive short blocks
+  // Moves the next block of output into `destination`, replacing its contents. Consecutive short blocks
   // are concatenated.
-  void take_output(std::string& into) {
-    into.clear();
-    if (output_blocks_.empty()) return std::swap(into, output_buffer_);
-    if (!output_blocks_.front().shared && output_blocks_.front().text.size() > kMaxCoalescedBytes) {
-      into = std::move(output_blocks_.front().text);
-      owned_block_bytes_ -= into.capacity();
+  void take_output(std::string& destination) {
+    destination.clear();
+    if (output_blocks_.empty()) return std::swap(destination, output_buffer_);
+    if (!output_blocks_.front().shared_message &&
+        output_blocks_.front().text.size() > kMaxCoalescedBytes) {
+      destination = std::move(output_blocks_.front().text);
+      owned_block_bytes_ -= destination.capacity();
       return output_blocks_.pop_front();
     }
     do {
       OutputBlock& block = output_blocks_.front();
-      into += block.bytes();
-      owned_block_bytes_ -= block.shared ? 0 : block.text.capacity();
-      shared_message_bytes_ -= block.shared ? block.shared->size() : 0;
+      destination += block.bytes();
+      owned_block_bytes_ -= block.shared_message ? 0 : block.text.capacity();
+      shared_message_bytes_ -= block.shared_message ? block.shared_message->size() : 0;
       output_blocks_.pop_front();
-    } while (!output_blocks_.empty() && into.size() + peek_output().size() <= kMaxCoalescedBytes);
-    if (!output_blocks_.empty() || into.size() + output_buffer_.size() > kMaxCoalescedBytes) return;
-    into += output_buffer_;
+    } while (!output_blocks_.empty() &&
+             destination.size() + peek_output().size() <= kMaxCoalescedBytes);
+    if (!output_blocks_.empty() || destination.size() + output_buffer_.size() > kMaxCoalescedBytes)
+      return;
+    destination += output_buffer_;
     output_buffer_.clear();
   }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.
   [[nodiscard]] SharedText take_large_shared_message() {
-    const bool is_long = !output_blocks_.empty() && output_blocks_.front().shared &&
-                         output_blocks_.front().shared->size() > kMaxCoalescedBytes;
-    if (!is_long) return nullptr;
-    SharedText message = std::move(output_blocks_.front().shared);
+    const bool is_large_shared_message =
+        !output_blocks_.empty() && output_blocks_.front().shared_message &&
+        output_blocks_.front().shared_message->size() > kMaxCoalescedBytes;
+    if (!is_large_shared_message) return nullptr;
+    SharedText message = std::move(output_blocks_.front().shared_message);
     shared_message_bytes_ -= message->size();
     output_blocks_.pop_front();
     return message;
@@ -193,26 +197,29 @@ class ReplyQueue {
  private:
   // A chunk of output that is ready to be sent to the client.
   struct OutputBlock {
-    std::string text;   // output that this block owns; empty if `shared` is set
-    SharedText shared;  // a Pub/Sub message, shared with other subscribers
+    std::string text;           // output that this block owns; empty if `shared_message` is set
+    SharedText shared_message;  // a Pub/Sub message, shared with other subscribers
 
-    [[nodiscard]] const std::string& bytes() const { return shared ? *shared : text; }
+    [[nodiscard]] const std::string& bytes() const {
+      return shared_message ? *shared_message : text;
+    }
   };
 
   // Moves the complete replies at the front of the queue to the output. Each reply is followed by
   // the Pub/Sub messages that waited for it.
   void move_ready_replies_to_output() {
     while (!replies_.empty() && replies_.front()->is_complete) {
-      Reply& next = *replies_.front();
-      is_discarding_output_ = is_discarding_output_ || next.discards_remaining_output;
+      Reply& oldest_reply = *replies_.front();
+      is_discarding_output_ = is_discarding_output_ || oldest_reply.discards_remaining_output;
       // A large reply is moved instead of copied, if the output is empty.
-      const bool is_moved = output_buffer_.empty() && next.reply.size() > kBlockSizeBytes;
-      if (is_moved && !is_discarding_output_) output_buffer_.swap(next.reply);
-      if (!is_moved && !is_discarding_output_) output_buffer_ += next.reply;
-      reserved_bytes_ -= next.reserved_bytes;
-      set_memory_usage(next, 0);
-      if (message_barrier_ == &next) message_barrier_ = nullptr;
-      const std::vector<SharedText> messages = std::move(next.trailing_messages);
+      const bool should_move_reply =
+          output_buffer_.empty() && oldest_reply.reply.size() > kBlockSizeBytes;
+      if (should_move_reply && !is_discarding_output_) output_buffer_.swap(oldest_reply.reply);
+      if (!should_move_reply && !is_discarding_output_) output_buffer_ += oldest_reply.reply;
+      reserved_bytes_ -= oldest_reply.reserved_bytes;
+      set_memory_usage(oldest_reply, 0);
+      if (message_barrier_ == &oldest_reply) message_barrier_ = nullptr;
+      const std::vector<SharedText> messages = std::move(oldest_reply.trailing_messages);
       replies_.pop_front();
       ++answered_count_;
       for (const SharedText& message : messages) {
@@ -228,12 +235,12 @@ class ReplyQueue {
       output_buffer_ += *message;
       return;
     }
-    end_block();
+    seal_output_block();
     shared_message_bytes_ += message->size();
     output_blocks_.push_back({{}, std::move(message)});
   }
   // Moves the buffered output into a new block at the end of `output_blocks_`.
-  void end_block() {
+  void seal_output_block() {
     if (output_buffer_.empty()) return;
     owned_block_bytes_ += output_buffer_.capacity();
     output_blocks_.push_back({std::exchange(output_buffer_, std::string()), nullptr});

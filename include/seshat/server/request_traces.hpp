@@ -3,7 +3,7 @@
 //
 //   maybe_begin_trace() ──> RaftRecorder records the steps ──> on_request_answered() ──> pending
 //   pending ── all peers replied, or timeout ──> finish_pending_traces() ──┬──> recent_traces()
-//                                                                          └──> on_complete
+//                                                                          └──> on_trace_complete
 //
 // node/raft_recorder.hpp describes the steps of a trace.
 //
@@ -62,15 +62,15 @@ class RequestTracer {
   static constexpr std::uint64_t kMinCompletionCheckDelayUs = 500;
 
   // Called with each complete trace.
-  std::function<void(const RequestTrace&)> on_complete;
+  std::function<void(const RequestTrace&)> on_trace_complete;
 
   // Sets the recorder, which must outlive this object. Call it before any other function.
   void set_recorder(RaftRecorder& recorder) { recorder_ = &recorder; }
-  // Configures tracing: samples every `one_in`-th request, and traces every request slower than
+  // Configures tracing: samples every `requests_per_sample`-th request, and traces every request slower than
   // `slower_than_ms`. Passing 0 for a parameter disables its rule.
-  void set_sampling(std::uint64_t one_in, std::uint64_t slower_than_ms) {
+  void set_sampling(std::uint64_t requests_per_sample, std::uint64_t slower_than_ms) {
     const bool was_recording_all = slow_threshold_us_ != 0;
-    requests_per_sample_ = one_in;
+    requests_per_sample_ = requests_per_sample;
     slow_threshold_us_ = slower_than_ms * 1000;
     // To catch slow requests, record all the time. Any request may turn out to be slow.
     if (!was_recording_all && slow_threshold_us_ != 0) recorder_->start_recording();
@@ -87,9 +87,9 @@ class RequestTracer {
   // SESHAT.TRACE NEXT, or 0. The call may be skipped if that id is 0 and is_enabled() is false. The
   // caller must pass a started trace to on_request_answered().
   [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
-    const bool is_sample =
+    const bool is_sampled =
         requests_per_sample_ != 0 && ++request_count_ % requests_per_sample_ == 0;
-    if (requested_id == 0 && !is_sample) {
+    if (requested_id == 0 && !is_sampled) {
       if (slow_threshold_us_ == 0) return {};
       return {new_trace_id(),
               static_cast<std::uint32_t>(std::min<std::uint64_t>(slow_threshold_us_, UINT32_MAX))};
@@ -105,22 +105,22 @@ class RequestTracer {
   // Ends the trace of an answered request. The trace is either discarded, or queued for
   // finish_pending_traces().
   void on_request_answered(const TraceHandle& handle, const AnsweredRequest& request,
-                           std::uint64_t wall_us) {
-    const std::uint64_t took_us = request.ended_at_us - request.began_at_us;
+                           std::uint64_t unix_time_us) {
+    const std::uint64_t duration_us = request.ended_at_us - request.began_at_us;
     if (handle.min_duration_us != kNoMinimumDuration) {
-      if (slow_threshold_us_ == 0 || took_us < slow_threshold_us_)
+      if (slow_threshold_us_ == 0 || duration_us < slow_threshold_us_)
         return recorder_->discard_trace(handle.id);
       recorder_->start_recording();
     }
-    const bool is_full = pending_traces_.size() >= kMaxPendingTraces;
+    const bool is_pending_list_full = pending_traces_.size() >= kMaxPendingTraces;
     if (!handle.is_requested_by_client &&
-        (is_full || !rate_limiter_.try_acquire(request.ended_at_us))) {
+        (is_pending_list_full || !rate_limiter_.try_acquire(request.ended_at_us))) {
       recorder_->discard_trace(handle.id);
       return recorder_->stop_recording();
     }
     PendingTrace pending;
     pending.trace.id = handle.id;
-    pending.trace.started_at_us = wall_us - took_us;
+    pending.trace.started_at_us = unix_time_us - duration_us;
     pending.trace.command = request.command;
     pending.trace.has_failed = request.has_failed;
     pending.trace.group = request.group;
@@ -135,7 +135,7 @@ class RequestTracer {
   [[nodiscard]] bool has_pending_traces() const { return !pending_traces_.empty(); }
   [[nodiscard]] bool is_trace_pending(std::uint64_t id) const {
     return std::ranges::any_of(pending_traces_,
-                               [&](const PendingTrace& each) { return each.trace.id == id; });
+                               [&](const PendingTrace& pending) { return pending.trace.id == id; });
   }
   // Completes the pending traces whose peers have all responded or whose deadline has passed.
   void finish_pending_traces(std::uint64_t now_us) {
@@ -144,12 +144,13 @@ class RequestTracer {
       const AnsweredRequest& request = pending.request;
       pending.next_check_at_us =
           now_us + std::max(kMinCompletionCheckDelayUs, now_us - request.ended_at_us);
-      const RequestTimes times = recorder_->recorded_times(pending.trace.id, request);
-      if (now_us < pending.peer_deadline_us && !times.have_all_peers_replied()) return false;
-      pending.trace.steps = recorder_->build_trace_steps(request, times);
+      const RequestTimes request_times = recorder_->recorded_times(pending.trace.id, request);
+      if (now_us < pending.peer_deadline_us && !request_times.have_all_peers_replied())
+        return false;
+      pending.trace.steps = recorder_->build_trace_steps(request, request_times);
       recorder_->discard_trace(pending.trace.id);
       recorder_->stop_recording();
-      if (on_complete) on_complete(pending.trace);
+      if (on_trace_complete) on_trace_complete(pending.trace);
       recent_traces_.push_front(std::move(pending.trace));
       if (recent_traces_.size() > kMaxRecentTraces) recent_traces_.pop_back();
       return true;

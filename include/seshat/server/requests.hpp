@@ -89,41 +89,42 @@ class ConnectionHost {
   [[nodiscard]] virtual BlockedClients* blocked_clients() { return nullptr; }
 };
 
-// Records a completed command in the statistics, slow log and latency monitor. `arguments()`
+// Records a completed command in the statistics, slow log and latency monitor. `format_arguments()`
 // returns the arguments for the slow log.
-template <class Arguments>
+template <class FormatArguments>
 void record_command_stats(ServerControl& server, const Session& session, const Command& command,
-                          std::uint64_t took_us, std::string_view reply, Arguments arguments) {
+                          std::uint64_t duration_us, std::string_view reply,
+                          FormatArguments format_arguments) {
   ServerStats& stats = server.stats;
-  const bool failed = reply.starts_with('-');
-  stats.record_call(command.name, took_us, failed);
+  const bool has_failed = reply.starts_with('-');
+  stats.record_call(command.name, duration_us, has_failed);
   if (stats.on_request_answered) {
     stats.on_request_answered({session.address, session.name, command.name,
-                               command.has_flag(kWrite), took_us,
-                               failed ? reply.substr(1) : std::string_view()});
+                               command.has_flag(kWrite), duration_us,
+                               has_failed ? reply.substr(1) : std::string_view()});
   }
-  if (failed) {
+  if (has_failed) {
     stats.record_error(reply.substr(1));
     server.record_limit_error(session, command.name, reply);
   }
-  if (failed && command.has_flag(kScripting) && session.permissions != nullptr) {
+  if (has_failed && command.has_flag(kScripting) && session.permissions != nullptr) {
     acl_commands::log_if_script_was_denied(server, session, command, reply.substr(1));
   }
-  if (stats.slow_log.should_record(took_us) && !command.has_flag(kSkipSlowlog)) {
-    stats.slow_log.add({0, server.unix_time_us() / 1'000'000, took_us, arguments(), session.address,
-                        session.name});
+  if (stats.slow_log.should_record(duration_us) && !command.has_flag(kSkipSlowlog)) {
+    stats.slow_log.add({0, server.unix_time_us() / 1'000'000, duration_us, format_arguments(),
+                        session.address, session.name});
   }
-  if (stats.latency_monitor.should_record(took_us)) {
+  if (stats.latency_monitor.should_record(duration_us)) {
     stats.latency_monitor.add(command.has_flag(kFast) ? "fast-command" : "command",
-                              server.unix_time_us() / 1'000'000, took_us);
+                              server.unix_time_us() / 1'000'000, duration_us);
   }
 }
 
 // Measures the duration of a command that is not answered at once.
 class CommandTimer {
  public:
-  CommandTimer(const Command& command, Args args, std::uint64_t began_us)
-      : command_(&command), started_at_us_(began_us), arguments_(args) {}
+  CommandTimer(const Command& command, Args args, std::uint64_t began_at_us)
+      : command_(&command), started_at_us_(began_at_us), arguments_(args) {}
 
   // Restarts the measurement, so that time spent blocked on a key does not count.
   void restart(std::uint64_t now_us) { started_at_us_ = now_us; }
@@ -156,7 +157,7 @@ class InFlightRequests;
 
 // The value of TrackedKeys::change_epoch() when a script was submitted. CLIENT TRACKING uses it to
 // find the keys that have changed since then. Nullopt if the client's reads are not tracked.
-using ScriptTrackingTime = std::optional<std::uint64_t>;
+using ScriptTrackingEpoch = std::optional<std::uint64_t>;
 
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
 class SubRequestReceiver {
@@ -239,7 +240,7 @@ class Request : public Waiter, public QueuedReply {
   std::optional<CommandTimer> timer;             // measures the command until its reply is complete
   std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
   // The logical time at which the request's scripts were submitted, for CLIENT TRACKING.
-  ScriptTrackingTime script_tracking_time;
+  ScriptTrackingEpoch script_tracking_epoch;
 
   // Finishes the request with the error for `refusal`. The error tells the client either that the
   // request had no effect or that its outcome is unknown.
@@ -250,16 +251,16 @@ class Request : public Waiter, public QueuedReply {
   virtual void restart() {}
   // Updates `route` during restart(). If routing fails, finishes the request with an error and
   // returns false.
-  [[nodiscard]] bool try_reroute(const RouteBuilder& router);
+  [[nodiscard]] bool try_reroute(const RouteBuilder& route_builder);
   // Called after try_reroute() has given the request a new route.
   virtual void on_rerouted() {}
   // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
   void retry_later_or_refuse(RetryWaitReason reason);
   // Changes the request's state. Every transition must either enter or leave kRunning.
-  void set_state(State next) {
-    raft::require((state_ == State::kRunning) != (next == State::kRunning),
+  void set_state(State new_state) {
+    raft::require((state_ == State::kRunning) != (new_state == State::kRunning),
                   "a request is in two states");
-    if (std::exchange(state_, next) == State::kBlocked) retry_wait_.reset();
+    if (std::exchange(state_, new_state) == State::kBlocked) retry_wait_.reset();
     is_retried_alone_ = false;
   }
 
@@ -291,8 +292,8 @@ class Request : public Waiter, public QueuedReply {
 // the maximum size. That is half the usual output limit.
 class ValueSizeEstimate {
  public:
-  explicit ValueSizeEstimate(std::size_t largest_bytes)
-      : max_estimate_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
+  explicit ValueSizeEstimate(std::size_t max_value_bytes)
+      : max_estimate_bytes_(max_value_bytes), estimate_bytes_(max_value_bytes) {}
   // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
   // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `value_count` is the
@@ -324,18 +325,18 @@ class SlowWriteLimiter {
   }
   // Returns whether `command` may start without exceeding the limit on slow writes in flight.
   [[nodiscard]] bool can_start(const Command& command) const {
-    if (was_last_write_slow_) return writes_in_flight_ == 0;
-    return possibly_slow_writes_in_flight_ < slow_write_limit_ || !may_be_slow(command);
+    if (was_last_write_slow_) return in_flight_write_count_ == 0;
+    return possibly_slow_write_count_ < slow_write_limit_ || !may_be_slow(command);
   }
   // Counts a new write as in flight.
   void begin_write(bool may_be_slow) {
-    ++writes_in_flight_;
-    if (may_be_slow) ++possibly_slow_writes_in_flight_;
+    ++in_flight_write_count_;
+    if (may_be_slow) ++possibly_slow_write_count_;
   }
   // Records that a write is no longer in flight.
   void end_write(bool may_be_slow) {
-    --writes_in_flight_;
-    if (may_be_slow) --possibly_slow_writes_in_flight_;
+    --in_flight_write_count_;
+    if (may_be_slow) --possibly_slow_write_count_;
   }
   void adjust_limit(bool may_be_slow, bool was_slow) {
     was_last_write_slow_ = was_slow;
@@ -348,9 +349,9 @@ class SlowWriteLimiter {
   // The cap on slow_write_limit_. It is high enough for one client to saturate a node with short
   // scripts.
   static constexpr std::size_t kMaxSlowWritesInFlight = 32;
-  std::size_t writes_in_flight_ = 0;                // all writes in flight
-  std::size_t possibly_slow_writes_in_flight_ = 0;  // writes in flight that may be slow
-  // The current limit for `possibly_slow_writes_in_flight_`.
+  std::size_t in_flight_write_count_ = 0;      // all writes in flight
+  std::size_t possibly_slow_write_count_ = 0;  // writes in flight that may be slow
+  // The current limit for `possibly_slow_write_count_`.
   std::size_t slow_write_limit_ = 1;
   bool was_last_write_slow_ = false;
 };
@@ -377,10 +378,10 @@ class InFlightRequests {
             Arguments&&... arguments);
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
-  // Calls `write(std::string&)` to produce a complete reply, which is sent after all earlier
+  // Calls `write_reply(std::string&)` to produce a complete reply, which is sent after all earlier
   // replies. Set `is_push_reply` for replies that CLIENT REPLY can't suppress, such as SUBSCRIBE's.
-  template <class Write>
-  void add_complete_reply(Write write, bool is_push_reply = false);
+  template <class WriteReply>
+  void add_complete_reply(WriteReply write_reply, bool is_push_reply = false);
   void reply_error(std::string_view text) {
     add_complete_reply([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
@@ -480,7 +481,7 @@ class InFlightRequests {
   }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
   // when a key is locked or has moved (kv/shards/access_state.hpp).
-  std::map<GroupId, Index> last_refused_index;
+  std::map<GroupId, Index> last_refused_index_by_shard;
   // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
   std::function<void(Request&, Args)> rerun_as_multi_shard;
 
@@ -498,17 +499,17 @@ class InFlightRequests {
   void track_read_keys(const Command& command, Args args);
   // Returns the timestamp to pass to track_script_keys(). Call it before the script runs. Returns
   // nullopt if `command` is not a script, or if the client's reads are not tracked.
-  [[nodiscard]] ScriptTrackingTime script_tracking_time(const Command& command) const {
-    const bool is_script = command.has_flag(kScripting) && command.keys.numkeys_at != 0;
+  [[nodiscard]] ScriptTrackingEpoch script_tracking_epoch(const Command& command) const {
+    const bool is_script = command.has_flag(kScripting) && command.keys.numkeys_position != 0;
     if (!is_script || !session.tracking.should_track_read_keys()) return std::nullopt;
     return host.control().tracked_keys.change_epoch();
   }
   // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
   // ScriptCallRecorder::encode_report() returned for the script.
-  void track_script_keys(ScriptTrackingTime submitted_at, std::string_view report) {
-    if (submitted_at)
+  void track_script_keys(ScriptTrackingEpoch submit_epoch, std::string_view report) {
+    if (submit_epoch)
       host.control().tracked_keys.track_script_reads(
-          session.id, ScriptCallRecorder::read_keys_in_report(report), *submitted_at);
+          session.id, ScriptCallRecorder::tracked_keys_in_report(report), *submit_epoch);
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain an old
   // value. If the invalidation arrived first, the client would keep that old value in its cache.
@@ -546,13 +547,14 @@ class InFlightRequests {
   Replies& replies;
   const RoutingTable& routing;
   // The number of running reads. Some requests may not start until it is 0 (see admission.hpp).
-  std::size_t reads_in_flight = 0;
-  std::size_t watches_in_flight = 0;  // running WATCH commands; also counted in reads_in_flight
+  std::size_t running_read_count = 0;
+  std::size_t running_watch_count =
+      0;  // running WATCH commands; also counted in running_read_count
   // The number of reads so far that the leader has executed, remotely or through its log.
   std::uint64_t leader_read_count = 0;
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
-  std::size_t session_changes_in_flight = 0;
+  std::size_t pending_session_change_count = 0;
   SlowWriteLimiter slow_write_limiter;
   std::string_view remote_acl_rules;    // the client's ACL rules, for a forwarded read
   Request* blocking_request = nullptr;  // the request that is blocked on keys or may yet block
@@ -560,17 +562,17 @@ class InFlightRequests {
   bool is_disconnected = false;
 
  private:
-  using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
+  using RetryQueue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
   // How long a request may wait for a leader. Time during an election does not count. The wait is
   // counted in retries: each one uses up kWaitChargedPerRetryMs, regardless of its real duration.
   static constexpr std::uint64_t kMaxLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
 
-  [[nodiscard]] std::optional<Route> route_or_reply_error(const RouteBuilder& router);
-  // Removes the request at `place` from the retry queue, marks it as running, and returns it.
-  [[nodiscard]] Request& take_from_retry_queue(Queue::iterator place) {
-    Request& request = *retry_queue_.extract(place).mapped();
+  [[nodiscard]] std::optional<Route> route_or_reply_error(const RouteBuilder& route_builder);
+  // Removes the request at `position` from the retry queue, marks it as running, and returns it.
+  [[nodiscard]] Request& take_from_retry_queue(RetryQueue::iterator position) {
+    Request& request = *retry_queue_.extract(position).mapped();
     request.set_state(Request::State::kRunning);
     return request;
   }
@@ -587,8 +589,8 @@ class InFlightRequests {
   // Remembers that `request` was executed, so that an earlier write is not retried out of order.
   void record_executed_sequence(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
-    std::uint64_t& last = last_executed_sequence_[request.route.group];
-    last = std::max(last, request.sequence_number());
+    std::uint64_t& last_sequence_number = last_executed_sequence_by_shard_[request.route.group];
+    last_sequence_number = std::max(last_sequence_number, request.sequence_number());
   }
 
   // Set by mark_next_as_sub_request(), and consumed by the next add().
@@ -596,10 +598,10 @@ class InFlightRequests {
   std::map<GroupId, WriteTicket> last_write_tickets_;
   // For each shard, the sequence number of the newest executed request. It is used to detect
   // retries that would reorder writes.
-  std::map<GroupId, std::uint64_t> last_executed_sequence_;
+  std::map<GroupId, std::uint64_t> last_executed_sequence_by_shard_;
   ValueSizeEstimate value_size_estimate_;
   // The requests that wait to be retried, in request order.
-  Queue retry_queue_;
+  RetryQueue retry_queue_;
   // The number of requests that must be answered before any later request may start.
   std::size_t barrier_request_count_ = 0;
   std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
@@ -637,13 +639,13 @@ inline void Request::refuse(Refusal refusal) {
   // A stopping node can't forward requests, so the client has to reconnect to another node.
   const bool must_reconnect = refusal == Refusal::kNotLeader && host.control().is_shutting_down &&
                               requests.should_forward(route);
-  const bool ends_connection =
+  const bool must_close_connection =
       (is_outcome_unknown(refusal) || must_reconnect) && session.closes_on_unknown_outcome;
   // Act as if the connection had broken before this reply. Earlier replies are still sent.
-  if (ends_connection) discards_remaining_output = session.close_after_reply = true;
-  InFlightRequests& in_flight = requests;
-  in_flight.finish(*this);
-  if (ends_connection) in_flight.on_end_of_input();
+  if (must_close_connection) discards_remaining_output = session.close_after_reply = true;
+  InFlightRequests& connection_requests = requests;
+  connection_requests.finish(*this);
+  if (must_close_connection) connection_requests.on_end_of_input();
 }
 
 // ---- Beginning and ending -----------------------------------------------------------------------
@@ -667,8 +669,9 @@ inline void InFlightRequests::finish(Request& request) {
   if (request.delays_later_requests_) --barrier_request_count_;
   schedule_waiting_reads();
   schedule_queued_retries();
-  const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
-  if (was_for_group && request.refusal_reason != Refusal::kNotLeader &&
+  const bool was_routed_to_data_group =
+      request.command != nullptr && request.route.group != kSystemGroup;
+  if (was_routed_to_data_group && request.refusal_reason != Refusal::kNotLeader &&
       request.refusal_reason != Refusal::kRetry)
     record_executed_sequence(request);
   if (request.timer) {
@@ -697,12 +700,12 @@ inline void InFlightRequests::finish(Request& request) {
   host.schedule_connection(session.id);
 }
 
-template <class Write>
-void InFlightRequests::add_complete_reply(Write write, bool is_push_reply) {
-  if (replies.empty()) return write(replies.output_buffer());
+template <class WriteReply>
+void InFlightRequests::add_complete_reply(WriteReply write_reply, bool is_push_reply) {
+  if (replies.empty()) return write_reply(replies.output_buffer());
   Request& request = add(nullptr, 0);
-  write(request.reply);
-  // Check again whether replies are turned off, because `write` may have executed CLIENT REPLY.
+  write_reply(request.reply);
+  // Check again whether replies are turned off, because `write_reply` may have executed CLIENT REPLY.
   request.is_suppressed = session.is_reply_suppressed() && !is_push_reply;
   if (is_push_reply) replies.hold_messages_behind(request);
   finish(request);
@@ -710,24 +713,27 @@ void InFlightRequests::add_complete_reply(Write write, bool is_push_reply) {
 
 // ---- Routing ------------------------------------------------------------------------------------
 
-inline std::optional<Route> InFlightRequests::route_or_reply_error(const RouteBuilder& router) {
-  if (router.crosses_slots()) ++host.control().stats.cross_slot_commands;
-  if (router.crosses_databases()) ++host.control().stats.cross_database_commands;
-  const std::string_view error = router.error();
-  if (error.empty()) return router.route();
+inline std::optional<Route> InFlightRequests::route_or_reply_error(
+    const RouteBuilder& route_builder) {
+  if (route_builder.crosses_slots()) ++host.control().stats.cross_slot_commands;
+  if (route_builder.crosses_databases()) ++host.control().stats.cross_database_commands;
+  const std::string_view error = route_builder.error();
+  if (error.empty()) return route_builder.route();
   reply_error(error);
   return std::nullopt;
 }
 
 inline bool InFlightRequests::require_lua_on_all_nodes(OperationType type) {
   if (!has_scripts(type) || host.store().all_nodes_have_lua()) return true;
-  std::string nodes;
+  std::string nodes_without_lua;
   for (const MemberStatus& member : host.control().cluster_status().members) {
     if (!lacks_lua(member.info.capabilities)) continue;
     if (member.info.state == MemberState::kRemoved) continue;
-    nodes += (nodes.empty() ? "node " : " and node ") + std::to_string(member.info.id.value);
+    nodes_without_lua +=
+        (nodes_without_lua.empty() ? "node " : " and node ") + std::to_string(member.info.id.value);
   }
-  reply_error("ERR scripts need Lua on every node, but " + (nodes.empty() ? "one" : nodes) +
+  reply_error("ERR scripts need Lua on every node, but " +
+              (nodes_without_lua.empty() ? "one" : nodes_without_lua) +
               " has none; `make help` says how to build Seshat with Lua");
   return false;
 }
@@ -735,11 +741,11 @@ inline bool InFlightRequests::require_lua_on_all_nodes(OperationType type) {
 // ---- Waiting ------------------------------------------------------------------------------------
 
 inline bool InFlightRequests::has_earlier_running_read(const Request& request) const {
-  const Request* first = replies.find_first([&](const Request& other) {
+  const Request* oldest_running_read = replies.find_first([&](const Request& other) {
     return other.is_read() && other.route.group == request.route.group && !other.is_complete &&
            other.state_ == Request::State::kRunning;
   });
-  return first != &request;
+  return oldest_running_read != &request;
 }
 
 // Lets the waiting reads try again. This object outlives the task, because they are in flight.
@@ -762,13 +768,13 @@ inline void Request::retry_later_or_refuse(RetryWaitReason reason) {
   if (!try_stay_blocked(Refusal::kRetry)) refuse(Refusal::kRetry);
 }
 
-inline bool Request::try_reroute(const RouteBuilder& router) {
-  if (const std::string_view error = router.error(); !error.empty()) {
+inline bool Request::try_reroute(const RouteBuilder& route_builder) {
+  if (const std::string_view error = route_builder.error(); !error.empty()) {
     writer().error(error);
     requests.finish(*this);
     return false;
   }
-  route = router.route();
+  route = route_builder.route();
   on_rerouted();
   return true;
 }
@@ -784,11 +790,11 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   const std::uint64_t since_ms = previous_wait ? previous_wait->first_queued_at_ms : now_ms;
   std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
   if (reason == RetryWaitReason::kLeader) {
-    const bool is_repeated = previous_wait && previous_wait->reason == reason;
-    deadline_ms = std::min(deadline_ms, is_repeated ? previous_wait->deadline_ms +
-                                                          (now_ms - last_retry_at_ms_) -
-                                                          kWaitChargedPerRetryMs
-                                                    : now_ms + kMaxLeaderWaitMs);
+    const bool has_same_reason = previous_wait && previous_wait->reason == reason;
+    deadline_ms = std::min(deadline_ms, has_same_reason ? previous_wait->deadline_ms +
+                                                              (now_ms - last_retry_at_ms_) -
+                                                              kWaitChargedPerRetryMs
+                                                        : now_ms + kMaxLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
   const bool would_fail_again =
@@ -806,8 +812,8 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
 inline void InFlightRequests::schedule_retry(std::optional<GroupId> group) {
   if (std::exchange(is_retry_scheduled_, true)) return;
   if (!lifetime_token_) lifetime_token_ = std::make_shared<InFlightRequests*>(this);
-  auto retry = [self = std::weak_ptr(lifetime_token_)] {
-    if (const auto requests = self.lock()) (*requests)->retry_queued_requests();
+  auto retry = [weak_requests = std::weak_ptr(lifetime_token_)] {
+    if (const auto requests = weak_requests.lock()) (*requests)->retry_queued_requests();
   };
   if (!group) return host.store().post(std::move(retry));
   host.store().run_on_shard_change_or_tick(std::max(*group, kFirstDataGroup), std::move(retry));
@@ -830,14 +836,15 @@ inline void InFlightRequests::retry_queued_requests() {
 // Returns whether a request that uses a shard or a key is still running. Ignores commands that have
 // blocked, such as BLPOP, because they may never end.
 inline bool InFlightRequests::has_running_request() {
-  bool found = false;
+  bool is_any_running = false;
   replies.for_each([&](const Request& other) {
     if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
         other.has_ever_blocked())
       return;
-    found = found || other.route.group != kSystemGroup || other.command->accesses_keys();
+    is_any_running =
+        is_any_running || other.route.group != kSystemGroup || other.command->accesses_keys();
   });
-  return found;
+  return is_any_running;
 }
 
 // Refuses the queued writes that a later request has overtaken. For example, a client pipelines
@@ -849,36 +856,37 @@ inline bool InFlightRequests::has_running_request() {
 inline void InFlightRequests::refuse_overtaken_writes() {
   if (blocking_request != nullptr && blocking_request->has_ever_blocked())
     record_executed_sequence(*blocking_request);
-  auto executed = std::exchange(last_executed_sequence_, {});
+  auto last_executed_by_shard = std::exchange(last_executed_sequence_by_shard_, {});
   for (auto next = retry_queue_.begin(); next != retry_queue_.end();) {
-    const auto place = next++;
-    const Request& request = *place->second;
+    const auto position = next++;
+    const Request& request = *position->second;
     if (request.retry_wait_->reason == RetryWaitReason::kLeader && !request.is_read() &&
-        executed[request.route.group] > request.sequence_number_)
-      take_from_retry_queue(place).refuse(Refusal::kNotLeader);
+        last_executed_by_shard[request.route.group] > request.sequence_number_)
+      take_from_retry_queue(position).refuse(Refusal::kNotLeader);
   }
 }
 
 inline bool InFlightRequests::defer_retry_if_electing() {
-  const Request& first = *retry_queue_.begin()->second;
+  const Request& oldest_request = *retry_queue_.begin()->second;
   const auto is_electing = [this](GroupId group) {
     return host.store().should_wait_for_election(group);
   };
-  if (first.retry_wait_->reason != RetryWaitReason::kLeader ||
-      !host.control().access.should_wait_for_leader || !first.route.any_group_matches(is_electing))
+  if (oldest_request.retry_wait_->reason != RetryWaitReason::kLeader ||
+      !host.control().access.should_wait_for_leader ||
+      !oldest_request.route.any_group_matches(is_electing))
     return false;
   const std::uint64_t deadline_ms = host.control().now_ms() + kMaxLeaderWaitMs;
   for (const auto& [sequence_number, request] : retry_queue_) {
     if (request->retry_wait_->reason == RetryWaitReason::kLeader)
       request->retry_wait_->deadline_ms = deadline_ms;
   }
-  schedule_retry(first.route.group);
+  schedule_retry(oldest_request.route.group);
   return true;
 }
 
 inline void InFlightRequests::track_read_keys(const Command& command, Args args) {
-  const bool reads = command.has_flag(kReadOnly) && !command.has_flag(kScripting);
-  if (!reads || !session.tracking.should_track_read_keys()) return;
+  const bool is_plain_read = command.has_flag(kReadOnly) && !command.has_flag(kScripting);
+  if (!is_plain_read || !session.tracking.should_track_read_keys()) return;
   for_each_key(command, args, [&](std::string_view key) {
     host.control().tracked_keys.track_key(session.id, key);
   });

@@ -38,7 +38,7 @@ namespace seshat {
 [[nodiscard]] inline bool may_name_a_credential(std::string_view setting) {
   const std::string name = to_lower(setting);
   return std::ranges::any_of(std::array{"pass", "secret", "auth", "token"},
-                             [&](const char* part) { return name.find(part) != name.npos; });
+                             [&](const char* keyword) { return name.find(keyword) != name.npos; });
 }
 
 // Returns the arguments as the slow log shows them. Keeps at most 32 arguments and 128 bytes of
@@ -69,8 +69,8 @@ class SlowLog {
     std::uint64_t at_secs = 0;  // Unix time
     std::uint64_t took_us = 0;
     std::vector<std::string> arguments;
-    std::string address;  // the client's address
-    std::string name;     // the client's name
+    std::string client_address;  // the client's address
+    std::string client_name;     // the client's name
   };
 
   std::int64_t slower_than_us = 10'000;  // 0 logs every command; a negative value logs none
@@ -144,12 +144,12 @@ class LatencyMonitor {
 
 namespace monitor_detail {
 
-inline void append_line_prefix(std::string& out, std::uint64_t wall_us, std::string_view address,
-                               std::uint32_t database = 0) {
-  const std::string micros = std::to_string(wall_us % 1'000'000);
+inline void append_line_prefix(std::string& out, std::uint64_t wall_us,
+                               std::string_view client_address, std::uint32_t database = 0) {
+  const std::string micros_text = std::to_string(wall_us % 1'000'000);
   out += "+" + std::to_string(wall_us / 1'000'000) + ".";
-  out.append(6 - micros.size(), '0').append(micros);
-  out.append(" [").append(std::to_string(database)).append(" ").append(address).append("]");
+  out.append(6 - micros_text.size(), '0').append(micros_text);
+  out.append(" [").append(std::to_string(database)).append(" ").append(client_address).append("]");
 }
 
 }  // namespace monitor_detail
@@ -169,27 +169,27 @@ class MonitorFeed {
 
   [[nodiscard]] bool has_clients() const { return !client_ids.empty(); }
   // Queues a line that shows the request to MONITOR clients. Drops the line if the buffer is full.
-  void record_request(std::uint64_t wall_us, std::string_view address,
+  void record_request(std::uint64_t wall_us, std::string_view client_address,
                       std::span<const std::string_view> args, std::uint32_t database = 0) {
     last_request_at_us_ = wall_us;
     if (buffered_lines_.size() >= kMaxBufferedLineBytes) {
       ++dropped_line_count_;
       return;
     }
-    monitor_detail::append_line_prefix(buffered_lines_, wall_us, address, database);
+    monitor_detail::append_line_prefix(buffered_lines_, wall_us, client_address, database);
     for (const std::string& argument : format_arguments_for_log(args)) {
       buffered_lines_ += ' ';
       append_quoted_string(buffered_lines_, argument);
     }
     buffered_lines_ += "\r\n";
   }
-  // Adds a line for a command that a script has called. In `arguments`, each argument is already
+  // Adds a line for a command that a script has called. In `quoted_arguments`, each argument is already
   // quoted and preceded by a space.
   void record_script_call(std::uint64_t wall_us, std::uint32_t database,
-                          std::string_view arguments) {
+                          std::string_view quoted_arguments) {
     if (buffered_lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_line_count_;
     monitor_detail::append_line_prefix(buffered_lines_, wall_us, "lua", database);
-    buffered_lines_.append(arguments).append("\r\n");
+    buffered_lines_.append(quoted_arguments).append("\r\n");
   }
 
   // Returns and clears the buffered MONITOR lines, encoded in RESP. If lines were dropped, a last
@@ -221,8 +221,8 @@ inline constexpr std::size_t kMaxArgumentSizeBytes = 128;
 inline constexpr std::string_view kRedacted = "(redacted)";
 
 inline bool argument_equals(std::span<const std::string_view> args, std::size_t index,
-                            std::string_view name) {
-  return index < args.size() && equals_ignoring_case(args[index], name);
+                            std::string_view expected) {
+  return index < args.size() && equals_ignoring_case(args[index], expected);
 }
 
 // Returns whether args[index] is a credential in AUTH, HELLO ... AUTH, ACL SETUSER or CONFIG SET.
@@ -241,24 +241,27 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
   return may_be_value && may_name_a_credential(args[index - 1]);
 }
 
-// Truncates the arguments of a request, and redacts secrets. `count` is the original
-// number of arguments, and `size_of(i)` the original size of argument i. `args` may already be
+// Truncates the arguments of a request, and redacts secrets. `argument_count` is the original
+// number of arguments, and `original_size_of(i)` the original size of argument i. `args` may already be
 // truncated to the first kMaxArguments.
 template <class SizeOf>
 std::vector<std::string> truncate_and_redact(std::span<const std::string_view> args,
-                                             std::size_t count, SizeOf size_of) {
+                                             std::size_t argument_count, SizeOf original_size_of) {
   // If there are too many arguments, the last element says how many were omitted.
-  const std::size_t shown_count = count > kMaxArguments ? kMaxArguments - 1 : count;
-  std::vector<std::string> texts;
+  const std::size_t shown_count =
+      argument_count > kMaxArguments ? kMaxArguments - 1 : argument_count;
+  std::vector<std::string> shown_arguments;
   for (std::size_t i = 0; i < shown_count; ++i) {
     const bool is_hidden = is_secret_argument(args, i);
-    texts.emplace_back(is_hidden ? kRedacted : args[i].substr(0, kMaxArgumentSizeBytes));
-    if (is_hidden || size_of(i) <= kMaxArgumentSizeBytes) continue;
-    texts.back() += "... (" + std::to_string(size_of(i) - kMaxArgumentSizeBytes) + " more bytes)";
+    shown_arguments.emplace_back(is_hidden ? kRedacted : args[i].substr(0, kMaxArgumentSizeBytes));
+    if (is_hidden || original_size_of(i) <= kMaxArgumentSizeBytes) continue;
+    shown_arguments.back() +=
+        "... (" + std::to_string(original_size_of(i) - kMaxArgumentSizeBytes) + " more bytes)";
   }
-  if (count > shown_count)
-    texts.push_back("... (" + std::to_string(count - shown_count) + " more arguments)");
-  return texts;
+  if (argument_count > shown_count)
+    shown_arguments.push_back("... (" + std::to_string(argument_count - shown_count) +
+                              " more arguments)");
+  return shown_arguments;
 }
 
 }  // namespace slow_log_detail
@@ -277,27 +280,27 @@ inline SlowLogArguments::SlowLogArguments(std::span<const std::string_view> args
     kept_bytes += sizeof(std::size_t) + std::min(arg.size(), detail::kMaxArgumentSizeBytes);
   }
   if (kept_bytes > inline_buffer_.size()) heap_buffer_.resize(kept_bytes);
-  char* next = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
+  char* cursor = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
   for (const std::string_view arg : args) {
     const std::size_t size_bytes = arg.size();
-    std::memcpy(next, &size_bytes, sizeof(size_bytes));
-    next += sizeof(size_bytes);
-    next += arg.copy(next, detail::kMaxArgumentSizeBytes);
+    std::memcpy(cursor, &size_bytes, sizeof(size_bytes));
+    cursor += sizeof(size_bytes);
+    cursor += arg.copy(cursor, detail::kMaxArgumentSizeBytes);
   }
 }
 
 inline std::vector<std::string> SlowLogArguments::format_for_log() const {
   namespace detail = slow_log_detail;
-  std::vector<std::size_t> sizes(std::min(argument_count_, detail::kMaxArguments));
+  std::vector<std::size_t> original_sizes(std::min(argument_count_, detail::kMaxArguments));
   std::vector<std::string_view> args;
-  const char* next = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
-  for (std::size_t& size_bytes : sizes) {
-    std::memcpy(&size_bytes, next, sizeof(size_bytes));
-    next += sizeof(size_bytes);
-    next += args.emplace_back(next, std::min(size_bytes, detail::kMaxArgumentSizeBytes)).size();
+  const char* cursor = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
+  for (std::size_t& size_bytes : original_sizes) {
+    std::memcpy(&size_bytes, cursor, sizeof(size_bytes));
+    cursor += sizeof(size_bytes);
+    cursor += args.emplace_back(cursor, std::min(size_bytes, detail::kMaxArgumentSizeBytes)).size();
   }
   return detail::truncate_and_redact(args, argument_count_,
-                                     [&](std::size_t i) { return sizes[i]; });
+                                     [&](std::size_t i) { return original_sizes[i]; });
 }
 
 }  // namespace seshat

@@ -38,7 +38,8 @@ namespace seshat {
 
 // A socket that a SocketPoller can poll for readiness.
 struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
-  explicit WatchedSocket(asio::ip::tcp::socket accepted) : socket(std::move(accepted)) {}
+  explicit WatchedSocket(asio::ip::tcp::socket accepted_socket)
+      : socket(std::move(accepted_socket)) {}
   WatchedSocket(const WatchedSocket&) = delete;
   WatchedSocket& operator=(const WatchedSocket&) = delete;
   virtual ~WatchedSocket() = default;
@@ -135,25 +136,26 @@ using SocketPoller = AsioSocketPoller;
 inline asio::error_code AsioSocketPoller::watch_socket(WatchedSocket& socket,
                                                        SocketInterest interest) {
   using Tcp = asio::ip::tcp;
-  const auto wait =
+  const auto wait_type =
       interest == SocketInterest::kReadable ? Tcp::socket::wait_read : Tcp::socket::wait_write;
-  const auto on_socket_ready = [this, watched = socket.weak_from_this(),
+  const auto on_socket_ready = [this, weak_socket = socket.weak_from_this(),
                                 interest](const asio::error_code& error) {
     if (error == asio::error::operation_aborted) return;
-    ready_events_.push_back({watched, interest});  // the next read or write reports any error
+    ready_events_.push_back({weak_socket, interest});  // the next read or write reports any error
   };
-  socket.socket.async_wait(wait, on_socket_ready);
+  socket.socket.async_wait(wait_type, on_socket_ready);
   return {};
 }
 
 template <class OnReady>
 void AsioSocketPoller::take_ready_sockets(const OnReady& on_ready) {
   std::swap(ready_events_, events_being_reported_);
-  for (const auto& [socket, interest] : events_being_reported_) {
-    const std::shared_ptr<WatchedSocket> watched = socket.lock();
+  for (const auto& [weak_socket, interest] : events_being_reported_) {
+    const std::shared_ptr<WatchedSocket> watched_socket = weak_socket.lock();
     const bool is_readable = interest == SocketInterest::kReadable;
-    if (watched)
-      on_ready(*watched, SocketReadiness{.is_readable = is_readable, .is_writable = !is_readable});
+    if (watched_socket)
+      on_ready(*watched_socket,
+               SocketReadiness{.is_readable = is_readable, .is_writable = !is_readable});
   }
   events_being_reported_.clear();
 }
@@ -161,9 +163,9 @@ void AsioSocketPoller::take_ready_sockets(const OnReady& on_ready) {
 #if defined(__linux__)
 
 inline EpollSocketPoller::EpollSocketPoller(asio::io_context& loop) : epoll_(loop) {
-  const int descriptor = ::epoll_create1(EPOLL_CLOEXEC);
-  if (descriptor < 0) throw asio::system_error(errno, asio::error::get_system_category());
-  epoll_.assign(descriptor);
+  const int epoll_fd = ::epoll_create1(EPOLL_CLOEXEC);
+  if (epoll_fd < 0) throw asio::system_error(errno, asio::error::get_system_category());
+  epoll_.assign(epoll_fd);
   arm_wakeup();
 }
 
@@ -192,10 +194,10 @@ void EpollSocketPoller::take_ready_sockets(const OnReady& on_ready) {
   constexpr std::uint32_t kHangupEvents = EPOLLRDHUP | EPOLLHUP | EPOLLERR;
   constexpr std::uint32_t kReadAgainEvents = kHangupEvents | EPOLLPRI;
   std::array<epoll_event, 256> ready_events;
-  const int count =
+  const int event_count =
       ::epoll_wait(epoll_.native_handle(), ready_events.data(), ready_events.size(), 0);
   arm_wakeup();
-  for (int i = 0; i < count; ++i) {
+  for (int i = 0; i < event_count; ++i) {
     const epoll_event& event = ready_events[static_cast<std::size_t>(i)];
     on_ready(*static_cast<WatchedSocket*>(event.data.ptr),
              SocketReadiness{.is_readable = (event.events & (EPOLLIN | kReadAgainEvents)) != 0,

@@ -59,36 +59,37 @@ class SqlRedisBridge final : public sql::RedisBridge {
       routing_ = store_.routing_table();
       outbox_routing_ = make_outbox_routing_table(routing_);
     }
-    limits_.databases = std::min(database_count_, routing_.database_count());
+    limits_.database_count = std::min(database_count_, routing_.database_count());
     access_mode_ = access;
     cluster_version_ = store_.cluster_version();
     all_nodes_have_lua_ = store_.all_nodes_have_lua();
   }
   // Returns whether Redis clients are subject to access control.
   [[nodiscard]] AccessMode access_mode() const override { return access_mode_; }
-  [[nodiscard]] bool needs_unavailable_lua(const sql::RedisCommand& key_command) const override {
-    return !all_nodes_have_lua_ && is_script(key_command);
+  [[nodiscard]] bool needs_unavailable_lua(const sql::RedisCommand& redis_command) const override {
+    return !all_nodes_have_lua_ && is_script(redis_command);
   }
 
-  void run_command(sql::RedisCommand key_command, bool may_write,
+  void run_command(sql::RedisCommand redis_command, bool may_write,
                    std::function<void(std::string)> done) override {
-    const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
+    const std::vector<std::string_view> args(redis_command.args.begin(), redis_command.args.end());
     std::unique_lock lock(mutex_);
-    const Result<const Command*> command = find_allowed_command(key_command.database, args);
+    const Result<const Command*> command = find_allowed_command(redis_command.database, args);
     lock.unlock();
-    std::string problem = command ? "" : command.error().text;
+    std::string error_text = command ? "" : command.error().text;
     if (command && (*command)->is_write() && !may_write) {
-      problem = "ERR '" + std::string((*command)->name) + "' changes keys: use seshat.at_commit()";
+      error_text =
+          "ERR '" + std::string((*command)->name) + "' changes keys: use seshat.at_commit()";
     }
-    std::string bytes;
-    if (!problem.empty()) {
-      resp::Writer(bytes, resp::Protocol::kResp2).error(problem);
-      return done(std::move(bytes));
+    std::string resp_bytes;
+    if (!error_text.empty()) {
+      resp::Writer(resp_bytes, resp::Protocol::kResp2).error(error_text);
+      return done(std::move(resp_bytes));
     }
-    resp::append_command(bytes, {"SESHAT.FORWARD"});
-    resp::append_command(bytes, {"SELECT", std::to_string(key_command.database)});
-    resp::append_command(bytes, args);
-    server_.execute(std::move(bytes), [done = std::move(done)](std::string replies) {
+    resp::append_command(resp_bytes, {"SESHAT.FORWARD"});
+    resp::append_command(resp_bytes, {"SELECT", std::to_string(redis_command.database)});
+    resp::append_command(resp_bytes, args);
+    server_.execute(std::move(resp_bytes), [done = std::move(done)](std::string replies) {
       constexpr std::string_view kSetupReplies = "+OK\r\n+OK\r\n";
       const bool has_setup_succeeded = replies.starts_with(kSetupReplies);
       replies.erase(0, has_setup_succeeded ? kSetupReplies.size() : replies.find('-'));
@@ -97,42 +98,45 @@ class SqlRedisBridge final : public sql::RedisBridge {
   }
 
   [[nodiscard]] Result<GroupId> validate_outbox_command(
-      const sql::RedisCommand& key_command) const override {
+      const sql::RedisCommand& redis_command) const override {
     const std::lock_guard lock(mutex_);
-    const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
+    const std::vector<std::string_view> args(redis_command.args.begin(), redis_command.args.end());
     if (TransactionQueue::command_size_bytes(args) > limits_.max_request_size_bytes) {
       return Error{"ERR request too large: see limits.max_request_size_bytes"};
     }
-    if (outbox::is_publish_command(args) && key_command.database < limits_.databases) {
+    if (outbox::is_publish_command(args) && redis_command.database < limits_.database_count) {
       if (args[1].size() > kMaxChannelNameBytes) return Error{std::string(kChannelTooLargeError)};
-      return outbox_routing_.shard_of(key_command.database, slot_of(args[1]));
+      return outbox_routing_.shard_of(redis_command.database, slot_of(args[1]));
     }
-    const Result<const Command*> found = find_allowed_command(key_command.database, args);
-    if (!found) return found.error();
-    const Command& command = **found;
+    const Result<const Command*> allowed_command =
+        find_allowed_command(redis_command.database, args);
+    if (!allowed_command) return allowed_command.error();
+    const Command& command = **allowed_command;
     const std::vector<std::string_view> keys = kv::keys_of(args);
     const bool runs_script =
         command.has_flag(kScripting) && command.access_scope == AccessScope::kKeys;
     if (!command.is_write() || (keys.empty() && !runs_script)) {
       return Error{"ERR at_commit takes commands that name and change keys, scripts, and PUBLISH"};
     }
-    const kv::TooLarge too_large = kv::too_large(command, args, limits_);
-    if (too_large != kv::TooLarge::kNothing) return Error{kv::too_large_text(too_large, limits_)};
-    const std::string problem = kv::check_write(command, args, limits_, key_command.database, true);
-    if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
+    const kv::OversizedArgument oversized_argument = kv::oversized_argument(command, args, limits_);
+    if (oversized_argument != kv::OversizedArgument::kNothing)
+      return Error{kv::too_large_error_text(oversized_argument, limits_)};
+    const std::string error_reply =
+        kv::check_write(command, args, limits_, redis_command.database, true);
+    if (!error_reply.empty()) return Error{error_reply.substr(1, error_reply.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
-    if (routing_.key_scope_in_database(key_command.database) != KeyScope::Kind::kAll) {
-      const std::string_view why = key_scope::find_cross_shard_error(
-          command, args, !routing_.is_database_sharded(key_command.database));
-      if (!why.empty()) return Error{std::string(why)};
-      if (routing_.is_database_sharded(key_command.database) &&
+    if (routing_.key_scope_in_database(redis_command.database) != KeyScope::Kind::kAll) {
+      const std::string_view cross_shard_error = key_scope::find_cross_shard_error(
+          command, args, !routing_.is_database_sharded(redis_command.database));
+      if (!cross_shard_error.empty()) return Error{std::string(cross_shard_error)};
+      if (routing_.is_database_sharded(redis_command.database) &&
           !key_scope::are_keys_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
             "tag, or set seshat.database to a single-shard database"};
       }
     }
-    return outbox_routing_.shard_of(key_command.database, slot);
+    return outbox_routing_.shard_of(redis_command.database, slot);
   }
 
   void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) override {
@@ -144,18 +148,17 @@ class SqlRedisBridge final : public sql::RedisBridge {
         return done({});
       const auto result_and_pending_count = std::make_shared<std::pair<BatchResult, std::size_t>>(
           BatchResult{BatchResult::Status::kDone}, 1);
-      const auto add_shard_result = [result_and_pending_count, done](BatchResult part) {
-        if (part.status != BatchResult::Status::kDone &&
+      const auto add_shard_result = [result_and_pending_count, done](BatchResult shard_result) {
+        if (shard_result.status != BatchResult::Status::kDone &&
             result_and_pending_count->first.status != BatchResult::Status::kTooLarge)
-          result_and_pending_count->first.status = part.status;
-        result_and_pending_count->first.errors.merge(part.errors);
+          result_and_pending_count->first.status = shard_result.status;
+        result_and_pending_count->first.errors.merge(shard_result.errors);
         if (--result_and_pending_count->second == 0)
           done(std::move(result_and_pending_count->first));
       };
       std::map<GroupId, std::vector<OutboxRow>> rows_by_shard;
       for (const OutboxRow& row : batch.rows) {
-        const std::vector<std::string_view> args(row.command.words.begin(),
-                                                 row.command.words.end());
+        const std::vector<std::string_view> args(row.command.args.begin(), row.command.args.end());
         const Result<GroupId> validated_shard =
             routing_.routing_epoch() == 0
                 ? batch.shard
@@ -168,7 +171,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
       }
       result_and_pending_count->second += rows_by_shard.size();
       for (auto& [shard, rows] : rows_by_shard)
-        propose_outbox_batch({shard, batch.source, batch.number, std::move(rows)},
+        propose_outbox_batch({shard, batch.source_table_id, batch.sequence_number, std::move(rows)},
                              add_shard_result);
       add_shard_result({BatchResult::Status::kDone});
     });
@@ -203,8 +206,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
         batch.shard, std::move(operation),
         waiters_.create_waiter([done](const Outcome* outcome) { done(batch_result_of(outcome)); }));
   }
-  [[nodiscard]] static bool is_script(const sql::RedisCommand& key_command) {
-    const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
+  [[nodiscard]] static bool is_script(const sql::RedisCommand& redis_command) {
+    const std::vector<std::string_view> args(redis_command.args.begin(), redis_command.args.end());
     const Command* command = kv::find(args);
     return command != nullptr && command->has_flag(kScripting);
   }
@@ -212,7 +215,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // not run that command.
   [[nodiscard]] Result<const Command*> find_allowed_command(std::uint32_t database,
                                                             Args args) const {
-    if (database >= limits_.databases) {
+    if (database >= limits_.database_count) {
       return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
     }
     const Command* command = kv::find(args);
@@ -237,19 +240,20 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // of. If so, this node is only lagging behind, and the caller can retry later. The cluster
   // already has that version, or an earlier SQL primary would not have accepted the command.
   [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
-    const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
+    const std::vector<std::string_view> args(row.command.args.begin(), row.command.args.end());
     const Command* command = kv::find(args);
     return command != nullptr && command->min_cluster_version > cluster_version_;
   }
   // Encodes a batch of outbox commands as the arguments of a log entry.
   [[nodiscard]] static std::vector<std::string> encode_outbox_batch(const OutboxBatch& batch) {
-    std::vector<std::string> arguments = {batch.source, std::to_string(batch.number)};
+    std::vector<std::string> arguments = {batch.source_table_id,
+                                          std::to_string(batch.sequence_number)};
     for (const auto& [id, command] : batch.rows) {
       for (const std::uint64_t number :
-           std::array<std::uint64_t, 3>{id, command.database, command.words.size()}) {
+           std::array<std::uint64_t, 3>{id, command.database, command.args.size()}) {
         arguments.push_back(std::to_string(number));
       }
-      arguments.insert(arguments.end(), command.words.begin(), command.words.end());
+      arguments.insert(arguments.end(), command.args.begin(), command.args.end());
     }
     return arguments;
   }

@@ -35,21 +35,21 @@ namespace seshat::process_info {
 [[nodiscard]] inline std::string format_human_size(std::uint64_t size_bytes) {
   constexpr std::string_view kUnits = "BKMGTP";
   if (size_bytes < 1024) return std::to_string(size_bytes) + "B";
-  std::size_t unit = 0;
+  std::size_t unit_index = 0;
   auto size = static_cast<double>(size_bytes);
-  while (size >= 1024 && unit + 1 < kUnits.size()) {
+  while (size >= 1024 && unit_index + 1 < kUnits.size()) {
     size /= 1024;
-    ++unit;
+    ++unit_index;
   }
   std::array<char, 32> text{};
-  (void)std::snprintf(text.data(), text.size(), "%.2f%c", size, kUnits[unit]);
+  (void)std::snprintf(text.data(), text.size(), "%.2f%c", size, kUnits[unit_index]);
   return text.data();
 }
 
-// Formats `number` / 100 with two decimal places: 150 becomes "1.50".
-[[nodiscard]] inline std::string format_hundredths(std::uint64_t number) {
-  const std::string fraction = std::to_string(number % 100);
-  return std::to_string(number / 100) + (fraction.size() == 1 ? ".0" : ".") + fraction;
+// Formats `hundredths` / 100 with two decimal places: 150 becomes "1.50".
+[[nodiscard]] inline std::string format_hundredths(std::uint64_t hundredths) {
+  const std::string fraction = std::to_string(hundredths % 100);
+  return std::to_string(hundredths / 100) + (fraction.size() == 1 ? ".0" : ".") + fraction;
 }
 
 // Formats a size in KiB with two decimal places: 1536 becomes "1.50".
@@ -70,38 +70,40 @@ struct MemoryUse {
 // Appends this process's lines of INFO memory. Fragmentation is estimated as all memory that
 // MemoryUse does not account for. Asking malloc for the real figure would stop all threads for up
 // to a second.
-inline void append_memory_section(std::string& out, const MemoryUse& use) {
-  const ProcessMemoryUsage now = process_memory_usage();
-  const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
-  const std::uint64_t known_bytes =
-      std::min(use.startup_bytes + data_bytes + use.clients_bytes, now.used_bytes);
+inline void append_memory_section(std::string& out, const MemoryUse& memory_use) {
+  const ProcessMemoryUsage process_memory = process_memory_usage();
+  const std::uint64_t data_bytes = std::min(memory_use.data_bytes, process_memory.used_bytes);
+  const std::uint64_t accounted_bytes = std::min(
+      memory_use.startup_bytes + data_bytes + memory_use.clients_bytes, process_memory.used_bytes);
   const auto append_size = [&](const std::string& name, std::uint64_t size_bytes) {
     node_info::append_field(out, name, size_bytes);
     node_info::append_field(out, name + "_human", format_human_size(size_bytes));
   };
-  append_size("used_memory", now.used_bytes);
-  append_size("used_memory_rss", now.resident_bytes);
-  append_size("used_memory_peak", std::max(use.peak_bytes, now.used_bytes));
-  node_info::append_field(out, "used_memory_startup", use.startup_bytes);
+  append_size("used_memory", process_memory.used_bytes);
+  append_size("used_memory_rss", process_memory.resident_bytes);
+  append_size("used_memory_peak", std::max(memory_use.peak_bytes, process_memory.used_bytes));
+  node_info::append_field(out, "used_memory_startup", memory_use.startup_bytes);
   node_info::append_field(out, "used_memory_dataset", data_bytes);
-  node_info::append_field(out, "used_memory_overhead", now.used_bytes - data_bytes);
+  node_info::append_field(out, "used_memory_overhead", process_memory.used_bytes - data_bytes);
   append_size("total_system_memory", machine_memory_bytes());
-  append_size("maxmemory", use.limit_bytes);
+  append_size("maxmemory", memory_use.limit_bytes);
   node_info::append_field(out, "maxmemory_policy", "noeviction");
-  if (known_bytes == 0) return;
+  if (accounted_bytes == 0) return;
   node_info::append_field(out, "mem_fragmentation_ratio",
-                          format_hundredths(now.used_bytes * 100 / known_bytes));
-  node_info::append_field(out, "mem_fragmentation_bytes", now.used_bytes - known_bytes);
+                          format_hundredths(process_memory.used_bytes * 100 / accounted_bytes));
+  node_info::append_field(out, "mem_fragmentation_bytes",
+                          process_memory.used_bytes - accounted_bytes);
 }
 
 // Appends the operating system, as "os:Linux 6.1.0 x86_64".
 inline void append_os_line(std::string& out) {
 #if __has_include(<sys/utsname.h>)
-  utsname system{};
-  if (uname(&system) != 0) return;
-  const auto text = [](const char* field) { return std::string(field); };
-  node_info::append_field(
-      out, "os", text(system.sysname) + " " + text(system.release) + " " + text(system.machine));
+  utsname system_info{};
+  if (uname(&system_info) != 0) return;
+  const auto as_string = [](const char* field) { return std::string(field); };
+  node_info::append_field(out, "os",
+                          as_string(system_info.sysname) + " " + as_string(system_info.release) +
+                              " " + as_string(system_info.machine));
 #else
   (void)out;
 #endif
@@ -111,21 +113,21 @@ inline void append_os_line(std::string& out) {
 // reported as the main thread.
 inline void append_cpu_section(std::string& out) {
 #if __has_include(<sys/resource.h>)
-  const auto seconds = [](const timeval& time) {
-    std::string micros = std::to_string(time.tv_usec);
-    micros.insert(0, 6 - std::min<std::size_t>(micros.size(), 6), '0');
-    return std::to_string(time.tv_sec) + "." + micros;
+  const auto format_seconds = [](const timeval& time) {
+    std::string micros_text = std::to_string(time.tv_usec);
+    micros_text.insert(0, 6 - std::min<std::size_t>(micros_text.size(), 6), '0');
+    return std::to_string(time.tv_sec) + "." + micros_text;
   };
-  const auto append = [&](int rusage_target, const std::string& suffix) {
+  const auto append_cpu_times = [&](int rusage_target, const std::string& suffix) {
     rusage usage{};
     if (getrusage(rusage_target, &usage) != 0) return;
-    node_info::append_field(out, "used_cpu_sys" + suffix, seconds(usage.ru_stime));
-    node_info::append_field(out, "used_cpu_user" + suffix, seconds(usage.ru_utime));
+    node_info::append_field(out, "used_cpu_sys" + suffix, format_seconds(usage.ru_stime));
+    node_info::append_field(out, "used_cpu_user" + suffix, format_seconds(usage.ru_utime));
   };
-  append(RUSAGE_SELF, "");
-  append(RUSAGE_CHILDREN, "_children");
+  append_cpu_times(RUSAGE_SELF, "");
+  append_cpu_times(RUSAGE_CHILDREN, "_children");
 #ifdef RUSAGE_THREAD
-  append(RUSAGE_THREAD, "_main_thread");
+  append_cpu_times(RUSAGE_THREAD, "_main_thread");
 #endif
 #else
   (void)out;
@@ -136,16 +138,16 @@ inline void append_cpu_section(std::string& out) {
 // that, the rate covers the time since the last sample.
 class RateMeter {
  public:
-  // Records `count`, the total number of events so far. Calls need not be evenly spaced.
-  void sample(std::uint64_t now_ms, std::uint64_t count) {
+  // Records `event_count`, the total number of events so far. Calls need not be evenly spaced.
+  void sample(std::uint64_t now_ms, std::uint64_t event_count) {
     if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleIntervalMs) return;
-    samples_.push_back({now_ms, count});
+    samples_.push_back({now_ms, event_count});
     while (samples_.size() > 1 && now_ms - samples_.front().at_ms > kWindowMs) samples_.pop_front();
   }
-  // Returns the events per second. `count` is the total number of events so far.
-  [[nodiscard]] std::uint64_t rate_per_sec(std::uint64_t now_ms, std::uint64_t count) const {
+  // Returns the events per second. `event_count` is the total number of events so far.
+  [[nodiscard]] std::uint64_t rate_per_sec(std::uint64_t now_ms, std::uint64_t event_count) const {
     if (samples_.empty() || now_ms <= samples_.front().at_ms) return 0;
-    return (count - samples_.front().count) * 1000 / (now_ms - samples_.front().at_ms);
+    return (event_count - samples_.front().event_count) * 1000 / (now_ms - samples_.front().at_ms);
   }
 
  private:
@@ -154,7 +156,7 @@ class RateMeter {
   // The counter's value at one point in time.
   struct Sample {
     std::uint64_t at_ms;
-    std::uint64_t count;
+    std::uint64_t event_count;
   };
   std::deque<Sample> samples_;  // oldest first
 };
@@ -239,41 +241,42 @@ class ServerStats {
   }
   // Resets the counters, for CONFIG RESETSTAT.
   void reset() {
-    ServerStats next;
-    next.requests_in_flight = requests_in_flight;
-    next.used_memory_startup_bytes = used_memory_startup_bytes;
-    next.used_memory_peak_bytes = used_memory_peak_bytes;
-    next.memory_sampled_at_ms = memory_sampled_at_ms;
-    next.slow_log = std::move(slow_log);
-    next.latency_monitor = std::move(latency_monitor);
-    next.on_request_answered = std::move(on_request_answered);
-    *this = std::move(next);
+    ServerStats fresh_stats;
+    fresh_stats.requests_in_flight = requests_in_flight;
+    fresh_stats.used_memory_startup_bytes = used_memory_startup_bytes;
+    fresh_stats.used_memory_peak_bytes = used_memory_peak_bytes;
+    fresh_stats.memory_sampled_at_ms = memory_sampled_at_ms;
+    fresh_stats.slow_log = std::move(slow_log);
+    fresh_stats.latency_monitor = std::move(latency_monitor);
+    fresh_stats.on_request_answered = std::move(on_request_answered);
+    *this = std::move(fresh_stats);
   }
 
   // ---- Requests
   // Counts one call of a command. `command` must point into the command table, which is never
   // freed.
-  void record_call(std::string_view command, std::uint64_t took_us, bool failed) {
+  void record_call(std::string_view command, std::uint64_t took_us, bool has_failed) {
     if (last_command_stats_ == nullptr || last_command_.data() != command.data()) {
       last_command_ = command;
       last_command_stats_ = &stats_by_command_[command];
     }
     last_command_stats_->latencies.add(took_us);
-    last_command_stats_->failed_calls += failed ? 1 : 0;
+    last_command_stats_->failed_calls += has_failed ? 1 : 0;
   }
   [[nodiscard]] const std::map<std::string_view, CommandStats>& stats_by_command() const {
     return stats_by_command_;
   }
   [[nodiscard]] Histogram all_command_latencies() const {
-    Histogram all;
-    for (const auto& [name, command] : stats_by_command_) all.add(command.latencies);
-    return all;
+    Histogram all_latencies;
+    for (const auto& [name, stats] : stats_by_command_) all_latencies.add(stats.latencies);
+    return all_latencies;
   }
   // Counts calls inside a transaction or script. Their time is attributed to EXEC or to the script.
-  void record_nested_calls(std::string_view command, std::uint64_t calls, std::uint64_t failed) {
+  void record_nested_calls(std::string_view command, std::uint64_t call_count,
+                           std::uint64_t failed_count) {
     CommandStats& stats = stats_by_command_[command];
-    stats.nested_calls += calls;
-    stats.failed_calls += failed;
+    stats.nested_calls += call_count;
+    stats.failed_calls += failed_count;
   }
 
   // Counts a request that was refused before its command ran. `command` must point into the command
@@ -285,15 +288,15 @@ class ServerStats {
   // Returns how many requests were refused before their command ran.
   [[nodiscard]] std::uint64_t refused_request_count() const { return refused_request_count_; }
   // Counts errors by their first word, such as "ERR". The number of different words is bounded.
-  void record_error(std::string_view text) {
+  void record_error(std::string_view error_text) {
     ++error_count_;
-    const std::string_view word =
-        text.substr(0, std::min(text.find_first_of(" \r\n"), text.size()));
-    const auto found = error_counts_by_prefix_.find(word);
+    const std::string_view prefix =
+        error_text.substr(0, std::min(error_text.find_first_of(" \r\n"), error_text.size()));
+    const auto found = error_counts_by_prefix_.find(prefix);
     if (found != error_counts_by_prefix_.end()) {
       ++found->second;
-    } else if (error_counts_by_prefix_.size() < kMaxErrorPrefixes && word.size() <= 32) {
-      error_counts_by_prefix_.emplace(word, 1);
+    } else if (error_counts_by_prefix_.size() < kMaxErrorPrefixes && prefix.size() <= 32) {
+      error_counts_by_prefix_.emplace(prefix, 1);
     }
   }
   // Returns the total number of error replies.
@@ -304,20 +307,20 @@ class ServerStats {
   // "cmdstat_get:calls=2,usec=11,usec_per_call=5.50,rejected_calls=0,failed_calls=0".
   void append_command_stats(std::string& out) const {
     for (const auto& [name, stats] : stats_by_command_) {
-      const std::uint64_t calls = stats.latencies.count() + stats.nested_calls;
-      const std::uint64_t took_us = stats.latencies.sum_us();
+      const std::uint64_t call_count = stats.latencies.count() + stats.nested_calls;
+      const std::uint64_t total_us = stats.latencies.sum_us();
       out.append("cmdstat_").append(name);
-      out += ":calls=" + std::to_string(calls) + ",usec=" + std::to_string(took_us) +
+      out += ":calls=" + std::to_string(call_count) + ",usec=" + std::to_string(total_us) +
              ",usec_per_call=" +
-             process_info::format_hundredths(calls == 0 ? 0 : took_us * 100 / calls) +
+             process_info::format_hundredths(call_count == 0 ? 0 : total_us * 100 / call_count) +
              ",rejected_calls=" + std::to_string(stats.rejected_calls) +
              ",failed_calls=" + std::to_string(stats.failed_calls) + "\r\n";
     }
   }
   // Appends one line for each error prefix: "errorstat_ERR:count=2".
   void append_error_stats(std::string& out) const {
-    for (const auto& [word, count] : error_counts_by_prefix_) {
-      out += "errorstat_" + word + ":count=" + std::to_string(count) + "\r\n";
+    for (const auto& [prefix, count] : error_counts_by_prefix_) {
+      out += "errorstat_" + prefix + ":count=" + std::to_string(count) + "\r\n";
     }
   }
   // Appends one line for each command:
@@ -325,12 +328,12 @@ class ServerStats {
   void append_latency_stats(std::string& out) const {
     for (const auto& [name, stats] : stats_by_command_) {
       if (stats.latencies.count() == 0) continue;
-      const auto percentile = [&took = stats.latencies](std::uint64_t per_mille) {
-        return std::to_string(took.percentile_us(per_mille)) + ".000";
+      const auto format_percentile = [&histogram = stats.latencies](std::uint64_t per_mille) {
+        return std::to_string(histogram.percentile_us(per_mille)) + ".000";
       };
       out.append("latency_percentiles_usec_").append(name);
-      out += ":p50=" + percentile(500) + ",p99=" + percentile(990) + ",p99.9=" + percentile(999) +
-             "\r\n";
+      out += ":p50=" + format_percentile(500) + ",p99=" + format_percentile(990) +
+             ",p99.9=" + format_percentile(999) + "\r\n";
     }
   }
 

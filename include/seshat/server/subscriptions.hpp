@@ -94,9 +94,9 @@ class Subscriber {
   [[nodiscard]] std::vector<std::string> subscribed_names(SubscriptionKind kind) const {
     std::vector<std::string> names;
     names.reserve(subscription_count(kind));
-    for (auto at = subscribed_names_.lower_bound({kind, {}});
-         at != subscribed_names_.end() && at->first == kind; ++at) {
-      names.emplace_back(at->second);
+    for (auto it = subscribed_names_.lower_bound({kind, {}});
+         it != subscribed_names_.end() && it->first == kind; ++it) {
+      names.emplace_back(it->second);
     }
     return names;
   }
@@ -117,31 +117,32 @@ class Subscriptions {
   using ClientIds = std::vector<std::uint64_t>;
 
   // Subscribes a client to `name`. Returns false if the client was already subscribed.
-  bool add(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
+  bool add(std::uint64_t client_id, Subscriber& subscriber, SubscriptionKind kind,
            std::string_view name) {
     if (subscriber.subscribed_names_.contains({kind, name})) return false;
-    SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
-    auto found = names.find(name);
-    if (found == names.end()) found = names.emplace(std::string(name), ClientIds{}).first;
-    found->second.push_back(client);
+    SubscribersByName& subscribers = subscribers_by_kind_[static_cast<std::size_t>(kind)];
+    auto found = subscribers.find(name);
+    if (found == subscribers.end())
+      found = subscribers.emplace(std::string(name), ClientIds{}).first;
+    found->second.push_back(client_id);
     subscriber.subscribed_names_.emplace(kind, found->first);
     ++subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
     subscriber.memory_bytes_ += name.size() + kSubscriptionOverheadBytes;
     return true;
   }
   // Unsubscribes a client from `name`. Returns false if the client was not subscribed.
-  bool remove(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
+  bool remove(std::uint64_t client_id, Subscriber& subscriber, SubscriptionKind kind,
               std::string_view name) {
     if (subscriber.subscribed_names_.erase({kind, name}) == 0) return false;
     --subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
     subscriber.memory_bytes_ -= name.size() + kSubscriptionOverheadBytes;
-    remove_subscriber(client, kind, name);
+    remove_subscriber(client_id, kind, name);
     return true;
   }
   // Removes all subscriptions of a client. Call it before the client is destroyed.
-  void remove_all(std::uint64_t client, Subscriber& subscriber) {
+  void remove_all(std::uint64_t client_id, Subscriber& subscriber) {
     for (const auto& [kind, name] : subscriber.subscribed_names_)
-      remove_subscriber(client, kind, name);
+      remove_subscriber(client_id, kind, name);
     subscriber = Subscriber();
   }
 
@@ -166,16 +167,21 @@ class Subscriptions {
         visit(static_cast<const std::string*>(nullptr), found->second);
       }
     }
-    const SubscribersByName& patterns = subscribers_by_name(SubscriptionKind::kPattern);
-    auto next = cursor.next_pattern ? patterns.lower_bound(*cursor.next_pattern) : patterns.begin();
-    if (message.is_sharded) next = patterns.end();  // sharded Pub/Sub has no patterns
-    std::uint64_t steps = 0;
-    for (; next != patterns.end() && steps < max_steps; ++next) {
-      steps += visit_if_pattern_matches(message, *next, visit);
+    const SubscribersByName& subscribers_by_pattern =
+        subscribers_by_name(SubscriptionKind::kPattern);
+    auto pattern_entry = cursor.next_pattern
+                             ? subscribers_by_pattern.lower_bound(*cursor.next_pattern)
+                             : subscribers_by_pattern.begin();
+    if (message.is_sharded)
+      pattern_entry = subscribers_by_pattern.end();  // sharded Pub/Sub has no patterns
+    std::uint64_t step_count = 0;
+    for (; pattern_entry != subscribers_by_pattern.end() && step_count < max_steps;
+         ++pattern_entry) {
+      step_count += visit_if_pattern_matches(message, *pattern_entry, visit);
     }
-    cursor.has_ended = next == patterns.end();
-    if (!cursor.has_ended) cursor.next_pattern = next->first;
-    return steps;
+    cursor.has_ended = pattern_entry == subscribers_by_pattern.end();
+    if (!cursor.has_ended) cursor.next_pattern = pattern_entry->first;
+    return step_count;
   }
   // Calls `visit` for all subscribers of the message, with no limit on the work.
   template <class Visit>
@@ -185,8 +191,9 @@ class Subscriptions {
   }
 
   [[nodiscard]] bool empty() const {
-    return std::ranges::all_of(subscribers_by_kind_,
-                               [](const SubscribersByName& names) { return names.empty(); });
+    return std::ranges::all_of(subscribers_by_kind_, [](const SubscribersByName& subscribers) {
+      return subscribers.empty();
+    });
   }
   // Returns how many channels or patterns of this kind have subscribers.
   [[nodiscard]] std::size_t subscribed_name_count(SubscriptionKind kind) const {
@@ -202,7 +209,7 @@ class Subscriptions {
   [[nodiscard]] std::vector<std::string_view> subscribed_names(
       SubscriptionKind kind, std::optional<std::string_view> pattern, GlobMatcher& glob) const {
     std::vector<std::string_view> names;
-    for (const auto& [name, clients] : subscribers_by_name(kind)) {
+    for (const auto& [name, client_ids] : subscribers_by_name(kind)) {
       if (!pattern || glob.matches(*pattern, name)) names.emplace_back(name);
     }
     return names;
@@ -224,28 +231,28 @@ class Subscriptions {
                                                 Visit& visit) {
     constexpr std::uint64_t kMatchStepsPerPattern = 8;
     constexpr std::uint64_t kCopiedBytesPerMatchStep = 8;
-    const auto& [pattern, clients] = entry;
+    const auto& [pattern, client_ids] = entry;
     GlobMatcher glob;
     if (!glob.matches(pattern, message.channel)) return kMatchStepsPerPattern + glob.steps_used();
-    visit(&pattern, clients);
+    visit(&pattern, client_ids);
     const std::uint64_t copied_bytes =
         pattern.size() + message.channel.size() + message.text.size();
     return glob.steps_used() + copied_bytes / kCopiedBytesPerMatchStep +
-           clients.size() * kMatchStepsPerDelivery;
+           client_ids.size() * kMatchStepsPerDelivery;
   }
   [[nodiscard]] const SubscribersByName& subscribers_by_name(SubscriptionKind kind) const {
     return subscribers_by_kind_[static_cast<std::size_t>(kind)];
   }
-  // Removes `client` from the subscribers of `name`. `name` may point into the map key that this
+  // Removes `client_id` from the subscribers of `name`. `name` may point into the map key that this
   // call frees.
-  void remove_subscriber(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
-    SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
-    const auto found = names.find(name);
-    ClientIds& clients = found->second;
-    const auto place = std::ranges::find(clients, client);
-    *place = clients.back();
-    clients.pop_back();
-    if (clients.empty()) names.erase(found);
+  void remove_subscriber(std::uint64_t client_id, SubscriptionKind kind, std::string_view name) {
+    SubscribersByName& subscribers = subscribers_by_kind_[static_cast<std::size_t>(kind)];
+    const auto found = subscribers.find(name);
+    ClientIds& client_ids = found->second;
+    const auto position = std::ranges::find(client_ids, client_id);
+    *position = client_ids.back();
+    client_ids.pop_back();
+    if (client_ids.empty()) subscribers.erase(found);
   }
 
   std::array<SubscribersByName, 3> subscribers_by_kind_;  // indexed by SubscriptionKind
@@ -284,25 +291,27 @@ class SwitchMasterAnnouncer {
 
   // The +switch-master messages for one change of leader, with plain ports and with TLS ports.
   struct Announcements {
-    std::vector<std::string> plain;
-    std::vector<std::string> tls;
+    std::vector<std::string> plain_messages;
+    std::vector<std::string> tls_messages;
   };
   // Records the new leader of `shard` and returns the +switch-master messages to publish. Returns
   // no messages if the shard had no known leader before.
   [[nodiscard]] Announcements record_new_leader(const RoutingTable& routing, GroupId shard,
-                                                const ClusterNode& node) {
-    const ClusterNode old_leader = std::exchange(last_known_leaders_[shard.value], node);
-    Announcements texts;
-    if (old_leader.id == NodeId{}) return texts;
-    const auto address = [](const ClusterNode& master, bool uses_tls) {
+                                                const ClusterNode& new_leader) {
+    const ClusterNode old_leader = std::exchange(last_known_leaders_[shard.value], new_leader);
+    Announcements announcements;
+    if (old_leader.id == NodeId{}) return announcements;
+    const auto format_address = [](const ClusterNode& master, bool uses_tls) {
       return " " + master.host + " " + std::to_string(master.client_port(uses_tls));
     };
     for (const std::string& name : master_names_) {
       if (shard_for_master_name(routing, name) != shard) continue;
-      texts.plain.push_back(name + address(old_leader, false) + address(node, false));
-      texts.tls.push_back(name + address(old_leader, true) + address(node, true));
+      announcements.plain_messages.push_back(name + format_address(old_leader, false) +
+                                             format_address(new_leader, false));
+      announcements.tls_messages.push_back(name + format_address(old_leader, true) +
+                                           format_address(new_leader, true));
     }
-    return texts;
+    return announcements;
   }
 
  private:

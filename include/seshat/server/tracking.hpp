@@ -62,11 +62,11 @@ struct ClientTracking {
   [[nodiscard]] bool should_track_read_keys() const {
     return mode != Mode::kBroadcast && can_cache_next_read();
   }
-  // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `name`
+  // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `command_name`
   // is the command that has just finished.
-  void on_command_finished(std::string_view name, bool in_transaction) {
+  void on_command_finished(std::string_view command_name, bool is_in_transaction) {
     is_after_caching_command =
-        is_after_caching_command && (in_transaction || name.starts_with("client|"));
+        is_after_caching_command && (is_in_transaction || command_name.starts_with("client|"));
   }
 
   Mode mode = Mode::kOff;
@@ -98,12 +98,12 @@ class TrackedKeys {
   explicit TrackedKeys(std::size_t max_bytes = kDefaultMaxBytes) : max_bytes_(max_bytes) {}
 
   // ---- Clients
-  // Updates the tables after a client has changed its tracking options from `before` to `after`.
-  void update_client_options(std::uint64_t client, const ClientTracking& before,
-                             const ClientTracking& after);
+  // Updates the tables after a client has changed its tracking options from `old_options` to `new_options`.
+  void update_client_options(std::uint64_t client_id, const ClientTracking& old_options,
+                             const ClientTracking& new_options);
   // Turns tracking off for a client. Call this function before destroying any client.
-  void disable_tracking(std::uint64_t client, ClientTracking& tracking) {
-    update_client_options(client, std::exchange(tracking, {}), {});
+  void disable_tracking(std::uint64_t client_id, ClientTracking& tracking) {
+    update_client_options(client_id, std::exchange(tracking, {}), {});
   }
   // Returns the ids of the clients that have tracking on.
   [[nodiscard]] const std::set<std::uint64_t>& tracking_client_ids() const {
@@ -115,15 +115,15 @@ class TrackedKeys {
   bool awaits_key_change_reports = false;
 
   // ---- Keys
-  // Records that `client` may have cached `key`. The client gets an invalidation when the key
+  // Records that `client_id` may have cached `key`. The client gets an invalidation when the key
   // changes.
-  void track_key(std::uint64_t client, std::string_view key);
+  void track_key(std::uint64_t client_id, std::string_view key);
   // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
   // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
   // not change this object. If all keys have changed, use untrack_all_keys() instead, and flush the
   // caches of all tracking clients.
   template <class Visit>
-  void invalidate_keys(const ChangedKeys& changed, Visit visit);
+  void invalidate_keys(const ChangedKeys& changed_keys, Visit visit);
   // Stops tracking all keys, and records that any key may have changed.
   void untrack_all_keys() {
     all_keys_changed_epoch_ = ++change_epoch_;
@@ -138,20 +138,21 @@ class TrackedKeys {
   // ---- Scripts, whose keys are known only after the script has run
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t change_epoch() const { return change_epoch_; }
-  // Tracks the keys that a script has read for `client`. If a key may have changed after the script
+  // Tracks the keys that a script has read for `client_id`. If a key may have changed after the script
   // was submitted, marks the key as uncacheable instead. `keys` is nullopt if the keys are unknown.
   // `change_epoch_at_start` is the value of change_epoch() at submission.
-  void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
+  void track_script_reads(std::uint64_t client_id,
+                          const std::optional<std::vector<std::string>>& keys,
                           std::uint64_t change_epoch_at_start) {
     if (!keys) {
-      uncacheable_keys.emplace_back(client, std::nullopt);
+      uncacheable_keys.emplace_back(client_id, std::nullopt);
       return;
     }
     for (const std::string& key : *keys) {
       if (std::max(all_keys_changed_epoch_, last_change_epoch_of(key)) <= change_epoch_at_start) {
-        track_key(client, key);
+        track_key(client_id, key);
       } else {
-        uncacheable_keys.emplace_back(client, key);
+        uncacheable_keys.emplace_back(client_id, key);
       }
     }
   }
@@ -160,15 +161,15 @@ class TrackedKeys {
   std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable_keys;
 
   // ---- NOLOOP
-  // Records that `client` wrote the log entry at `index`.
-  void record_log_entry_writer(GroupId group, Index index, std::uint64_t client) {
-    writer_by_log_entry_[{group, index}] = client;
+  // Records that `client_id` wrote the log entry at `index`.
+  void record_log_entry_writer(GroupId group, Index index, std::uint64_t client_id) {
+    writer_by_log_entry_[{group, index}] = client_id;
   }
-  // Returns whether `client` made the write in the log entry `index` of `group`.
+  // Returns whether `client_id` made the write in the log entry `index` of `group`.
   [[nodiscard]] bool did_client_write_log_entry(GroupId group, Index index,
-                                                std::uint64_t client) const {
+                                                std::uint64_t client_id) const {
     const auto writer = writer_by_log_entry_.find({group, index});
-    return writer != writer_by_log_entry_.end() && writer->second == client;
+    return writer != writer_by_log_entry_.end() && writer->second == client_id;
   }
   // Forgets which clients wrote which log entries. Call it after sending the entries'
   // invalidations.
@@ -195,28 +196,28 @@ class TrackedKeys {
     change_epoch_by_key_hash_.resize(kHashBuckets);
     return change_epoch_by_key_hash_[fnv1a(key) % kHashBuckets];
   }
-  void add_prefix(std::uint64_t client, std::string_view prefix) {
-    auto known = clients_by_prefix_.find(prefix);
-    if (known == clients_by_prefix_.end()) {
-      known = clients_by_prefix_.emplace(std::string(prefix), ClientIds{}).first;
+  void add_prefix(std::uint64_t client_id, std::string_view prefix) {
+    auto entry = clients_by_prefix_.find(prefix);
+    if (entry == clients_by_prefix_.end()) {
+      entry = clients_by_prefix_.emplace(std::string(prefix), ClientIds{}).first;
       ++prefix_count_by_length_[prefix.size()];
     }
-    known->second.push_back(client);
+    entry->second.push_back(client_id);
   }
-  void remove_prefix(std::uint64_t client, std::string_view prefix) {
-    const auto known = clients_by_prefix_.find(prefix);
-    if (known == clients_by_prefix_.end()) return;
-    std::erase(known->second, client);
-    if (!known->second.empty()) return;
-    const auto size = prefix_count_by_length_.find(known->first.size());
+  void remove_prefix(std::uint64_t client_id, std::string_view prefix) {
+    const auto entry = clients_by_prefix_.find(prefix);
+    if (entry == clients_by_prefix_.end()) return;
+    std::erase(entry->second, client_id);
+    if (!entry->second.empty()) return;
+    const auto size = prefix_count_by_length_.find(entry->first.size());
     if (--size->second == 0) prefix_count_by_length_.erase(size);
-    clients_by_prefix_.erase(known);
+    clients_by_prefix_.erase(entry);
   }
-  // Calls `visit` to invalidate `key` for its clients, and stops tracking it. Returns the next key.
+  // Calls `visit` to invalidate `entry` for its clients, and stops tracking it. Returns the next key.
   template <class Visit>
-  ClientsByName::iterator invalidate_key(ClientsByName::iterator key, Index index, Visit& visit);
+  ClientsByName::iterator invalidate_key(ClientsByName::iterator entry, Index index, Visit& visit);
   template <class Visit>
-  void visit_prefixes(const ChangedKeys& changed, Visit& visit) const;
+  void visit_matching_prefixes(const ChangedKeys& changed_keys, Visit& visit) const;
 
   const std::size_t max_bytes_;
   std::set<std::uint64_t> tracking_client_ids_;
@@ -274,85 +275,88 @@ inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 
 // ---- Clients ------------------------------------------------------------------------------------
 
-inline void TrackedKeys::update_client_options(std::uint64_t client, const ClientTracking& before,
-                                               const ClientTracking& after) {
-  after.is_on() ? (void)tracking_client_ids_.insert(client)
-                : (void)tracking_client_ids_.erase(client);
-  for (const std::string& prefix : before.prefixes) {
-    if (!after.prefixes.contains(prefix)) remove_prefix(client, prefix);
+inline void TrackedKeys::update_client_options(std::uint64_t client_id,
+                                               const ClientTracking& old_options,
+                                               const ClientTracking& new_options) {
+  new_options.is_on() ? (void)tracking_client_ids_.insert(client_id)
+                      : (void)tracking_client_ids_.erase(client_id);
+  for (const std::string& prefix : old_options.prefixes) {
+    if (!new_options.prefixes.contains(prefix)) remove_prefix(client_id, prefix);
   }
-  for (const std::string& prefix : after.prefixes) {
-    if (!before.prefixes.contains(prefix)) add_prefix(client, prefix);
+  for (const std::string& prefix : new_options.prefixes) {
+    if (!old_options.prefixes.contains(prefix)) add_prefix(client_id, prefix);
   }
 }
 
 // ---- Tracking -----------------------------------------------------------------------------------
 
-inline void TrackedKeys::track_key(std::uint64_t client, std::string_view key) {
-  auto known = clients_by_key_.find(key);
-  if (known == clients_by_key_.end()) {
-    known = clients_by_key_.emplace(std::string(key), ClientIds{}).first;
+inline void TrackedKeys::track_key(std::uint64_t client_id, std::string_view key) {
+  auto entry = clients_by_key_.find(key);
+  if (entry == clients_by_key_.end()) {
+    entry = clients_by_key_.emplace(std::string(key), ClientIds{}).first;
     size_bytes_ += key.size() + kKeyOverheadBytes;
   }
-  ClientIds& clients = known->second;
-  const auto place = std::ranges::lower_bound(clients, client);
-  if (place != clients.end() && *place == client) return;
-  clients.insert(place, client);
-  size_bytes_ += sizeof(client);
+  ClientIds& client_ids = entry->second;
+  const auto position = std::ranges::lower_bound(client_ids, client_id);
+  if (position != client_ids.end() && *position == client_id) return;
+  client_ids.insert(position, client_id);
+  size_bytes_ += sizeof(client_id);
   ++key_client_pair_count_;
 }
 
 // ---- Invalidating -------------------------------------------------------------------------------
 
 template <class Visit>
-TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::iterator key,
+TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::iterator entry,
                                                                  Index index, Visit& visit) {
-  const StaleKeys stale{{{key->first, index}}};
-  visit(stale, std::as_const(key->second));
-  size_bytes_ -= key->first.size() + kKeyOverheadBytes + key->second.size() * sizeof(std::uint64_t);
-  key_client_pair_count_ -= key->second.size();
-  return clients_by_key_.erase(key);
+  const StaleKeys stale_keys{{{entry->first, index}}};
+  visit(stale_keys, std::as_const(entry->second));
+  size_bytes_ -=
+      entry->first.size() + kKeyOverheadBytes + entry->second.size() * sizeof(std::uint64_t);
+  key_client_pair_count_ -= entry->second.size();
+  return clients_by_key_.erase(entry);
 }
 
 template <class Visit>
-void TrackedKeys::invalidate_keys(const ChangedKeys& changed, Visit visit) {
+void TrackedKeys::invalidate_keys(const ChangedKeys& changed_keys, Visit visit) {
   ++change_epoch_;
-  for (const auto& [key, index] : changed.keys()) last_change_epoch_of(key) = change_epoch_;
+  for (const auto& [key, index] : changed_keys.keys()) last_change_epoch_of(key) = change_epoch_;
   if (!clients_by_key_.empty()) {
-    for (const auto& [key, index] : changed.keys()) {
-      const auto known = clients_by_key_.find(key);
-      if (known != clients_by_key_.end()) (void)invalidate_key(known, index, visit);
+    for (const auto& [key, index] : changed_keys.keys()) {
+      const auto entry = clients_by_key_.find(key);
+      if (entry != clients_by_key_.end()) (void)invalidate_key(entry, index, visit);
     }
   }
-  if (!clients_by_prefix_.empty()) visit_prefixes(changed, visit);
+  if (!clients_by_prefix_.empty()) visit_matching_prefixes(changed_keys, visit);
 }
 
 // Calls `visit` for each prefix that matches changed keys. Iterates over the prefixes or over the
 // keys, whichever takes fewer lookups.
 template <class Visit>
-void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const {
-  if (clients_by_prefix_.size() <= changed.keys().size() * prefix_count_by_length_.size()) {
-    for (const auto& [prefix, clients] : clients_by_prefix_) {
-      StaleKeys found{{}, true};
-      auto key = changed.keys().lower_bound(prefix);
-      for (; key != changed.keys().end() && key->first.starts_with(prefix); ++key) {
-        found.keys.emplace_back(key->first, key->second);
+void TrackedKeys::visit_matching_prefixes(const ChangedKeys& changed_keys, Visit& visit) const {
+  if (clients_by_prefix_.size() <= changed_keys.keys().size() * prefix_count_by_length_.size()) {
+    for (const auto& [prefix, client_ids] : clients_by_prefix_) {
+      StaleKeys stale_keys{{}, true};
+      auto entry = changed_keys.keys().lower_bound(prefix);
+      for (; entry != changed_keys.keys().end() && entry->first.starts_with(prefix); ++entry) {
+        stale_keys.keys.emplace_back(entry->first, entry->second);
       }
-      if (!found.keys.empty()) visit(std::as_const(found), clients);
+      if (!stale_keys.keys.empty()) visit(std::as_const(stale_keys), client_ids);
     }
     return;
   }
-  std::map<const ClientsByName::value_type*, StaleKeys> stale;
-  for (const auto& [key, index] : changed.keys()) {
+  std::map<const ClientsByName::value_type*, StaleKeys> stale_keys_by_prefix;
+  for (const auto& [key, index] : changed_keys.keys()) {
     for (const auto& [size, count] : prefix_count_by_length_) {
       if (size > key.size()) break;
       const auto found = clients_by_prefix_.find(std::string_view(key).substr(0, size));
-      if (found != clients_by_prefix_.end()) stale[&*found].keys.emplace_back(key, index);
+      if (found != clients_by_prefix_.end())
+        stale_keys_by_prefix[&*found].keys.emplace_back(key, index);
     }
   }
-  for (auto& [prefix, keys] : stale) {
-    keys.is_prefix_match = true;
-    visit(std::as_const(keys), prefix->second);
+  for (auto& [prefix_entry, stale_keys] : stale_keys_by_prefix) {
+    stale_keys.is_prefix_match = true;
+    visit(std::as_const(stale_keys), prefix_entry->second);
   }
 }
 
@@ -360,10 +364,10 @@ void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const
 template <class Visit>
 void TrackedKeys::evict_excess_keys(Visit visit) {
   while (size_bytes_ > max_bytes_) {
-    auto next = clients_by_key_.lower_bound(next_key_to_evict_);
-    if (next == clients_by_key_.end()) next = clients_by_key_.begin();
-    next = invalidate_key(next, {}, visit);
-    next_key_to_evict_ = next == clients_by_key_.end() ? std::string() : next->first;
+    auto entry = clients_by_key_.lower_bound(next_key_to_evict_);
+    if (entry == clients_by_key_.end()) entry = clients_by_key_.begin();
+    entry = invalidate_key(entry, {}, visit);
+    next_key_to_evict_ = entry == clients_by_key_.end() ? std::string() : entry->first;
   }
 }
 
@@ -371,23 +375,26 @@ void TrackedKeys::evict_excess_keys(Visit visit) {
 
 namespace tracking_detail {
 
-// Returns a prefix in `known` that overlaps `prefix`, or null. Two prefixes overlap if one begins
-// with the other. The non-empty prefixes in `known` must not overlap each other.
-inline const std::string* find_overlapping_prefix(std::string_view prefix,
-                                                  const std::set<std::string, std::less<>>& known) {
-  if (known.empty()) return nullptr;
-  if (known.begin()->empty()) return &*known.begin();
-  const auto next = known.lower_bound(prefix);
-  if (next != known.end() && next->starts_with(prefix)) return &*next;
-  if (next == known.begin()) return nullptr;
-  const std::string& before = *std::prev(next);
-  return prefix.starts_with(before) ? &before : nullptr;
+// Returns a prefix in `existing_prefixes` that overlaps `prefix`, or null. Two prefixes overlap if one begins
+// with the other. The non-empty prefixes in `existing_prefixes` must not overlap each other.
+inline const std::string* find_overlapping_prefix(
+    std::string_view prefix, const std::set<std::string, std::less<>>& existing_prefixes) {
+  if (existing_prefixes.empty()) return nullptr;
+  if (existing_prefixes.begin()->empty()) return &*existing_prefixes.begin();
+  const auto next_prefix = existing_prefixes.lower_bound(prefix);
+  if (next_prefix != existing_prefixes.end() && next_prefix->starts_with(prefix))
+    return &*next_prefix;
+  if (next_prefix == existing_prefixes.begin()) return nullptr;
+  const std::string& previous_prefix = *std::prev(next_prefix);
+  return prefix.starts_with(previous_prefix) ? &previous_prefix : nullptr;
 }
 
-inline std::string format_prefix_overlap_error(std::string_view prefix, std::string_view kind,
-                                               std::string_view other) {
-  return "ERR Prefix '" + std::string(prefix) + "' overlaps with " + std::string(kind) +
-         " prefix '" + std::string(other) + "'. Prefixes for a single client must not overlap.";
+inline std::string format_prefix_overlap_error(std::string_view prefix,
+                                               std::string_view other_description,
+                                               std::string_view other_prefix) {
+  return "ERR Prefix '" + std::string(prefix) + "' overlaps with " +
+         std::string(other_description) + " prefix '" + std::string(other_prefix) +
+         "'. Prefixes for a single client must not overlap.";
 }
 
 }  // namespace tracking_detail
@@ -397,25 +404,28 @@ inline std::string format_prefix_overlap_error(std::string_view prefix, std::str
 inline std::string try_add_bcast_prefixes(std::span<const std::string_view> prefixes,
                                           ClientTracking& tracking) {
   constexpr std::size_t kPrefixOverheadBytes = 200;  // estimated memory overhead of one prefix
-  std::set<std::string, std::less<>>& known = tracking.prefixes;
-  if (known.size() + prefixes.size() > ClientTracking::kMaxPrefixes) {
+  std::set<std::string, std::less<>>& existing_prefixes = tracking.prefixes;
+  if (existing_prefixes.size() + prefixes.size() > ClientTracking::kMaxPrefixes) {
     return "ERR too many prefixes: a client may have at most " +
            std::to_string(ClientTracking::kMaxPrefixes);
   }
-  std::set<std::string, std::less<>> added;
+  std::set<std::string, std::less<>> added_prefixes;
   for (const std::string_view prefix : prefixes) {
-    if (const std::string* other = tracking_detail::find_overlapping_prefix(prefix, known)) {
-      return tracking_detail::format_prefix_overlap_error(prefix, "an existing", *other);
+    if (const std::string* other_prefix =
+            tracking_detail::find_overlapping_prefix(prefix, existing_prefixes)) {
+      return tracking_detail::format_prefix_overlap_error(prefix, "an existing", *other_prefix);
     }
-    if (const std::string* other = tracking_detail::find_overlapping_prefix(prefix, added)) {
-      return tracking_detail::format_prefix_overlap_error(*other, "another provided", prefix);
+    if (const std::string* other_prefix =
+            tracking_detail::find_overlapping_prefix(prefix, added_prefixes)) {
+      return tracking_detail::format_prefix_overlap_error(*other_prefix, "another provided",
+                                                          prefix);
     }
-    added.emplace(prefix);
+    added_prefixes.emplace(prefix);
   }
-  if (prefixes.empty() && !known.contains("")) added.emplace();
-  for (const std::string& prefix : added)
+  if (prefixes.empty() && !existing_prefixes.contains("")) added_prefixes.emplace();
+  for (const std::string& prefix : added_prefixes)
     tracking.memory_bytes += prefix.size() + kPrefixOverheadBytes;
-  known.merge(added);
+  existing_prefixes.merge(added_prefixes);
   return {};
 }
 

@@ -58,12 +58,12 @@ class Users {
   Users() { ensure_default_user(); }
 
   // Applies changes to the users of the cluster. `commands` is this node's full command table.
-  void apply_cluster_user_changes(ChangedUsers changed, CommandTable commands) {
-    std::erase_if(cluster_accounts_, [&](const auto& account) {
-      return changed.deleted_names.contains(account.first) ||
-             (changed.lists_all_users && !changed.users.contains(account.first));
+  void apply_cluster_user_changes(ChangedUsers changes, CommandTable commands) {
+    std::erase_if(cluster_accounts_, [&](const auto& entry) {
+      return changes.deleted_names.contains(entry.first) ||
+             (changes.lists_all_users && !changes.users.contains(entry.first));
     });
-    for (auto& [name, user] : changed.users) {
+    for (auto& [name, user] : changes.users) {
       if (user) set_account(cluster_accounts_, name, *std::move(user), commands);
     }
     ensure_default_user();
@@ -71,7 +71,7 @@ class Users {
   // Replaces the users of client.acl_file.
   void set_acl_file_users(const AclFileUsers& users, CommandTable commands) {
     std::erase_if(acl_file_accounts_,
-                  [&](const auto& account) { return !users.contains(account.first); });
+                  [&](const auto& entry) { return !users.contains(entry.first); });
     for (const auto& [name, user] : users) set_account(acl_file_accounts_, name, user, commands);
   }
 
@@ -134,9 +134,9 @@ class Users {
   void set_account(Accounts& accounts, const std::string& name, acl::User user,
                    CommandTable commands) {
     Account account = make_account(std::move(user), commands);
-    const auto known = accounts.find(name);
-    if (known != accounts.end()) {
-      account.id = known->second.id;
+    const auto existing_account = accounts.find(name);
+    if (existing_account != accounts.end()) {
+      account.id = existing_account->second.id;
     } else if (name != acl::kDefaultUserName) {
       account.id = ++last_account_id_;
     }
@@ -167,14 +167,14 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
     return Error{"it must begin with the word user and a name"};
   }
   std::size_t unmatched_index = 0;
-  const std::span<const std::string_view> given = std::span(words).subspan(2);
-  const auto rules = acl::merge_selector_arguments(given, unmatched_index);
+  const std::span<const std::string_view> rule_words = std::span(words).subspan(2);
+  const auto rules = acl::merge_selector_arguments(rule_words, unmatched_index);
   if (!rules)
-    return Error{"the parenthesis of '" + std::string(given[unmatched_index]) + "' is open"};
-  const std::vector<std::string_view> views(rules->begin(), rules->end());
+    return Error{"the parenthesis of '" + std::string(rule_words[unmatched_index]) + "' is open"};
+  const std::vector<std::string_view> rule_views(rules->begin(), rules->end());
   acl::User user;
   if (const auto error =
-          acl::apply_user_rules(user, views, make_command_name_validator(commands))) {
+          acl::apply_user_rules(user, rule_views, make_command_name_validator(commands))) {
     // Keep passwords and their hashes out of the error text, because the error may be logged.
     const bool is_secret = error->rule.find_first_of("><#!") == 0;
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +

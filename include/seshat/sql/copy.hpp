@@ -42,20 +42,23 @@ enum class CopyRole : std::uint8_t {
 };
 
 // Returns the role that a node's copy of the SQL database can take, given the WAL in the Raft log.
-[[nodiscard]] inline CopyRole eligible_role(const LocalCopyMetadata& copy, const WalMetadata& log) {
+[[nodiscard]] inline CopyRole eligible_role(const LocalCopyMetadata& copy,
+                                            const WalMetadata& wal_metadata) {
   if (copy.kind == LocalCopyMetadata::Kind::kNone) return CopyRole::kNone;
-  if (log.next < copy.next_piece) return CopyRole::kUnknown;
+  if (wal_metadata.next < copy.next_piece) return CopyRole::kUnknown;
   const bool is_primary = copy.kind == LocalCopyMetadata::Kind::kPrimary;
-  const bool is_same_database = copy.database == log.database.token;
-  if (is_primary && !log.has_timeline(copy.timeline)) {
+  const bool is_same_database = copy.database == wal_metadata.database.token;
+  if (is_primary && !wal_metadata.has_timeline(copy.timeline)) {
     // This primary has not begun its timeline yet. It may do so only if no WAL was added to the
     // Raft log after `copy` was saved. If WAL was added, another server may already have used the
     // same timeline number, and pg_rewind would confuse the two timelines.
-    const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
-    return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
+    const bool may_begin_timeline =
+        wal_metadata.next == copy.next_piece && (is_same_database || !wal_metadata.is_established);
+    return may_begin_timeline ? CopyRole::kPrimary : CopyRole::kNone;
   }
-  if (is_primary && copy.timeline != log.current_timeline().token) return CopyRole::kFormerPrimary;
-  if (!is_same_database || copy.next_piece < log.first) return CopyRole::kNone;
+  if (is_primary && copy.timeline != wal_metadata.current_timeline().token)
+    return CopyRole::kFormerPrimary;
+  if (!is_same_database || copy.next_piece < wal_metadata.first) return CopyRole::kNone;
   return is_primary ? CopyRole::kPrimary : CopyRole::kReplica;
 }
 

@@ -71,7 +71,7 @@ class RaftGroup {
    protected:
     ~Listener() = default;
   };
-  using Done = std::function<void(bool)>;
+  using DoneCallback = std::function<void(bool)>;
 
   // Sets the listener; null removes it. After this returns, the previous listener is not called.
   virtual void set_listener(Listener* listener) = 0;
@@ -80,7 +80,7 @@ class RaftGroup {
   // Proposes an encoded SqlLogEntry if this node leads in `term`. `done` gets true if the entry was
   // committed and took effect. It gets false if the entry failed or its outcome is unknown.
   // Callbacks may run inside this call, so hold no lock.
-  virtual void propose(Term term, std::string entry, Done done) = 0;
+  virtual void propose(Term term, std::string entry, DoneCallback done) = 0;
   // Calls `done` when a majority of the voters has stored all log entries committed so far. Only
   // voters with a copy of the SQL database count. `done` may never run: it is dropped when `term`
   // ends. If too many callbacks are waiting, a later call replaces the newest one.
@@ -96,15 +96,15 @@ class RaftGroup {
   [[nodiscard]] virtual bool has_lease(Term term) = 0;
   // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
   // if no other node had taken over before this call.
-  virtual void confirm_leadership(Term term, Done done) = 0;
+  virtual void confirm_leadership(Term term, DoneCallback done) = 0;
   // Requests a leadership transfer by setting RaftGroupView::transfer_target for a few seconds.
   // PostgresSupervisor then stops PostgreSQL and performs the transfer. nullopt cancels the
   // request.
-  virtual void request_transfer(std::optional<NodeId> to) = 0;
+  virtual void request_transfer(std::optional<NodeId> target) = 0;
   // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its
   // target is among them.
   virtual void set_transfer_candidates(std::vector<NodeId> candidates) = 0;
-  virtual void transfer_leadership(NodeId to) = 0;
+  virtual void transfer_leadership(NodeId target) = 0;
 
   // Reports whether this node has a copy of the SQL database. A new node needs a copy to become a
   // voter. A node may leave the cluster only when a majority of the other nodes has a copy.

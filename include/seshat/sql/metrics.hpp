@@ -20,19 +20,19 @@ struct Metrics {
   bool is_archiving_failing = false;
   std::uint64_t archive_lag_secs = 0;
   // The number of gaps that this node has left in its WAL archive.
-  std::uint64_t archive_gaps = 0;
-  bool has_copy = false;              // whether this node has a copy of the SQL database
-  std::uint64_t nodes_with_copy = 0;  // nodes known to have a copy of the database
+  std::uint64_t archive_gap_count = 0;
+  bool has_copy = false;                    // whether this node has a copy of the SQL database
+  std::uint64_t nodes_with_copy_count = 0;  // nodes known to have a copy of the database
   std::uint64_t wal_end_bytes = 0;
   // The size of the WAL that is retained because some node still needs it.
-  std::uint64_t kept_wal_bytes = 0;
+  std::uint64_t retained_wal_bytes = 0;
   std::uint64_t replay_lag_bytes = 0;
-  std::uint64_t connections = 0;
-  std::uint64_t failures = 0;  // PostgreSQL failures and failed attempts to copy the database
+  std::uint64_t connection_count = 0;
+  std::uint64_t failure_count = 0;  // PostgreSQL failures and failed attempts to copy the database
   // The number of SQL transactions whose Redis commands have not run yet.
-  std::uint64_t pending_outbox_transactions = 0;
-  std::uint64_t outbox_executed = 0;
-  std::uint64_t outbox_failed = 0;
+  std::uint64_t outbox_pending_transaction_count = 0;
+  std::uint64_t outbox_executed_count = 0;
+  std::uint64_t outbox_failed_count = 0;
 };
 
 }  // namespace seshat::sql

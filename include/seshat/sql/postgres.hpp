@@ -38,8 +38,8 @@ class Postgres {
   // How begin_database_copy() obtains a new PostgreSQL data directory.
   struct CopyPlan {
     CopyMethod method = CopyMethod::kCreate;
-    Timeline timeline = {};     // the WAL timeline that the source server must be on
-    bool from_replica = false;  // whether the source server is still a standby
+    Timeline timeline = {};        // the WAL timeline that the source server must be on
+    bool is_from_replica = false;  // whether the source server is still a standby
     // Whether the old directory may be deleted to make room for the new one.
     bool may_delete_old_data_dir = false;
   };
@@ -91,8 +91,8 @@ class Postgres {
   // ---- files
   // Returns the stored metadata of the data directory.
   [[nodiscard]] virtual LocalCopyMetadata load_copy_metadata() = 0;
-  // Syncs the WAL files, and then stores `copy` as the metadata of the data directory.
-  [[nodiscard]] virtual Result<void> save_copy_metadata(const LocalCopyMetadata& copy) = 0;
+  // Syncs the WAL files, and then stores `metadata` as the metadata of the data directory.
+  [[nodiscard]] virtual Result<void> save_copy_metadata(const LocalCopyMetadata& metadata) = 0;
   // Writes `piece` to the WAL files. Writing the same piece again is harmless.
   [[nodiscard]] virtual Result<void> write_wal(const WalPiece& piece) = 0;
   // Returns whether the stopped server is still a standby. A server remains a standby until its
@@ -102,17 +102,17 @@ class Postgres {
   // ---- while the server is stopped
   // Starts to create, clone or rewind the database in a new data directory next to the old one.
   virtual void begin_database_copy(const CopyPlan& plan) = 0;
-  // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as
+  // Replaces the old data directory with the one from begin_database_copy(), and stores `metadata` as
   // its metadata. After a crash, the files and the metadata are both old or both new.
-  [[nodiscard]] virtual Result<void> install_database_copy(const LocalCopyMetadata& copy) = 0;
+  [[nodiscard]] virtual Result<void> install_database_copy(const LocalCopyMetadata& metadata) = 0;
   // Turns a primary into a standby. Does nothing unless the primary has shut down cleanly and all
-  // its WAL is in `log`.
-  virtual void try_demote_to_standby(const WalMetadata& log) = 0;
+  // its WAL is in `wal_metadata`.
+  virtual void try_demote_to_standby(const WalMetadata& wal_metadata) = 0;
   // Starts the PostgreSQL server in the given role: primary or replica.
   virtual void start(LocalCopyMetadata::Kind role) = 0;
 
   // ---- while the server is a replica
-  [[nodiscard]] virtual Result<ReplayProgress> replay_progress(const WalMetadata& log) = 0;
+  [[nodiscard]] virtual Result<ReplayProgress> replay_progress(const WalMetadata& wal_metadata) = 0;
   // Terminates all client sessions, because their queries can delay the replay.
   virtual void terminate_sessions() = 0;
   virtual void promote() = 0;

@@ -23,7 +23,7 @@ namespace seshat::sql {
 struct RedisCommand {
   std::uint32_t database = 0;
   // The command's name and arguments.
-  std::vector<std::string> words;
+  std::vector<std::string> args;
 };
 
 // The interface through which SQL queries and seshat.at_commit() access the Redis keys.
@@ -37,8 +37,8 @@ class RedisBridge {
   // A batch of outbox rows (queued Redis commands) for one shard, sorted by id. See kv/outbox.hpp.
   struct OutboxBatch {
     raft::GroupId shard;
-    std::string source;        // identifies the outbox table that holds the rows
-    std::uint64_t number = 0;  // sequence number of the batch
+    std::string source_table_id;        // identifies the outbox table that holds the rows
+    std::uint64_t sequence_number = 0;  // sequence number of the batch
     std::vector<OutboxRow> rows;
   };
   struct BatchResult {

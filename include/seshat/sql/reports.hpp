@@ -38,8 +38,8 @@ enum class PostgresState : std::uint8_t {
 [[nodiscard]] inline std::string_view name_of(PostgresState state) {
   constexpr std::array<std::string_view, 8> kNames = {
       "waiting", "unusable", "creating", "cloning", "rewinding", "starting", "replica", "primary"};
-  const auto place = static_cast<std::size_t>(state);
-  return place < kNames.size() ? kNames[place] : "unknown";
+  const auto name_index = static_cast<std::size_t>(state);
+  return name_index < kNames.size() ? kNames[name_index] : "unknown";
 }
 
 // What a node periodically tells the other nodes about its PostgreSQL server.
@@ -104,72 +104,75 @@ class PostgresReportTable {
     return is_fresh ? &found->second.report : nullptr;
   }
   // Returns the leader's report, or null if the leader's server is not the primary yet.
-  [[nodiscard]] const PostgresReport* primary_report(const RaftGroupView& view,
+  [[nodiscard]] const PostgresReport* primary_report(const RaftGroupView& group_view,
                                                      std::uint64_t now_ms) const {
-    const PostgresReport* leader = fresh_report_of(view.leader, now_ms);
-    return leader != nullptr && leader->primary_term == view.term ? leader : nullptr;
+    const PostgresReport* leader = fresh_report_of(group_view.leader, now_ms);
+    return leader != nullptr && leader->primary_term == group_view.term ? leader : nullptr;
   }
 
-  // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first`.
+  // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first_kept_piece`.
   // A report of an earlier term is ignored, because that replica may have been promoted since.
-  [[nodiscard]] std::vector<NodeId> caught_up_replicas(const RaftGroupView& view,
-                                                       std::uint64_t first,
+  [[nodiscard]] std::vector<NodeId> caught_up_replicas(const RaftGroupView& group_view,
+                                                       std::uint64_t first_kept_piece,
                                                        std::uint64_t now_ms) const {
-    std::vector<NodeId> replicas = view.voters;
+    std::vector<NodeId> replicas = group_view.voters;
     std::erase_if(replicas, [&](NodeId voter) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
-      return voter == view.self || report == nullptr || report->replica_term != view.term ||
-             report->database != view.wal_metadata.database.token ||
-             report->first_needed_piece < first;
+      return voter == group_view.self || report == nullptr ||
+             report->replica_term != group_view.term ||
+             report->database != group_view.wal_metadata.database.token ||
+             report->first_needed_piece < first_kept_piece;
     });
     return replicas;
   }
   // Returns whether a majority of the voters has a usable copy of the SQL database. It counts the
-  // PostgreSQL replicas of the other voters, and adds `extra_copies`.
-  [[nodiscard]] bool majority_has_database_copy(const RaftGroupView& view, std::size_t extra_copies,
+  // PostgreSQL replicas of the other voters, and adds `extra_copy_count`.
+  [[nodiscard]] bool majority_has_database_copy(const RaftGroupView& group_view,
+                                                std::size_t extra_copy_count,
                                                 std::uint64_t now_ms) const {
-    return caught_up_replicas(view, view.wal_metadata.first, now_ms).size() + extra_copies >=
-           raft::majority_of(view.voters.size());
+    return caught_up_replicas(group_view, group_view.wal_metadata.first, now_ms).size() +
+               extra_copy_count >=
+           raft::majority_of(group_view.voters.size());
   }
   // Returns another voter whose report passes `predicate`, or 0 if there is none.
   template <class Predicate>
-  [[nodiscard]] NodeId find_other_voter(const RaftGroupView& view, std::uint64_t now_ms,
+  [[nodiscard]] NodeId find_other_voter(const RaftGroupView& group_view, std::uint64_t now_ms,
                                         Predicate predicate) const {
-    for (const NodeId voter : view.voters) {
+    for (const NodeId voter : group_view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
-      if (voter != view.self && report != nullptr && predicate(*report)) return voter;
+      if (voter != group_view.self && report != nullptr && predicate(*report)) return voter;
     }
     return {};
   }
 
   // Returns the highest n such that a majority of the voters has synced all WAL pieces below n to
   // PostgreSQL's files. Returns nullopt unless a majority reports having the database.
-  [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(const RaftGroupView& view,
-                                                                       std::uint64_t now_ms) const {
-    std::vector<std::uint64_t> synced;
-    for (const NodeId voter : view.voters) {
+  [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(
+      const RaftGroupView& group_view, std::uint64_t now_ms) const {
+    std::vector<std::uint64_t> synced_piece_counts;
+    for (const NodeId voter : group_view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
       if (report == nullptr || report->database == 0) continue;
-      if (voter != view.self && report->replica_term != view.term) continue;
-      if (report->database == view.wal_metadata.database.token)
-        synced.push_back(report->first_needed_piece);
+      if (voter != group_view.self && report->replica_term != group_view.term) continue;
+      if (report->database == group_view.wal_metadata.database.token)
+        synced_piece_counts.push_back(report->first_needed_piece);
     }
-    const std::size_t majority = raft::majority_of(view.voters.size());
-    if (synced.size() < majority) return std::nullopt;
-    std::ranges::sort(synced, std::greater());
-    return synced[majority - 1];
+    const std::size_t majority_size = raft::majority_of(group_view.voters.size());
+    if (synced_piece_counts.size() < majority_size) return std::nullopt;
+    std::ranges::sort(synced_piece_counts, std::greater());
+    return synced_piece_counts[majority_size - 1];
   }
 
   // Returns the number of the first WAL piece that the log must keep. A piece is always kept until
   // a majority has synced it to PostgreSQL's files. Pieces that only slower members or the archive
   // still need are kept too, up to `max_kept_bytes`. A member that lags more must clone the
   // database again.
-  [[nodiscard]] std::uint64_t first_piece_to_keep(const RaftGroupView& view,
+  [[nodiscard]] std::uint64_t first_piece_to_keep(const RaftGroupView& group_view,
                                                   std::uint64_t max_kept_bytes,
                                                   std::uint64_t now_ms) const {
-    const WalMetadata& log = view.wal_metadata;
-    std::uint64_t first_needed = log.next;
-    for (const NodeId member : view.members) {
+    const WalMetadata& wal_metadata = group_view.wal_metadata;
+    std::uint64_t first_needed = wal_metadata.next;
+    for (const NodeId member : group_view.members) {
       const auto found = latest_reports_.find(member);
       const PostgresReport* report =
           found == latest_reports_.end() ? nullptr : &found->second.report;
@@ -177,41 +180,46 @@ class PostgresReportTable {
                                        : std::min({first_needed, report->first_needed_piece,
                                                    report->first_unarchived_piece});
     }
-    if (log.retained_bytes() > max_kept_bytes) {
-      const std::uint64_t piece_bytes =
-          log.retained_bytes() / std::max<std::uint64_t>(log.next - log.first, 1) + 1;
-      first_needed =
-          std::max(first_needed, log.first + (log.retained_bytes() - max_kept_bytes) / piece_bytes);
+    if (wal_metadata.retained_bytes() > max_kept_bytes) {
+      const std::uint64_t average_piece_bytes =
+          wal_metadata.retained_bytes() /
+              std::max<std::uint64_t>(wal_metadata.next - wal_metadata.first, 1) +
+          1;
+      first_needed = std::max(
+          first_needed, wal_metadata.first +
+                            (wal_metadata.retained_bytes() - max_kept_bytes) / average_piece_bytes);
     }
-    return std::min(first_needed, pieces_synced_by_majority(view, now_ms).value_or(0));
+    return std::min(first_needed, pieces_synced_by_majority(group_view, now_ms).value_or(0));
   }
 
   // Returns the best other voter to take over leadership, or 0 if none can. Voters that are short
   // of disk space rank last, and are excluded if `needs_disk_space` is true.
-  [[nodiscard]] NodeId best_next_leader(const RaftGroupView& view, bool needs_disk_space,
+  [[nodiscard]] NodeId best_next_leader(const RaftGroupView& group_view, bool needs_disk_space,
                                         std::uint64_t now_ms) const {
-    NodeId best;
+    NodeId best_voter;
     std::tuple<bool, bool, Lsn> best_rank;
-    for (const NodeId voter : view.voters) {
+    for (const NodeId voter : group_view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
-      if (voter == view.self || report == nullptr || !report->can_lead) continue;
+      if (voter == group_view.self || report == nullptr || !report->can_lead) continue;
       const std::tuple rank(!report->disk_low, report->is_current, report->position);
-      if ((needs_disk_space && report->disk_low) || (best != NodeId{} && rank <= best_rank))
+      if ((needs_disk_space && report->disk_low) || (best_voter != NodeId{} && rank <= best_rank))
         continue;
-      best = voter;
+      best_voter = voter;
       best_rank = rank;
     }
-    return best;
+    return best_voter;
   }
 
   // Returns whether a majority of the voters has enough free disk space. A node counts as having
   // enough until it reports otherwise.
-  [[nodiscard]] bool majority_has_disk_space(const RaftGroupView& view) const {
-    const auto voters_with_space = std::ranges::count_if(view.voters, [this](NodeId voter) {
-      const auto found = latest_reports_.find(voter);
-      return found == latest_reports_.end() || !found->second.report.disk_low;
-    });
-    return static_cast<std::size_t>(voters_with_space) >= raft::majority_of(view.voters.size());
+  [[nodiscard]] bool majority_has_disk_space(const RaftGroupView& group_view) const {
+    const auto voters_with_space_count =
+        std::ranges::count_if(group_view.voters, [this](NodeId voter) {
+          const auto found = latest_reports_.find(voter);
+          return found == latest_reports_.end() || !found->second.report.disk_low;
+        });
+    return static_cast<std::size_t>(voters_with_space_count) >=
+           raft::majority_of(group_view.voters.size());
   }
 
  private:

@@ -84,13 +84,15 @@ class PostgresSupervisor {
   // Returns the last known state of the Raft group for SQL.
   [[nodiscard]] const RaftGroupView& group_view() const { return group_view_; }
   // Returns how often this node's PostgreSQL has failed in total.
-  [[nodiscard]] std::uint64_t total_failures() const { return total_failures_; }
+  [[nodiscard]] std::uint64_t total_failure_count() const { return total_failure_count_; }
   // Makes this node copy the database from the primary again, as soon as a primary is serving.
   void request_clone() { is_clone_requested_ = true; }
   // Sets the number of the first piece (WAL chunk) that this node has not archived yet.
-  void set_first_unarchived_piece(std::uint64_t piece) { first_unarchived_piece_ = piece; }
+  void set_first_unarchived_piece(std::uint64_t piece_number) {
+    first_unarchived_piece_ = piece_number;
+  }
   // Stops a PostgreSQL server that does not respond. A later step() starts it again.
-  void stop_postgres_for_restart(const Error& why) { stop_and_back_off(why); }
+  void stop_postgres_for_restart(const Error& error) { stop_and_back_off(error); }
   [[nodiscard]] bool are_commits_blocked() const {
     return is_serving_as_primary_ && group_view_.wal_metadata.is_established &&
            !majority_has_database_copy();
@@ -114,7 +116,7 @@ class PostgresSupervisor {
   // The state of a planned leadership transfer.
   struct LeadershipTransfer {
     enum class Phase : std::uint8_t { kCheckpoint, kShutdown, kElection };
-    NodeId to;
+    NodeId target;
     Term term;
     Phase phase = Phase::kCheckpoint;
     std::uint64_t deadline_ms = 0;  // deadline of the current phase
@@ -168,18 +170,18 @@ class PostgresSupervisor {
   void begin_database_copy(const Postgres::CopyPlan& plan);
   void install_database_copy(Lsn copied_to_lsn);
   [[nodiscard]] bool write_next_wal_batch();
-  // Syncs the WAL files, and stores `copy` as the data directory's metadata.
-  [[nodiscard]] bool save_copy_metadata(const LocalCopyMetadata& copy);
+  // Syncs the WAL files, and stores `metadata` as the data directory's metadata.
+  [[nodiscard]] bool save_copy_metadata(const LocalCopyMetadata& metadata);
   void save_wal_progress_if_due();
 
-  // Transfers leadership to `to`, at most once per kLeaderTransferRetryMs. Returns false if `to`
+  // Transfers leadership to `target`, at most once per kLeaderTransferRetryMs. Returns false if `target`
   // is 0.
-  bool try_transfer_leadership(NodeId to) {
-    if (to != NodeId{} && now_ms_ >= leader_transfer_retry_at_ms_) {
+  bool try_transfer_leadership(NodeId target) {
+    if (target != NodeId{} && now_ms_ >= leader_transfer_retry_at_ms_) {
       leader_transfer_retry_at_ms_ = now_ms_ + kLeaderTransferRetryMs;
-      group_.transfer_leadership(to);
+      group_.transfer_leadership(target);
     }
-    return to != NodeId{};
+    return target != NodeId{};
   }
   // Transfers leadership to the best successor. Returns false if there is none.
   bool try_transfer_leadership() {
@@ -202,19 +204,19 @@ class PostgresSupervisor {
     const Postgres::FailureCause cause = postgres_.failure_cause();
     stop_postgres();
     last_error_ = error.text;
-    ++total_failures_;
+    ++total_failure_count_;
     restart_backoff_until_ms_ =
-        now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(consecutive_failures_++, 7));
+        now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(consecutive_failure_count_++, 7));
     is_data_damaged_ = is_data_damaged_ || (cause == Postgres::FailureCause::kDataCorruption &&
-                                            consecutive_failures_ >= kFailuresBeforeReclone);
+                                            consecutive_failure_count_ >= kFailuresBeforeReclone);
     if (cause == Postgres::FailureCause::kBackendCrash &&
-        consecutive_failures_ < kFailuresBeforeFailover)
+        consecutive_failure_count_ < kFailuresBeforeFailover)
       return;
     leadership_cooldown_until_ms_ = now_ms_ + kLeadershipCooldownMs;
   }
   void clear_failures() {
     last_error_.clear();
-    consecutive_failures_ = 0;
+    consecutive_failure_count_ = 0;
     is_data_damaged_ = false;
     leadership_cooldown_until_ms_ = 0;
   }
@@ -277,8 +279,8 @@ class PostgresSupervisor {
 
   // The last problem with the local PostgreSQL server, or empty if there is none.
   std::string last_error_;
-  std::uint64_t consecutive_failures_ = 0;  // sets the backoff before the next retry
-  std::uint64_t total_failures_ = 0;
+  std::uint64_t consecutive_failure_count_ = 0;  // sets the backoff before the next retry
+  std::uint64_t total_failure_count_ = 0;
   std::uint64_t restart_backoff_until_ms_ = 0;
   std::uint64_t leadership_cooldown_until_ms_ = 0;
 };
@@ -358,12 +360,13 @@ inline PostgresReport PostgresSupervisor::own_report() const {
     report.state = PostgresState::kStarting;
   }
   report.problem = describe_problem();
-  const bool is_usable = has_database_copy() && !is_data_damaged_;
-  if (is_usable) report.database = local_copy_metadata_.database;
-  if (is_usable && local_copy_role_ == CopyRole::kReplica) report.replica_term = group_view_.term;
+  const bool has_usable_copy = has_database_copy() && !is_data_damaged_;
+  if (has_usable_copy) report.database = local_copy_metadata_.database;
+  if (has_usable_copy && local_copy_role_ == CopyRole::kReplica)
+    report.replica_term = group_view_.term;
   if (group_view_.is_ready_leader && postgres_state_ == LifecycleState::kReplica)
     report.clone_source_term = term_as_clone_source_;
-  report.can_resume = is_usable && local_copy_role_ == CopyRole::kPrimary;
+  report.can_resume = has_usable_copy && local_copy_role_ == CopyRole::kPrimary;
   report.is_current = is_serving_as_primary_ || has_replica_caught_up_;
   report.first_unarchived_piece = first_unarchived_piece_;
   report.first_needed_piece = PostgresReport::kNoWalNeeded;
@@ -420,16 +423,16 @@ inline void PostgresSupervisor::step_as_leader() {
   }
   if (postgres_state_ == LifecycleState::kCopying) stop_postgres();
   if ((leadership_transfer_ && advance_leader_transfer()) || group_view_.is_stopping) return;
-  const bool others_can_serve = node_reports_.majority_has_database_copy(
+  const bool can_others_serve = node_reports_.majority_has_database_copy(
       group_view_, local_copy_role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
   if (now_ms_ - awaiting_primary_since_ms_ > kStallTimeoutMs && !is_serving_as_primary_ &&
-      others_can_serve) {
+      can_others_serve) {
     if (last_error_.empty())
       last_error_ = "its server takes long to become the primary; see its log";
     leadership_cooldown_until_ms_ = now_ms_ + kLeadershipCooldownMs;
     try_transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
   } else if (now_ms_ < leadership_cooldown_until_ms_ && term_as_primary_ == Term{} &&
-             (others_can_serve || consecutive_failures_ >= kFailuresBeforeFailover) &&
+             (can_others_serve || consecutive_failure_count_ >= kFailuresBeforeFailover) &&
              try_transfer_leadership()) {
     return;
   }
@@ -448,11 +451,11 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
   if (term_as_clone_source_ != group_view_.term &&
       now_ms_ - awaiting_primary_since_ms_ < 2 * PostgresReportTable::kReportIntervalMs)
     return;
-  const auto is_cloning = [](const PostgresReport& other) {
-    return other.state == PostgresState::kCloning;
+  const auto is_cloning = [](const PostgresReport& report) {
+    return report.state == PostgresState::kCloning;
   };
-  const auto can_resume = [](const PostgresReport& other) {
-    return other.can_resume && other.can_lead;
+  const auto can_resume = [](const PostgresReport& report) {
+    return report.can_resume && report.can_lead;
   };
   const bool is_being_cloned =
       term_as_clone_source_ == group_view_.term &&
@@ -471,15 +474,16 @@ inline void PostgresSupervisor::maybe_begin_leader_transfer() {
   if (leadership_transfer_ || (!group_view_.transfer_target && !needs_disk_space) ||
       !majority_has_database_copy())
     return;
-  NodeId to = group_view_.transfer_target.value_or(NodeId{});
-  if (to == NodeId{})
-    to = node_reports_.best_next_leader(group_view_, !group_view_.transfer_target, now_ms_);
-  const PostgresReport* target_report = node_reports_.fresh_report_of(to, now_ms_);
+  NodeId target = group_view_.transfer_target.value_or(NodeId{});
+  if (target == NodeId{})
+    target = node_reports_.best_next_leader(group_view_, !group_view_.transfer_target, now_ms_);
+  const PostgresReport* target_report = node_reports_.fresh_report_of(target, now_ms_);
   if (target_report == nullptr || target_report->replica_term != group_view_.term ||
       !target_report->can_lead || !target_report->is_current)
     return;
-  leadership_transfer_ = LeadershipTransfer{
-      to, group_view_.term, LeadershipTransfer::Phase::kCheckpoint, now_ms_ + kCheckpointTimeoutMs};
+  leadership_transfer_ =
+      LeadershipTransfer{target, group_view_.term, LeadershipTransfer::Phase::kCheckpoint,
+                         now_ms_ + kCheckpointTimeoutMs};
 }
 
 // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
@@ -487,9 +491,9 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
   constexpr std::uint64_t kShutdownTimeoutMs = 8'000;
   // How long to wait for the transfer's target to be elected.
   constexpr std::uint64_t kElectionWaitMs = 2'000;
-  auto& [to, term, phase, deadline_ms] = *leadership_transfer_;
+  auto& [target, term, phase, deadline_ms] = *leadership_transfer_;
   const bool is_past_deadline = now_ms_ >= deadline_ms;
-  group_.request_transfer(to);
+  group_.request_transfer(target);
   if (phase == LeadershipTransfer::Phase::kCheckpoint && is_serving_as_primary_) {
     if (!postgres_.start_or_poll_checkpoint() && !is_past_deadline) return false;
     postgres_.shut_down_cleanly();
@@ -506,7 +510,7 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
     deadline_ms = now_ms_ + kElectionWaitMs;
   }
   if (phase == LeadershipTransfer::Phase::kElection && now_ms_ < deadline_ms)
-    return try_transfer_leadership(to);
+    return try_transfer_leadership(target);
   group_.request_transfer(std::nullopt);
   leadership_transfer_.reset();
   return false;
@@ -516,10 +520,10 @@ inline void PostgresSupervisor::promote_if_ready() {
   raft::require(group_view_.is_ready_leader && local_copy_role_ == CopyRole::kReplica &&
                     next_wal_piece_to_write_ == group_view_.wal_metadata.next,
                 "only the current replica of the leader may be promoted (guarantee 1)");
-  const Result<Postgres::ReplayProgress> replay =
+  const Result<Postgres::ReplayProgress> replay_progress =
       postgres_.replay_progress(group_view_.wal_metadata);
-  if (!replay) return stop_and_back_off(replay.error());
-  if (!replay->is_complete) return postgres_.terminate_sessions();
+  if (!replay_progress) return stop_and_back_off(replay_progress.error());
+  if (!replay_progress->is_complete) return postgres_.terminate_sessions();
   if (group_view_.wal_metadata.is_established && !majority_has_database_copy())
     return handle_too_few_replicas();
   if (!save_copy_metadata({LocalCopyMetadata::Kind::kPrimary, local_copy_metadata_.database,
@@ -535,7 +539,7 @@ inline void PostgresSupervisor::promote_if_ready() {
 // Before PostgreSQL starts, any WAL that pg_wal lacks is copied from the Raft log. A primary's
 // pg_wal lacks WAL only if its disk was reverted to an older state.
 inline void PostgresSupervisor::run_primary() {
-  const WalMetadata& log = group_view_.wal_metadata;
+  const WalMetadata& wal_metadata = group_view_.wal_metadata;
   if (can_start_postgres() && write_next_wal_batch()) {
     postgres_.start(LocalCopyMetadata::Kind::kPrimary);
     postgres_state_ = LifecycleState::kStarting;
@@ -543,11 +547,11 @@ inline void PostgresSupervisor::run_primary() {
   }
   if (postgres_state_ != LifecycleState::kPrimary) return;
   if ((!wal_feed_ || wal_feed_->is_broken()) && now_ms_ >= wal_feed_retry_at_ms_) start_wal_feed();
-  if (!wal_feed_ || !log.has_timeline(local_copy_metadata_.timeline) ||
-      (!is_serving_as_primary_ && log.end < min_lsn_to_serve_))
+  if (!wal_feed_ || !wal_metadata.has_timeline(local_copy_metadata_.timeline) ||
+      (!is_serving_as_primary_ && wal_metadata.end < min_lsn_to_serve_))
     return;
   if (!std::exchange(is_serving_as_primary_, true)) clear_failures();
-  next_wal_piece_to_write_ = log.next;
+  next_wal_piece_to_write_ = wal_metadata.next;
   save_wal_progress_if_due();
   if (!is_serving_as_primary_) return;
   run_primary_maintenance();
@@ -556,26 +560,27 @@ inline void PostgresSupervisor::run_primary() {
 
 inline void PostgresSupervisor::start_wal_feed() {
   constexpr std::uint64_t kWalFeedRetryIntervalMs = 100;
-  const WalMetadata& log = group_view_.wal_metadata;
+  const WalMetadata& wal_metadata = group_view_.wal_metadata;
   const Result<Postgres::PrimaryWalState> primary_wal = postgres_.primary_wal_state();
   if (!primary_wal) return stop_and_back_off(primary_wal.error());
-  WalPiece first_piece{log.next, local_copy_metadata_.timeline, primary_wal->timeline, log.end};
-  if (!log.has_timeline(local_copy_metadata_.timeline) &&
-      local_copy_metadata_.database == log.database.token) {
+  WalPiece first_piece{wal_metadata.next, local_copy_metadata_.timeline, primary_wal->timeline,
+                       wal_metadata.end};
+  if (!wal_metadata.has_timeline(local_copy_metadata_.timeline) &&
+      local_copy_metadata_.database == wal_metadata.database.token) {
     first_piece.offset = primary_wal->fork_lsn;
-    first_piece.beginning = {log.database, primary_wal->parent_timeline,
+    first_piece.beginning = {wal_metadata.database, primary_wal->parent_timeline,
                              primary_wal->timeline_history};
-  } else if (!log.has_timeline(local_copy_metadata_.timeline)) {
+  } else if (!wal_metadata.has_timeline(local_copy_metadata_.timeline)) {
     first_piece.offset = primary_wal->redo_lsn;
     first_piece.beginning =
         TimelineStart{DatabaseIdentity{local_copy_metadata_.database, local_postgres_build_->major,
                                        local_postgres_build_->platform}};
   }
-  const bool is_new_database = local_copy_metadata_.database != log.database.token;
-  const bool continues_timeline = first_piece.beginning
-                                      ? is_new_database || primary_wal->parent_timeline != 0
-                                      : primary_wal->timeline == log.current_timeline().number;
-  if (!continues_timeline || !log.can_append(first_piece) ||
+  const bool is_new_database = local_copy_metadata_.database != wal_metadata.database.token;
+  const bool continues_timeline =
+      first_piece.beginning ? is_new_database || primary_wal->parent_timeline != 0
+                            : primary_wal->timeline == wal_metadata.current_timeline().number;
+  if (!continues_timeline || !wal_metadata.can_append(first_piece) ||
       primary_wal->flushed_lsn < first_piece.offset) {
     is_data_damaged_ = true;
     return stop_and_back_off(
@@ -593,28 +598,28 @@ inline void PostgresSupervisor::run_primary_maintenance() {
                 "a primary serves outside of its term (guarantee 2)");
   raft::require(local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary,
                 "a primary serves without its record (guarantee 3)");
-  const WalMetadata& log = group_view_.wal_metadata;
+  const WalMetadata& wal_metadata = group_view_.wal_metadata;
   is_read_only_ = group_view_.is_disk_low || !node_reports_.majority_has_disk_space(group_view_);
   postgres_.set_read_only(is_read_only_);
   const auto publish_replicas = [&] {
     group_.set_replicas(
         term_as_primary_,
         node_reports_.caught_up_replicas(
-            group_view_, std::max(log.first, proposed_first_piece_to_keep_), now_ms_));
+            group_view_, std::max(wal_metadata.first, proposed_first_piece_to_keep_), now_ms_));
   };
   publish_replicas();
   if (now_ms_ < next_log_maintenance_at_ms_) return;
   SqlLogEntry entry;
-  if (log.is_established) {
+  if (wal_metadata.is_established) {
     // Limit how many WAL pieces one log entry deletes, so that the entry is applied quickly.
     constexpr std::uint64_t kMaxPiecesPerTrim = 20'000;
     entry.trim_before = std::min(
         {node_reports_.first_piece_to_keep(group_view_, options_.max_retained_wal_bytes, now_ms_),
-         log.first + kMaxPiecesPerTrim, local_copy_metadata_.next_piece});
+         wal_metadata.first + kMaxPiecesPerTrim, local_copy_metadata_.next_piece});
   } else if (node_reports_.pieces_synced_by_majority(group_view_, now_ms_)) {
-    entry.establishes = log.database.token;
+    entry.establishes = wal_metadata.database.token;
   }
-  if (entry.trim_before <= log.first && entry.establishes == 0) return;
+  if (entry.trim_before <= wal_metadata.first && entry.establishes == 0) return;
   next_log_maintenance_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
   proposed_first_piece_to_keep_ = std::max(proposed_first_piece_to_keep_, entry.trim_before);
   publish_replicas();
@@ -632,13 +637,13 @@ inline void PostgresSupervisor::step_as_follower() {
                                      ? nullptr
                                      : node_reports_.fresh_report_of(group_view_.leader, now_ms_);
   const bool from_replica = leader != nullptr && leader->clone_source_term == group_view_.term;
-  const bool can_copy = leader != nullptr &&
-                        (from_replica || leader->primary_term == group_view_.term) &&
-                        leader->timeline == group_view_.wal_metadata.current_timeline().token;
+  const bool can_copy_from_leader =
+      leader != nullptr && (from_replica || leader->primary_term == group_view_.term) &&
+      leader->timeline == group_view_.wal_metadata.current_timeline().token;
   const bool is_copy_unusable = local_copy_role_ == CopyRole::kNone ||
                                 local_copy_role_ == CopyRole::kFormerPrimary ||
                                 (has_database_copy() && is_data_damaged_);
-  if (can_copy &&
+  if (can_copy_from_leader &&
       (is_copy_unusable || (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
     stop_postgres();
     if (!can_start_postgres()) return;
@@ -671,17 +676,20 @@ inline void PostgresSupervisor::run_replica() {
 inline void PostgresSupervisor::check_wal_replay_progress() {
   next_replay_check_at_ms_ =
       now_ms_ + (has_replica_caught_up_ ? kMaintenanceIntervalMs : kMaintenanceIntervalMs / 10);
-  const Result<Postgres::ReplayProgress> replay =
+  const Result<Postgres::ReplayProgress> replay_progress =
       postgres_.replay_progress(group_view_.wal_metadata);
-  if (!replay) return stop_and_back_off(replay.error());
-  const bool has_moved = std::exchange(replayed_lsn_, replay->position) != replay->position;
-  replay_lag_bytes_ = replay->is_complete ? 0 : group_view_.wal_metadata.end - replayed_lsn_;
+  if (!replay_progress) return stop_and_back_off(replay_progress.error());
+  const bool has_replay_advanced =
+      std::exchange(replayed_lsn_, replay_progress->position) != replay_progress->position;
+  replay_lag_bytes_ =
+      replay_progress->is_complete ? 0 : group_view_.wal_metadata.end - replayed_lsn_;
   const PostgresReport* primary = node_reports_.primary_report(group_view_, now_ms_);
   has_replica_caught_up_ =
       has_replica_caught_up_ ||
       (primary != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary->position);
-  if (has_moved || replay->is_complete) clear_failures();
-  if (has_moved || replay->is_complete || !replay->is_waiting_for_wal || has_wal_to_write_)
+  if (has_replay_advanced || replay_progress->is_complete) clear_failures();
+  if (has_replay_advanced || replay_progress->is_complete || !replay_progress->is_waiting_for_wal ||
+      has_wal_to_write_)
     last_replay_progress_at_ms_ = now_ms_;
   if (now_ms_ - last_replay_progress_at_ms_ < kStallTimeoutMs) return;
   is_data_damaged_ = true;
@@ -708,14 +716,15 @@ inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& pl
 // Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails
 // if the Raft log has since dropped WAL that the copy lacks.
 inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
-  const WalMetadata& log = group_view_.wal_metadata;
+  const WalMetadata& wal_metadata = group_view_.wal_metadata;
   if (database_copy_method_ != CopyMethod::kCreate &&
-      pending_copy_metadata_.next_piece < log.first) {
+      pending_copy_metadata_.next_piece < wal_metadata.first) {
     const bool copy_has_trimmed_wal =
-        log.start <= copied_to_lsn && log.current_timeline().begins_at < log.start;
+        wal_metadata.start <= copied_to_lsn &&
+        wal_metadata.current_timeline().begins_at < wal_metadata.start;
     if (!copy_has_trimmed_wal)
       return stop_and_back_off({"the primary has written WAL faster than this node could copy"});
-    pending_copy_metadata_.next_piece = log.first;
+    pending_copy_metadata_.next_piece = wal_metadata.first;
   }
   const Result<void> installed = postgres_.install_database_copy(pending_copy_metadata_);
   local_copy_metadata_ = postgres_.load_copy_metadata();
@@ -741,12 +750,12 @@ inline bool PostgresSupervisor::write_next_wal_batch() {
   return next_wal_piece_to_write_ == group_view_.wal_metadata.next;
 }
 
-// Syncs the WAL files and stores the metadata `copy`. Returns false on failure. After a failure,
+// Syncs the WAL files and stores the metadata `metadata`. Returns false on failure. After a failure,
 // the unsynced WAL is written again. Repeating only the fsync would not be safe, because the failed
 // fsync may have discarded the data.
-inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& copy) {
-  const Result<void> saved = postgres_.save_copy_metadata(copy);
-  if (saved) local_copy_metadata_ = copy;
+inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& metadata) {
+  const Result<void> saved = postgres_.save_copy_metadata(metadata);
+  if (saved) local_copy_metadata_ = metadata;
   if (!saved) stop_and_back_off(saved.error());
   next_wal_piece_to_write_ = local_copy_metadata_.next_piece;
   return static_cast<bool>(saved);

@@ -33,12 +33,12 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // bulk load would delay Raft heartbeats and Redis writes.
   static constexpr std::size_t kMaxUncommittedBytes = 1 << 20;
 
-  // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
+  // Creates a feed that proposes WAL to `group` in `term`. `initial_piece` gives the number, timeline and
   // WAL position of the first piece (WAL chunk) to propose; its `bytes` must be empty.
-  WalFeed(RaftGroup& group, Term term, WalPiece first)
+  WalFeed(RaftGroup& group, Term term, WalPiece initial_piece)
       : group_(group),
         term_(term),
-        next_piece_(std::move(first)),
+        next_piece_(std::move(initial_piece)),
         committed_end_lsn_(next_piece_.offset) {}
 
   // Returns the number, timeline and WAL position at which the feed starts. Call this function only
@@ -46,9 +46,9 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   [[nodiscard]] const WalPiece& first_piece() const { return next_piece_; }
   // Sets the callback that receives the position up to which the WAL is safely replicated. The
   // callback must not block. Call this function before propose_wal().
-  void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
+  void set_acknowledge_callback(std::function<void(Lsn)> callback) {
     const std::lock_guard lock(mutex_);
-    acknowledge_callback_ = std::move(acknowledge);
+    acknowledge_callback_ = std::move(callback);
     // Acknowledge the WAL that is already in the Raft log: commits may still be waiting for that.
     acknowledge_when_replicated();
   }
@@ -60,20 +60,22 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     entry.piece->bytes = bytes;
     next_piece_ = {next_piece_.number + 1, next_piece_.token, next_piece_.timeline,
                    entry.piece->end_lsn()};
-    const Lsn end = next_piece_.offset;
+    const Lsn end_lsn = next_piece_.offset;
     lock.unlock();
-    group_.propose(term_, encode(entry), [self = shared_from_this(), end](bool took_effect) {
-      self->on_proposal_done(took_effect, end);
+    group_.propose(term_, encode(entry), [self = shared_from_this(), end_lsn](bool took_effect) {
+      self->on_proposal_done(took_effect, end_lsn);
     });
   }
   // Waits up to `timeout` until more WAL may be added. Returns false on timeout or if the feed is
   // broken.
   [[nodiscard]] bool wait_for_capacity(std::chrono::milliseconds timeout) {
     std::unique_lock lock(mutex_);
-    const auto may_continue = [this] {
+    const auto is_broken_or_has_capacity = [this] {
       return is_broken_ || next_piece_.offset - committed_end_lsn_ < kMaxUncommittedBytes;
     };
-    return (may_continue() || proposal_done_.wait_for(lock, timeout, may_continue)) && !is_broken_;
+    return (is_broken_or_has_capacity() ||
+            proposal_done_.wait_for(lock, timeout, is_broken_or_has_capacity)) &&
+           !is_broken_;
   }
   // Repeats the last acknowledgement to PostgreSQL.
   void repeat_acknowledgement() {
@@ -89,23 +91,23 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   }
 
  private:
-  // Handles the result of proposing the WAL up to `end`. `took_effect` is true if the entry was
+  // Handles the result of proposing the WAL up to `end_lsn`. `took_effect` is true if the entry was
   // committed and took effect; otherwise the feed is marked as broken.
-  void on_proposal_done(bool took_effect, Lsn end) {
+  void on_proposal_done(bool took_effect, Lsn end_lsn) {
     const std::lock_guard lock(mutex_);
     is_broken_ = is_broken_ || !took_effect;
     proposal_done_.notify_all();
     if (is_broken_) return;
-    committed_end_lsn_ = end;
+    committed_end_lsn_ = end_lsn;
     acknowledge_when_replicated();
   }
   // Acknowledges the committed WAL to PostgreSQL once a majority of the voters has both that WAL
   // and a copy of the database. Only the acknowledgement waits. The feed keeps proposing WAL,
   // because other nodes need it to finish cloning the database. Requires that `mutex_` is held.
   void acknowledge_when_replicated() {
-    group_.await_replica_majority(term_, [self = shared_from_this(), end = committed_end_lsn_] {
+    group_.await_replica_majority(term_, [self = shared_from_this(), end_lsn = committed_end_lsn_] {
       const std::lock_guard lock(self->mutex_);
-      if (!self->is_broken_) self->acknowledge_callback_(self->acknowledged_end_lsn_ = end);
+      if (!self->is_broken_) self->acknowledge_callback_(self->acknowledged_end_lsn_ = end_lsn);
     });
   }
 

@@ -113,8 +113,8 @@ struct WalMetadata {
     return timelines.empty() ? Timeline{} : timelines.back();
   }
   // Returns whether `timelines` contains the timeline with this id.
-  [[nodiscard]] bool has_timeline(RandomId timeline) const {
-    return std::ranges::count(timelines, timeline, &Timeline::token) != 0;
+  [[nodiscard]] bool has_timeline(RandomId timeline_token) const {
+    return std::ranges::count(timelines, timeline_token, &Timeline::token) != 0;
   }
   // Returns the size of the WAL that this log still stores.
   [[nodiscard]] std::uint64_t retained_bytes() const { return end - std::min(start, end); }

@@ -29,10 +29,10 @@ namespace seshat {
 // Scans the rows in RocksDB merged with a batch's uncommitted changes.
 class BatchScanner final : private OrderedMap {
  public:
-  // Prepares scans that see `disk` as if a batch's `changes` were applied to it. While this object
-  // exists, `disk` must not change, and `changes` must not be cleared.
-  BatchScanner(const OrderedMap& disk, const RowTable& changes)
-      : disk_rows_(disk), batch_changes_(changes) {
+  // Prepares scans that see `disk_rows` as if a batch's `changes` were applied to it. While this object
+  // exists, `disk_rows` must not change, and `changes` must not be cleared.
+  BatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
+      : disk_rows_(disk_rows), batch_changes_(changes) {
     for (const RowTable::Row& row : changes) add_to_written_row_index(row);
   }
 
@@ -44,16 +44,16 @@ class BatchScanner final : private OrderedMap {
 
   // Visits the rows in a key range, including the batch's changes. See
   // OrderedMap::scan_with_skips().
-  [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
-    const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
-      for (auto at = written_row_index_.lower_bound(key); at != written_row_index_.end();
-           at = written_row_index_.erase(at)) {
-        const RowTable::Row& row = batch_changes_.begin()[*at];
+  [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const ScanVisitor& visit) {
+    const auto find_next_written_row = [this](std::string_view key) -> std::optional<ChangedRow> {
+      for (auto it = written_row_index_.lower_bound(key); it != written_row_index_.end();
+           it = written_row_index_.erase(it)) {
+        const RowTable::Row& row = batch_changes_.begin()[*it];
         if (!row.is_tombstone()) return ChangedRow{row.key(), row.value()};
       }
       return std::nullopt;
     };
-    return scan_with_changes_applied(*this, first_change, from, to, visit);
+    return scan_with_changes_applied(*this, find_next_written_row, from, to, visit);
   }
 
  private:
@@ -65,11 +65,11 @@ class BatchScanner final : private OrderedMap {
   struct CompareByRowKey {
     using is_transparent = void;
     const RowTable* rows;
-    [[nodiscard]] std::string_view key(std::size_t position) const {
+    [[nodiscard]] std::string_view key_at(std::size_t position) const {
       return rows->begin()[position].key();
     }
-    bool operator()(std::size_t a, std::size_t b) const { return key(a) < key(b); }
-    bool operator()(std::size_t a, std::string_view b) const { return key(a) < b; }
+    bool operator()(std::size_t a, std::size_t b) const { return key_at(a) < key_at(b); }
+    bool operator()(std::size_t a, std::string_view b) const { return key_at(a) < b; }
   };
 
   // ---- OrderedMap: the rows on disk that the batch has not changed
@@ -77,36 +77,37 @@ class BatchScanner final : private OrderedMap {
     return batch_changes_.find(key) != nullptr ? Lookup::kAbsent : disk_rows_.get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
-    std::string begin(from);  // key at which the search for the next row began
+                                       const ScanVisitor& visit) const override {
+    std::string search_start_key(from);  // key at which the search for the next row began
     Clock::time_point search_start_time = Clock::now();
     bool should_continue = true;
-    const auto visit_unchanged = [&](std::string_view key, std::string_view value,
-                                     std::string& skip_to) {
+    const auto visit_unchanged_row = [&](std::string_view key, std::string_view value,
+                                         std::string& skip_to) {
       if (batch_changes_.find(key) != nullptr) {
         skip_empty_range(key, skip_to);
         return true;
       }
-      cache_empty_range_if_slow(begin, key, search_start_time);
+      cache_empty_range_if_slow(search_start_key, key, search_start_time);
       should_continue = visit(key, value, skip_to);
-      begin = skip_to;
-      if (begin.empty()) begin.assign(key) += '\0';
-      skip_empty_range(begin, skip_to);
+      search_start_key = skip_to;
+      if (search_start_key.empty()) search_start_key.assign(key) += '\0';
+      skip_empty_range(search_start_key, skip_to);
       search_start_time = Clock::now();
       return should_continue;
     };
-    std::string first(from);
-    skip_empty_range(from, first);
-    const Lookup lookup = disk_rows_.scan_with_skips(first, to, visit_unchanged);
+    std::string first_key(from);
+    skip_empty_range(from, first_key);
+    const Lookup lookup = disk_rows_.scan_with_skips(first_key, to, visit_unchanged_row);
     if (lookup == Lookup::kFound && should_continue)
-      cache_empty_range_if_slow(begin, to, search_start_time);
+      cache_empty_range_if_slow(search_start_key, to, search_start_time);
     return lookup;
   }
 
   // Sets `skip_to` to the end of the known empty range that contains `key`, if there is one.
   void skip_empty_range(std::string_view key, std::string& skip_to) const {
-    const auto gap = empty_range_cache_.upper_bound(key);
-    if (gap != empty_range_cache_.end() && gap->second <= key) skip_to = gap->first;
+    const auto empty_range = empty_range_cache_.upper_bound(key);
+    if (empty_range != empty_range_cache_.end() && empty_range->second <= key)
+      skip_to = empty_range->first;
   }
   // Remembers that the key range [begin, end) is empty, but only if searching it was slow.
   void cache_empty_range_if_slow(std::string_view begin, std::string_view end,
@@ -117,11 +118,12 @@ class BatchScanner final : private OrderedMap {
       empty_range_cache_.clear();
       empty_range_cache_bytes_ = 0;
     }
-    std::string first(begin);
-    for (auto gap = empty_range_cache_.upper_bound(begin);
-         gap != empty_range_cache_.end() && gap->first <= end; gap = empty_range_cache_.erase(gap))
-      first = std::min(first, gap->second);
-    empty_range_cache_.emplace(end, std::move(first));
+    std::string merged_begin(begin);
+    for (auto empty_range = empty_range_cache_.upper_bound(begin);
+         empty_range != empty_range_cache_.end() && empty_range->first <= end;
+         empty_range = empty_range_cache_.erase(empty_range))
+      merged_begin = std::min(merged_begin, empty_range->second);
+    empty_range_cache_.emplace(end, std::move(merged_begin));
   }
 
   const OrderedMap& disk_rows_;

@@ -27,14 +27,14 @@ class CacheResizer {
   CacheResizer(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Shrinks the caches to make room for a client write of `write_bytes`. `copies` says how many
+  // Shrinks the caches to make room for a client write of `write_bytes`. `copy_count` says how many
   // more times the written bytes will be copied in memory. Does nothing for a small write, which
   // fits the normal budgets.
-  void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copies) {
-    if (options_.memory_size_bytes == 0 || write_bytes < resize_step_bytes_) return;
+  void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copy_count) {
+    if (options_.memory_limit_bytes == 0 || write_bytes < resize_step_bytes_) return;
     const std::lock_guard lock(mutex_);
     expected_allocation_bytes_ = std::min<std::uint64_t>(
-        expected_allocation_bytes_ + copies * write_bytes, options_.memory_size_bytes);
+        expected_allocation_bytes_ + copy_count * write_bytes, options_.memory_limit_bytes);
     const std::uint64_t excess_bytes =
         bytes_to_free(process_memory_usage().used_bytes + expected_allocation_bytes_);
     std::uint64_t freed_bytes = shrink_row_caches(excess_bytes);
@@ -43,16 +43,16 @@ class CacheResizer {
   }
   // Shrinks or grows the caches according to the process's memory use. Call it once a second.
   void adapt_to_memory_use() {
-    if (options_.memory_size_bytes == 0) return;
+    if (options_.memory_limit_bytes == 0) return;
     const std::lock_guard lock(mutex_);
     // Halve the memory that make_room_for_write() has reserved. Once the writes have allocated that
     // memory, it is part of `used_bytes`, and should not be counted twice.
     expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));
-    if (used_bytes > options_.memory_size_bytes) release_free_memory();
+    if (used_bytes > options_.memory_limit_bytes) release_free_memory();
     const bool has_room = used_bytes + expected_allocation_bytes_ + 2 * resize_step_bytes_ <
-                          options_.memory_size_bytes;
+                          options_.memory_limit_bytes;
     if (has_room && row_cache_limit_bytes_ < options_.row_cache_size_bytes) {
       set_row_cache_limit(std::min<std::uint64_t>(row_cache_limit_bytes_ + resize_step_bytes_,
                                                   options_.row_cache_size_bytes));
@@ -69,25 +69,25 @@ class CacheResizer {
   // Returns how many bytes the caches must free if the process needs `needed_bytes`: the excess
   // over the memory limit, plus a margin. Returns 0 if there is no excess.
   [[nodiscard]] std::uint64_t bytes_to_free(std::uint64_t needed_bytes) const {
-    if (needed_bytes <= options_.memory_size_bytes) return 0;
-    return needed_bytes - options_.memory_size_bytes + resize_step_bytes_;
+    if (needed_bytes <= options_.memory_limit_bytes) return 0;
+    return needed_bytes - options_.memory_limit_bytes + resize_step_bytes_;
   }
-  // Frees up to `wanted_bytes` from the row caches. Returns the number of bytes freed.
-  std::uint64_t shrink_row_caches(std::uint64_t wanted_bytes) {
-    if (wanted_bytes == 0) return 0;
+  // Frees up to `max_freed_bytes` from the row caches. Returns the number of bytes freed.
+  std::uint64_t shrink_row_caches(std::uint64_t max_freed_bytes) {
+    if (max_freed_bytes == 0) return 0;
     std::uint64_t used_bytes = 0;
     for (const StoreGroup& group : groups_)
       used_bytes += group.data.current_generation()->row_cache().size_bytes();
-    const std::uint64_t freed_bytes = std::min(used_bytes, wanted_bytes);
+    const std::uint64_t freed_bytes = std::min(used_bytes, max_freed_bytes);
     set_row_cache_limit(std::min(row_cache_limit_bytes_, used_bytes - freed_bytes));
     return freed_bytes;
   }
-  std::uint64_t shrink_block_cache(std::uint64_t wanted_bytes) {
-    if (wanted_bytes == 0) return 0;
+  std::uint64_t shrink_block_cache(std::uint64_t max_freed_bytes) {
+    if (max_freed_bytes == 0) return 0;
     const std::uint64_t min_bytes = options_.block_cache_size_bytes / 8;
     const std::uint64_t used_bytes =
         std::clamp<std::uint64_t>(block_cache_.GetUsage(), min_bytes, block_cache_.GetCapacity());
-    const std::uint64_t freed_bytes = std::min(used_bytes - min_bytes, wanted_bytes);
+    const std::uint64_t freed_bytes = std::min(used_bytes - min_bytes, max_freed_bytes);
     block_cache_.SetCapacity(used_bytes - freed_bytes);
     return freed_bytes;
   }
@@ -104,7 +104,7 @@ class CacheResizer {
   const StoreGroups& groups_;
   const StoreOptions& options_ = database_.options();
   rocksdb::Cache& block_cache_ = database_.block_cache();
-  const std::uint64_t resize_step_bytes_ = options_.memory_size_bytes / 32;
+  const std::uint64_t resize_step_bytes_ = options_.memory_limit_bytes / 32;
   std::mutex mutex_;  // guards the members below
   // The current size limit of the row caches of all shards together.
   std::uint64_t row_cache_limit_bytes_ = options_.row_cache_size_bytes;

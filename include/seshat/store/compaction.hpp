@@ -78,13 +78,15 @@ class LogLowWatermark {
 
 namespace store_detail {
 
-// A factory that calls `make` to create the filter for each RocksDB compaction. If `make` returns
+// A factory that calls `make_filter` to create the filter for each RocksDB compaction. If `make_filter` returns
 // null, the compaction keeps all rows.
 class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
   using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
-  CallbackFilterFactory(const char* name, bool filters_flushes, MakeFilter make)
-      : name_(name), should_filter_flushes_(filters_flushes), make_filter_(std::move(make)) {}
+  CallbackFilterFactory(const char* name, bool should_filter_flushes, MakeFilter make_filter)
+      : name_(name),
+        should_filter_flushes_(should_filter_flushes),
+        make_filter_(std::move(make_filter)) {}
   const char* Name() const override { return name_; }
   bool ShouldFilterTableFileCreation(rocksdb::TableFileCreationReason reason) const override {
     return reason == rocksdb::TableFileCreationReason::kCompaction ||
@@ -128,51 +130,53 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
       });
 }
 
-// Estimates how many bytes the rows below the key `first_kept_key` take in the table files of `log`. Returns
+// Estimates how many bytes the rows below the key `first_kept_key` take in the table files of `log_family`. Returns
 // 0 after an error.
 [[nodiscard]] inline std::uint64_t sst_bytes_below_key(rocksdb::DB& db,
-                                                       rocksdb::ColumnFamilyHandle& log,
+                                                       rocksdb::ColumnFamilyHandle& log_family,
                                                        const std::string& first_kept_key) {
-  const rocksdb::Range below({}, first_kept_key);
+  const rocksdb::Range obsolete_range({}, first_kept_key);
   std::uint64_t size_bytes = 0;
   rocksdb::SizeApproximationOptions options;
   options.include_files = true;
-  return db.GetApproximateSizes(options, &log, &below, 1, &size_bytes).ok() ? size_bytes : 0;
+  return db.GetApproximateSizes(options, &log_family, &obsolete_range, 1, &size_bytes).ok()
+             ? size_bytes
+             : 0;
 }
 
 // Deletes the level-0 tables whose keys are all below `first_kept_key`. It does so by compacting them: the
 // compaction filter drops every row.
-inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
+inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
                                           const std::string& first_kept_key) {
-  rocksdb::ColumnFamilyMetaData family;
-  db.GetColumnFamilyMetaData(&log, &family);
+  rocksdb::ColumnFamilyMetaData family_metadata;
+  db.GetColumnFamilyMetaData(&log_family, &family_metadata);
   // The names of the table files that hold only compacted log entries.
   std::vector<std::string> obsolete_tables;
-  for (const rocksdb::SstFileMetaData& table : family.levels.front().files) {
+  for (const rocksdb::SstFileMetaData& table : family_metadata.levels.front().files) {
     if (table.largestkey < first_kept_key) obsolete_tables.push_back(table.name);
   }
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kNoCompression;
   if (!obsolete_tables.empty())
-    db.CompactFiles(options, &log, obsolete_tables, 0).PermitUncheckedError();
+    db.CompactFiles(options, &log_family, obsolete_tables, 0).PermitUncheckedError();
 }
 
-// Frees the disk space of the rows of `log` below the key `first_kept_key`. Up to `min_compaction_bytes` of
+// Frees the disk space of the rows of `log_family` below the key `first_kept_key`. Up to `min_compaction_bytes` of
 // such rows may remain. Files that can't be deleted now are left to the next call. Disk errors are
 // reported to the RocksDB event listener.
-inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
+inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
                               const std::string& first_kept_key,
                               std::uint64_t min_compaction_bytes) {
-  const rocksdb::Slice end(first_kept_key);
-  rocksdb::DeleteFilesInRange(&db, &log, nullptr, &end, /*include_end=*/false)
+  const rocksdb::Slice end_key(first_kept_key);
+  rocksdb::DeleteFilesInRange(&db, &log_family, nullptr, &end_key, /*include_end=*/false)
       .PermitUncheckedError();
-  if (sst_bytes_below_key(db, log, first_kept_key) < min_compaction_bytes) return;
-  drop_level_0_tables_below_key(db, log, first_kept_key);
-  if (sst_bytes_below_key(db, log, first_kept_key) < min_compaction_bytes) return;
+  if (sst_bytes_below_key(db, log_family, first_kept_key) < min_compaction_bytes) return;
+  drop_level_0_tables_below_key(db, log_family, first_kept_key);
+  if (sst_bytes_below_key(db, log_family, first_kept_key) < min_compaction_bytes) return;
   // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
-  db.CompactRange(options, &log, nullptr, &end).PermitUncheckedError();
+  db.CompactRange(options, &log_family, nullptr, &end_key).PermitUncheckedError();
 }
 
 }  // namespace store_detail
@@ -199,8 +203,8 @@ class EmptiedDatabaseTracker {
     // Returns whether FLUSHDB or FLUSHALL has retired any internal database number. Rows stored
     // under such a number are garbage.
     [[nodiscard]] bool has_dead_numbers() const {
-      const auto below = [&](std::uint32_t number) { return number < next_number; };
-      return std::ranges::count_if(live_numbers, below) != next_number ||
+      const auto is_below_next_number = [&](std::uint32_t number) { return number < next_number; };
+      return std::ranges::count_if(live_numbers, is_below_next_number) != next_number ||
              !dead_initial_numbers.empty();
     }
   };
@@ -214,11 +218,11 @@ class EmptiedDatabaseTracker {
     storage_numbers_.next_number = state.next_database_number;
     storage_numbers_.live_numbers.clear();
     storage_numbers_.dead_initial_numbers.clear();
-    state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
+    state.databases.for_each([&](std::uint32_t database_index, const DatabaseState& database) {
       storage_numbers_.live_numbers.push_back(database.number);
-      const std::uint32_t first = DatabaseStates::initial_storage_number(i);
-      if (i >= kStandardDatabaseCount && database.number != first)
-        storage_numbers_.dead_initial_numbers.push_back(first);
+      const std::uint32_t initial_number = DatabaseStates::initial_storage_number(database_index);
+      if (database_index >= kStandardDatabaseCount && database.number != initial_number)
+        storage_numbers_.dead_initial_numbers.push_back(initial_number);
     });
   }
   // Makes compactions keep the rows of any database that is emptied from now on. The pause lasts as
@@ -245,27 +249,28 @@ class EmptiedDatabaseTracker {
 
 namespace store_detail {
 
-// Returns the database number in the row key `row`. Returns nullopt if the row belongs to no
+// Returns the database number in the row key `row_key`. Returns nullopt if the row belongs to no
 // database; the compaction filter keeps such rows.
-[[nodiscard]] inline std::optional<std::uint32_t> storage_number_of_row(std::string_view row) {
+[[nodiscard]] inline std::optional<std::uint32_t> storage_number_of_row(std::string_view row_key) {
   // The size of two fields of the row key: the hash slot (2 bytes) and a reserved field (4 bytes).
   constexpr std::size_t kSlotAndReservedBytes = 6;
-  const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
-    if (row.size() < at + sizeof(std::uint32_t)) return std::nullopt;
-    return static_cast<std::uint32_t>(read_big_endian(row.substr(at, sizeof(std::uint32_t))));
+  const auto read_number_at = [&](std::size_t offset) -> std::optional<std::uint32_t> {
+    if (row_key.size() < offset + sizeof(std::uint32_t)) return std::nullopt;
+    return static_cast<std::uint32_t>(
+        read_big_endian(row_key.substr(offset, sizeof(std::uint32_t))));
   };
-  if (row.empty()) return std::nullopt;
-  switch (row.front()) {
+  if (row_key.empty()) return std::nullopt;
+  switch (row_key.front()) {
     case kValueRowPrefix:
     case kExpiryRowPrefix:
       return 0;
     case kDatabaseValueRowPrefix:
-      return number_at(1 + kSlotAndReservedBytes);
+      return read_number_at(1 + kSlotAndReservedBytes);
     case kDatabaseExpiryRowPrefix:
-      return number_at(1 + sizeof(std::uint64_t) + kSlotAndReservedBytes);
+      return read_number_at(1 + sizeof(std::uint64_t) + kSlotAndReservedBytes);
     case collections::kPageRowPrefix:
     case collections::kGarbageMarkerPrefix:
-      return number_at(1 + sizeof(Slot));
+      return read_number_at(1 + sizeof(Slot));
     default:
       return std::nullopt;
   }
@@ -274,13 +279,14 @@ namespace store_detail {
 // A compaction filter that drops the rows of databases that FLUSHDB or FLUSHALL has emptied.
 class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit EmptiedDatabaseFilter(EmptiedDatabaseTracker::DatabaseStorageNumbers numbers)
-      : storage_numbers_(std::move(numbers)) {}
+  explicit EmptiedDatabaseFilter(EmptiedDatabaseTracker::DatabaseStorageNumbers storage_numbers)
+      : storage_numbers_(std::move(storage_numbers)) {}
   const char* Name() const override { return "seshat.DeadRows"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string*) const override {
-    const std::optional<std::uint32_t> number = storage_number_of_row(key.ToStringView());
-    return number && storage_numbers_.is_dead(*number) ? Decision::kRemove : Decision::kKeep;
+    const std::optional<std::uint32_t> storage_number = storage_number_of_row(key.ToStringView());
+    return storage_number && storage_numbers_.is_dead(*storage_number) ? Decision::kRemove
+                                                                       : Decision::kKeep;
   }
 
  private:
@@ -293,9 +299,9 @@ class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
 emptied_database_filter_factory(std::shared_ptr<const EmptiedDatabaseTracker> tracker) {
   return std::make_shared<CallbackFilterFactory>(
       "seshat.DeadRowsFactory", false, [tracker = std::move(tracker)] {
-        EmptiedDatabaseTracker::DatabaseStorageNumbers numbers = tracker->storage_numbers();
-        return numbers.has_dead_numbers()
-                   ? std::make_unique<EmptiedDatabaseFilter>(std::move(numbers))
+        EmptiedDatabaseTracker::DatabaseStorageNumbers current_numbers = tracker->storage_numbers();
+        return current_numbers.has_dead_numbers()
+                   ? std::make_unique<EmptiedDatabaseFilter>(std::move(current_numbers))
                    : nullptr;
       });
 }
@@ -323,11 +329,12 @@ class SplitKeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
     explicit SplitKeyPartitioner(const std::vector<std::string>& keys) : split_keys_(keys) {}
     const char* Name() const override { return "seshat.SplitKeys"; }
 
-    rocksdb::PartitionerResult ShouldPartition(const rocksdb::PartitionerRequest& rows) override {
-      const auto next = std::upper_bound(split_keys_.begin(), split_keys_.end(),
-                                         rows.prev_user_key->ToStringView());
-      const bool should_split =
-          next != split_keys_.end() && *next <= rows.current_user_key->ToStringView();
+    rocksdb::PartitionerResult ShouldPartition(
+        const rocksdb::PartitionerRequest& request) override {
+      const auto next_split_key = std::upper_bound(split_keys_.begin(), split_keys_.end(),
+                                                   request.prev_user_key->ToStringView());
+      const bool should_split = next_split_key != split_keys_.end() &&
+                                *next_split_key <= request.current_user_key->ToStringView();
       return should_split ? rocksdb::kRequired : rocksdb::kNotRequired;
     }
     bool CanDoTrivialMove(const rocksdb::Slice&, const rocksdb::Slice&) override { return false; }

@@ -50,9 +50,10 @@ struct CompactionStep {
 
 // A compaction of all rows that existed when it began. It runs as a series of CompactionSteps.
 struct FullCompactionPlan {
-  std::uint64_t last_sequence = 0;  // highest RocksDB sequence number when the compaction began
+  std::uint64_t max_sequence_number =
+      0;  // highest RocksDB sequence number when the compaction began
   // The highest number of a table file when the compaction began.
-  std::uint64_t last_file_number = 0;
+  std::uint64_t max_file_number = 0;
 };
 
 // Chooses RocksDB compactions that fit into the free disk space.
@@ -63,10 +64,10 @@ class CompactionPicker {
   static constexpr std::size_t kLevel0CompactionTrigger = 16;
   static constexpr std::uint64_t kLevelSizeRatio = 8;
 
-  // Creates a picker for the tables of `family`. A compaction reads at most `max_step_bytes`,
+  // Creates a picker for the tables of `family_metadata`. A compaction reads at most `max_step_bytes`,
   // unless it is already as small as possible (one table from each level).
-  CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
-      : family_metadata_(std::move(family)),
+  CompactionPicker(rocksdb::ColumnFamilyMetaData family_metadata, std::uint64_t max_step_bytes)
+      : family_metadata_(std::move(family_metadata)),
         max_level_0_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
         max_step_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
 
@@ -79,9 +80,9 @@ class CompactionPicker {
   [[nodiscard]] std::optional<CompactionStep> pick_next_step() const {
     for (int level = next_nonempty_level(0); level < bottom_level();
          level = next_nonempty_level(level)) {
-      const int next = next_nonempty_level(level);
-      if (size_bytes_of(level) * kLevelSizeRatio > size_bytes_of(next))
-        return pick_merge_into_level(level, next);
+      const int target_level = next_nonempty_level(level);
+      if (size_bytes_of(level) * kLevelSizeRatio > size_bytes_of(target_level))
+        return pick_merge_into_level(level, target_level);
     }
     if (level_0_table_count() >= kLevel0CompactionTrigger ||
         size_bytes_of(0) > max_level_0_input_bytes_ / 2)
@@ -93,20 +94,23 @@ class CompactionPicker {
   // too large for that, returns a compaction that shrinks level 1. Level 0 must not be empty.
   [[nodiscard]] CompactionStep pick_level_0_merge() const {
     CompactionStep step;
-    for (Tables remaining = tables_in_level(0); !remaining.empty();
-         remaining = remaining.first(remaining.size() - 1)) {
+    for (Tables remaining_tables = tables_in_level(0); !remaining_tables.empty();
+         remaining_tables = remaining_tables.first(remaining_tables.size() - 1)) {
       if (!step.input_tables.empty() &&
-          step.input_bytes + remaining.back().size > max_level_0_input_bytes_ / 3 * 2)
+          step.input_bytes + remaining_tables.back().size > max_level_0_input_bytes_ / 3 * 2)
         break;
-      step.add_input_tables(remaining.last(1));
+      step.add_input_tables(remaining_tables.last(1));
     }
     const int base_level = next_nonempty_level(0);
-    const bool fits = size_bytes_of(base_level) == 0 ||
-                      step.input_bytes + size_bytes_of(base_level) <= max_level_0_input_bytes_;
-    if (!fits && base_level == 1) return pick_merge_into_level(1, 2);
-    const bool is_cheap = size_bytes_of(base_level) <=
-                          std::max(kLevelSizeRatio * step.input_bytes, kCheapMergeMaxLevelBytes);
-    step.output_level = fits && (is_cheap || base_level == 1) ? base_level : base_level - 1;
+    const bool fits_input_limit =
+        size_bytes_of(base_level) == 0 ||
+        step.input_bytes + size_bytes_of(base_level) <= max_level_0_input_bytes_;
+    if (!fits_input_limit && base_level == 1) return pick_merge_into_level(1, 2);
+    const bool is_merge_cheap =
+        size_bytes_of(base_level) <=
+        std::max(kLevelSizeRatio * step.input_bytes, kCheapMergeMaxLevelBytes);
+    step.output_level =
+        fits_input_limit && (is_merge_cheap || base_level == 1) ? base_level : base_level - 1;
     step.add_input_tables(tables_in_level(step.output_level));
     return step;
   }
@@ -115,8 +119,8 @@ class CompactionPicker {
     FullCompactionPlan plan;
     for (int level = 0; level <= bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
-        plan.last_sequence = std::max(plan.last_sequence, table.largest_seqno);
-        plan.last_file_number = std::max(plan.last_file_number, table.file_number);
+        plan.max_sequence_number = std::max(plan.max_sequence_number, table.largest_seqno);
+        plan.max_file_number = std::max(plan.max_file_number, table.file_number);
       }
     }
     return plan;
@@ -128,18 +132,18 @@ class CompactionPicker {
   [[nodiscard]] std::optional<CompactionStep> pick_next_step(const FullCompactionPlan& plan) const {
     for (int level = 0; level < bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
-        if (table.smallest_seqno > plan.last_sequence) continue;
+        if (table.smallest_seqno > plan.max_sequence_number) continue;
         return level == 0 ? pick_level_0_merge()
                           : pick_merge_into_level(table, level, next_nonempty_level(level));
       }
     }
     CompactionStep step{.output_level = bottom_level()};
     for (const Table& table : tables_in_level(bottom_level())) {
-      const bool is_old = table.file_number <= plan.last_file_number;
+      const bool predates_plan = table.file_number <= plan.max_file_number;
       if (!step.input_tables.empty() &&
-          (!is_old || step.input_bytes + table.size > max_step_input_bytes_))
+          (!predates_plan || step.input_bytes + table.size > max_step_input_bytes_))
         break;
-      if (is_old) step.add_input_tables({&table, 1});
+      if (predates_plan) step.add_input_tables({&table, 1});
     }
     return step.input_tables.empty() ? std::nullopt : std::optional(std::move(step));
   }
@@ -179,32 +183,34 @@ class CompactionPicker {
                                  &Table::smallestkey)};
   }
 
-  // Returns a compaction that merges one table of `level` into level `next`. It picks the table
+  // Returns a compaction that merges one table of `level` into level `target_level`. It picks the table
   // with the lowest write amplification.
-  [[nodiscard]] CompactionStep pick_merge_into_level(int level, int next) const {
-    const auto cost = [&](const Table& table) {
-      return static_cast<double>(size_bytes_of(overlapping_tables(table, next))) /
+  [[nodiscard]] CompactionStep pick_merge_into_level(int level, int target_level) const {
+    const auto write_amplification = [&](const Table& table) {
+      return static_cast<double>(size_bytes_of(overlapping_tables(table, target_level))) /
              static_cast<double>(table.size);
     };
-    return pick_merge_into_level(*std::ranges::min_element(tables_in_level(level), {}, cost), level,
-                                 next);
+    return pick_merge_into_level(
+        *std::ranges::min_element(tables_in_level(level), {}, write_amplification), level,
+        target_level);
   }
   [[nodiscard]] CompactionStep pick_merge_into_level(const Table& table, int level,
-                                                     int next) const {
-    const Tables below = overlapping_tables(table, next);
-    CompactionStep step{.output_level = next};
+                                                     int target_level) const {
+    const Tables overlapped_tables = overlapping_tables(table, target_level);
+    CompactionStep step{.output_level = target_level};
     step.add_input_tables({&table, 1});
-    if (below.size() <= 1 || table.size + size_bytes_of(below) <= max_step_input_bytes_) {
-      step.add_input_tables(below);
+    if (overlapped_tables.size() <= 1 ||
+        table.size + size_bytes_of(overlapped_tables) <= max_step_input_bytes_) {
+      step.add_input_tables(overlapped_tables);
       return step;
     }
     step.output_level = level;
-    std::uint64_t part_bytes = table.size + below.front().size;
-    for (const Table& lower : below.subspan(1)) {
-      part_bytes += lower.size;
+    std::uint64_t part_bytes = table.size + overlapped_tables.front().size;
+    for (const Table& lower_table : overlapped_tables.subspan(1)) {
+      part_bytes += lower_table.size;
       if (part_bytes <= max_step_input_bytes_) continue;
-      step.split_keys.push_back(lower.smallestkey);
-      part_bytes = table.size + lower.size;
+      step.split_keys.push_back(lower_table.smallestkey);
+      part_bytes = table.size + lower_table.size;
     }
     return step;
   }

@@ -83,12 +83,12 @@ class StoreCompactor {
     thread_.join();
   }
 
-  // Compacts all rows that RocksDB has now, and then calls `done`. The callback must not call this
+  // Compacts all rows that RocksDB has now, and then calls `on_done`. The callback must not call this
   // object.
-  void compact_all(DoneCallback done) {
+  void compact_all(DoneCallback on_done) {
     const std::lock_guard lock(requests_mutex_);
-    if (is_stopping_) return done(Error{kStoppingMessage});
-    compact_all_requests_.push_back(std::move(done));
+    if (is_stopping_) return on_done(Error{kStoppingMessage});
+    compact_all_requests_.push_back(std::move(on_done));
     wakeup_.wake();
   }
 
@@ -98,12 +98,12 @@ class StoreCompactor {
   [[nodiscard]] static std::chrono::microseconds apply_throttle_delay(const StoreGroup& group,
                                                                       std::uint64_t size_bytes) {
     if (!has_compaction_backlog(group)) return {};
-    const std::uint64_t tables =
+    const std::uint64_t table_count =
         std::max<std::uint64_t>(group.level_0_table_count, kLevel0SlowdownTrigger);
-    const std::uint64_t doublings =
-        std::min<std::uint64_t>((tables - kLevel0SlowdownTrigger) / 4, 6);
+    const std::uint64_t doubling_count =
+        std::min<std::uint64_t>((table_count - kLevel0SlowdownTrigger) / 4, 6);
     return std::chrono::microseconds(
-        std::min<std::uint64_t>((size_bytes << doublings) / 64, 1'000'000));
+        std::min<std::uint64_t>((size_bytes << doubling_count) / 64, 1'000'000));
   }
   [[nodiscard]] static bool has_compaction_backlog(const StoreGroup& group) {
     return group.level_0_table_count >= kLevel0SlowdownTrigger;
@@ -115,15 +115,15 @@ class StoreCompactor {
     begin_requested_compactions();
     if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
     bool has_run_step = false;
-    bool is_complete = true;
+    bool are_all_complete = true;
     for (StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       has_run_step = try_leveled_compaction(group) || has_run_step;
       has_run_step = continue_full_compaction(group) || has_run_step;
-      is_complete = is_complete && !compaction_state_of(group).full_compaction_plan;
+      are_all_complete = are_all_complete && !compaction_state_of(group).full_compaction_plan;
     }
-    if (running_request_count_ != 0 && (is_complete || !has_run_step))
-      complete_running_requests(is_complete);
+    if (running_request_count_ != 0 && (are_all_complete || !has_run_step))
+      complete_running_requests(are_all_complete);
     return has_run_step;
   }
 
@@ -154,8 +154,8 @@ class StoreCompactor {
     // Earlier values of two RocksDB counters that measure wasted read work: Bloom filter misses,
     // and deleted or overwritten rows that scans have skipped. A large increase over these values
     // triggers a compaction.
-    std::uint64_t baseline_filter_misses = 0;
-    std::uint64_t baseline_skipped_rows = 0;
+    std::uint64_t baseline_filter_miss_count = 0;
+    std::uint64_t baseline_skipped_row_count = 0;
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
@@ -167,9 +167,9 @@ class StoreCompactor {
     return database_.ticker_count(counter) / database_.shard_count();
   }
   [[nodiscard]] CompactionPicker make_compaction_picker(const DataGeneration& generation) const {
-    rocksdb::ColumnFamilyMetaData tables;
-    db().GetColumnFamilyMetaData(&generation.column_family(), &tables);
-    return {std::move(tables), database_.disk_space().max_compaction_bytes()};
+    rocksdb::ColumnFamilyMetaData family_metadata;
+    db().GetColumnFamilyMetaData(&generation.column_family(), &family_metadata);
+    return {std::move(family_metadata), database_.disk_space().max_compaction_bytes()};
   }
 
   // ---- Steps
@@ -183,18 +183,20 @@ class StoreCompactor {
     const CompactionPicker picker = make_compaction_picker(*generation);
     if (const auto step = picker.pick_next_step())
       return try_run_compaction_step(*generation, *step);
-    const std::uint64_t misses = ticker_count_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
-    std::uint64_t& baseline_misses = compaction_state_of(group).baseline_filter_misses;
+    const std::uint64_t filter_miss_count = ticker_count_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
+    std::uint64_t& baseline_miss_count = compaction_state_of(group).baseline_filter_miss_count;
     if (picker.level_0_table_count() < kMinTablesToMerge) {
-      baseline_misses = misses;
+      baseline_miss_count = filter_miss_count;
       return false;
     }
     const CompactionStep step = picker.pick_level_0_merge();
-    const bool is_small = picker.total_table_bytes() <=
-                          database_.options().small_data_size_bytes / database_.shard_count();
-    if (!is_small && misses <= baseline_misses + step.input_bytes / kBloomFilterMissCostBytes)
+    const bool has_little_data =
+        picker.total_table_bytes() <=
+        database_.options().small_data_threshold_bytes / database_.shard_count();
+    if (!has_little_data &&
+        filter_miss_count <= baseline_miss_count + step.input_bytes / kBloomFilterMissCostBytes)
       return false;
-    baseline_misses = misses;
+    baseline_miss_count = filter_miss_count;
     return try_run_compaction_step(*generation, step);
   }
 
@@ -209,16 +211,16 @@ class StoreCompactor {
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
   // returns false.
   bool continue_full_compaction(StoreGroup& group) {
-    GroupCompactionState& progress = compaction_state_of(group);
-    if (!progress.full_compaction_plan) return false;
+    GroupCompactionState& group_state = compaction_state_of(group);
+    if (!group_state.full_compaction_plan) return false;
     const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
     if (const auto step =
-            make_compaction_picker(*generation).pick_next_step(*progress.full_compaction_plan))
+            make_compaction_picker(*generation).pick_next_step(*group_state.full_compaction_plan))
       return try_run_compaction_step(*generation, *step);
-    progress.full_compaction_plan.reset();
-    progress.cooldown_ends_at =
-        Clock::now() + 4 * (Clock::now() - progress.full_compaction_started_at);
-    progress.baseline_skipped_rows = ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP);
+    group_state.full_compaction_plan.reset();
+    group_state.cooldown_ends_at =
+        Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
+    group_state.baseline_skipped_row_count = ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
     return false;
   }
@@ -226,13 +228,13 @@ class StoreCompactor {
   // Runs one compaction step. Returns false and sets last_error_ if the step can't start or fails.
   // Disk errors are also reported by the database's listener.
   bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step) {
-    const DiskSpace& space = database_.disk_space();
+    const DiskSpace& disk_space = database_.disk_space();
     if (is_stopping_) {
       last_error_ = kStoppingMessage;
-    } else if (step.input_bytes > space.free_bytes() / 4 * 3) {
+    } else if (step.input_bytes > disk_space.free_bytes() / 4 * 3) {
       last_error_ = "its next step needs " + std::to_string((step.input_bytes / 3 * 4 >> 20) + 1) +
                     " MB of free disk space; free some space, or enlarge the disk";
-    } else if (space.is_below_twice_reserve() && has_snapshot_checkpoint_()) {
+    } else if (disk_space.is_below_twice_reserve() && has_snapshot_checkpoint_()) {
       last_error_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
     } else {
       const rocksdb::Status status = database_.run_compaction_step(generation.column_family(), step,
@@ -245,9 +247,9 @@ class StoreCompactor {
   // Returns the target size of a compaction's output tables. Small tables keep later compactions
   // small, but each table needs a file descriptor.
   [[nodiscard]] std::uint64_t target_table_size_bytes() const {
-    std::uint64_t size_bytes = 0;
-    for (const StoreGroup& group : groups_) size_bytes += group.data_size_bytes;
-    return std::clamp<std::uint64_t>(size_bytes / 128, 8 << 20, 64 << 20);
+    std::uint64_t total_data_bytes = 0;
+    for (const StoreGroup& group : groups_) total_data_bytes += group.data_size_bytes;
+    return std::clamp<std::uint64_t>(total_data_bytes / 128, 8 << 20, 64 << 20);
   }
 
   // ---- Dead bytes
@@ -267,27 +269,27 @@ class StoreCompactor {
   void begin_needed_full_compactions() {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
     constexpr std::chrono::seconds kIdleThreshold{5};
-    const Clock::time_point began = Clock::now();
+    const Clock::time_point started_at = Clock::now();
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
     if (std::exchange(last_seen_rocksdb_sequence_, sequence) != sequence)
-      last_data_change_at_ = began;
+      last_data_change_at_ = started_at;
     for (StoreGroup& group : groups_) {
       if (database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
-        last_data_change_at_ = began;
+        last_data_change_at_ = started_at;
     }
     if (last_dead_bytes_estimate_at_ < last_data_change_at_ + 2 * kIdleThreshold) {
-      last_dead_bytes_estimate_at_ = began;
+      last_dead_bytes_estimate_at_ = started_at;
       for (StoreGroup& group : groups_) {
         if (group.id != kSystemGroup && !is_stopping_) update_dead_bytes_estimate(group);
       }
     }
-    const int factor = database_.disk_space().is_below_reserve() ? 10 : 100;
+    const int interval_factor = database_.disk_space().is_below_reserve() ? 10 : 100;
     next_dead_bytes_estimate_at_ =
-        Clock::now() +
-        std::min<Clock::duration>(factor * (Clock::now() - began), kMaxEstimateInterval);
+        Clock::now() + std::min<Clock::duration>(interval_factor * (Clock::now() - started_at),
+                                                 kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup &&
-          needs_full_compaction(group, began >= last_data_change_at_ + kIdleThreshold))
+          needs_full_compaction(group, started_at >= last_data_change_at_ + kIdleThreshold))
         begin_full_compaction(group);
     }
   }
@@ -299,28 +301,29 @@ class StoreCompactor {
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.
     constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
     constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
-    const GroupCompactionState& progress = compaction_state_of(group);
-    if (progress.full_compaction_plan ||
+    const GroupCompactionState& group_state = compaction_state_of(group);
+    if (group_state.full_compaction_plan ||
         database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
       return false;
-    const DeadBytesEstimate& estimate = progress.dead_bytes_estimate;
-    const DiskSpace& space = database_.disk_space();
-    const std::uint64_t free_bytes = space.free_bytes() / database_.shard_count();
+    const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
+    const DiskSpace& disk_space = database_.disk_space();
+    const std::uint64_t free_bytes = disk_space.free_bytes() / database_.shard_count();
     const std::uint64_t tolerated_bytes =
         std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes / 32);
     const std::uint64_t default_limit_bytes =
         is_idle ? estimate.table_bytes / 10 : std::max(estimate.table_bytes / 4, tolerated_bytes);
-    const std::uint64_t allowed_bytes = std::max(kMinBytesToFree / database_.shard_count(),
-                                                 std::min(default_limit_bytes, free_bytes / 2));
-    if (estimate.dead_bytes + estimate.unsampled_bytes > allowed_bytes)
-      return progress.were_memtables_flushed || Clock::now() >= progress.cooldown_ends_at;
-    if (Clock::now() < progress.cooldown_ends_at) return false;
-    if (space.is_below_reserve()) return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
-    const std::uint64_t cost_rows =
+    const std::uint64_t max_dead_bytes = std::max(kMinBytesToFree / database_.shard_count(),
+                                                  std::min(default_limit_bytes, free_bytes / 2));
+    if (estimate.dead_bytes + estimate.unsampled_bytes > max_dead_bytes)
+      return group_state.were_memtables_flushed || Clock::now() >= group_state.cooldown_ends_at;
+    if (Clock::now() < group_state.cooldown_ends_at) return false;
+    if (disk_space.is_below_reserve())
+      return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
+    const std::uint64_t compaction_cost_rows =
         4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
     return estimate.tombstone_count >= kMinTombstonesToRemove &&
            ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP) >
-               progress.baseline_skipped_rows + cost_rows;
+               group_state.baseline_skipped_row_count + compaction_cost_rows;
   }
 
   // ---- Requests
@@ -335,17 +338,17 @@ class StoreCompactor {
       if (group.id != kSystemGroup) begin_full_compaction(group);
     }
   }
-  // Answers the running compact_all() requests: with success if `is_complete`, else with the last
+  // Answers the running compact_all() requests: with success if `are_all_complete`, else with the last
   // error.
-  void complete_running_requests(bool is_complete) {
+  void complete_running_requests(bool are_all_complete) {
     const std::lock_guard lock(requests_mutex_);
     complete_oldest_requests(std::exchange(running_request_count_, 0),
-                             is_complete ? Result<void>{} : Error{last_error_});
+                             are_all_complete ? Result<void>{} : Error{last_error_});
   }
-  // Completes the `count` oldest compact_all() requests with `result`. The caller holds
+  // Completes the `request_count` oldest compact_all() requests with `result`. The caller holds
   // requests_mutex_.
-  void complete_oldest_requests(std::size_t count, const Result<void>& result) {
-    for (; count != 0 && !compact_all_requests_.empty(); --count) {
+  void complete_oldest_requests(std::size_t request_count, const Result<void>& result) {
+    for (; request_count != 0 && !compact_all_requests_.empty(); --request_count) {
       compact_all_requests_.front()(result);
       compact_all_requests_.erase(compact_all_requests_.begin());
     }

@@ -63,12 +63,12 @@ class DataDir {
     if (!dir) return dir;
     for (const auto step : {&DataDir::create_directories, &DataDir::check_contents, &DataDir::lock,
                             &DataDir::create_rocksdb_directory}) {
-      if (Result<void> done = ((*dir).*step)(); !done) return done.error();
+      if (Result<void> step_result = ((*dir).*step)(); !step_result) return step_result.error();
     }
     // Restrict access to the subdirectories too, because restricting the data directory itself can
     // fail. For example, it may be the root of a volume that another user owns.
-    for (const std::string& each : {dir->path(), dir->rocksdb_path(), dir->snapshots_path()}) {
-      store_detail::restrict_to_owner(env, each);
+    for (const std::string& directory : {dir->path(), dir->rocksdb_path(), dir->snapshots_path()}) {
+      store_detail::restrict_to_owner(env, directory);
     }
     return dir;
   }
@@ -103,11 +103,12 @@ class DataDir {
   [[nodiscard]] std::string snapshots_path() const { return path_ + "/snapshots"; }
   // Marks the directory as unusable. Every later open() fails with an error that contains `why`.
   [[nodiscard]] Result<void> mark_unusable(const std::string& why) const {
-    const std::string file = path_ + "/rejected";
-    rocksdb::Status status = rocksdb::WriteStringToFile(env_, why, file, /*should_sync=*/true);
+    const std::string marker_path = path_ + "/rejected";
+    rocksdb::Status status =
+        rocksdb::WriteStringToFile(env_, why, marker_path, /*should_sync=*/true);
     if (status.ok()) status = store_detail::sync_directory(*env_, path_);
     if (status.ok()) return {};
-    return Error{file + " can't be written: " + status.ToString()};
+    return Error{marker_path + " can't be written: " + status.ToString()};
   }
   // Creates the marker file `removed`, which says that the node was removed from its cluster. The
   // file only tells the operator's scripts that they may delete the directory.
@@ -137,14 +138,15 @@ class DataDir {
   }
 
   [[nodiscard]] Result<void> create_directories() {
-    std::vector<std::string> missing;
+    std::vector<std::string> missing_directories;
     std::filesystem::path path = path_;
     while (path.has_relative_path() && env_->FileExists(path.string()).IsNotFound()) {
-      missing.push_back(path.string());
+      missing_directories.push_back(path.string());
       path = path.parent_path();
     }
-    for (; !missing.empty(); missing.pop_back()) {
-      if (Result<void> made = create_directory_durably(missing.back()); !made) return made;
+    for (; !missing_directories.empty(); missing_directories.pop_back()) {
+      if (Result<void> created = create_directory_durably(missing_directories.back()); !created)
+        return created;
     }
     return {};
   }
@@ -164,8 +166,8 @@ class DataDir {
     if (env_->IsDirectory(path_, &is_directory).ok() && !is_directory) {
       return Error{"the data directory " + path_ + " is not a directory"};
     }
-    std::vector<std::string> names;
-    const rocksdb::Status status = env_->GetChildren(path_, &names);
+    std::vector<std::string> entry_names;
+    const rocksdb::Status status = env_->GetChildren(path_, &entry_names);
     // RocksDB also returns NotFound if permission is denied.
     if (status.IsNotFound() && ::access(path_.c_str(), R_OK | X_OK) != 0 && errno == EACCES) {
       return Error{
@@ -175,12 +177,12 @@ class DataDir {
     if (!status.ok()) {
       return Error{"the data directory " + path_ + " can't be read: " + status.ToString()};
     }
-    const auto has = [&names](std::string_view name) {
-      return std::find(names.begin(), names.end(), name) != names.end();
+    const auto has_entry = [&entry_names](std::string_view name) {
+      return std::find(entry_names.begin(), entry_names.end(), name) != entry_names.end();
     };
-    if (has("rejected")) return error_from_unusable_marker();
-    if (has("rocksdb") || has("durable-mark")) return {};
-    for (const std::string& name : names) {
+    if (has_entry("rejected")) return error_from_unusable_marker();
+    if (has_entry("rocksdb") || has_entry("durable-mark")) return {};
+    for (const std::string& name : entry_names) {
       if (name == "." || name == "..") continue;
       if (std::find(kKnownFileNames.begin(), kKnownFileNames.end(), name) != kKnownFileNames.end())
         continue;
@@ -198,8 +200,8 @@ class DataDir {
   }
   // Locks the data directory, so that no other process can use it.
   [[nodiscard]] Result<void> lock() {
-    const std::string file = path_ + "/LOCK";
-    const rocksdb::Status status = env_->LockFile(file, &lock_);
+    const std::string lock_path = path_ + "/LOCK";
+    const rocksdb::Status status = env_->LockFile(lock_path, &lock_);
     if (status.ok()) return {};
     lock_ = nullptr;
     // RocksDB returns the same status code for every locking failure; only the text differs.
@@ -210,7 +212,7 @@ class DataDir {
       return Error{"the data directory " + path_ + " can't be written: " + status.ToString()};
     }
     return Error{"another seshat uses " + path_ +
-                 ": stop it first, or give each node its own data directory (`fuser " + file +
+                 ": stop it first, or give each node its own data directory (`fuser " + lock_path +
                  "` shows the process; " + status.ToString() + ")"};
   }
   // Creates the directory `rocksdb` durably. RocksDB would create it without syncing the parent, so

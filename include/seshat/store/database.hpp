@@ -63,7 +63,7 @@ class StoreDatabase {
   static constexpr const char* kNodeIdentityKey = "identity";
   // The column families that belong to no single group.
   static constexpr std::array<store_detail::ColumnFamilyIndex, 3> kSharedColumnFamilies{
-      store_detail::kDefault, store_detail::kSystemRaftState, store_detail::kDataRaftState};
+      store_detail::kDefaultFamily, store_detail::kSystemRaftState, store_detail::kDataRaftState};
 
   // The column families of one Raft group, with their options and compaction filter inputs.
   struct GroupColumnFamilies {
@@ -134,9 +134,9 @@ class StoreDatabase {
   [[nodiscard]] const GroupColumnFamilies& column_families_of(GroupId group) const {
     return *families_by_group_.at(group.value);
   }
-  // Creates the column families of the groups in `missing`. Blocks on the disk. Only one thread may
+  // Creates the column families of the groups in `missing_groups`. Blocks on the disk. Only one thread may
   // call it at a time.
-  [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
+  [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing_groups);
   // Returns the handle of `family`, which must be listed in kSharedColumnFamilies.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& shared_family(
       store_detail::ColumnFamilyIndex family) const {
@@ -154,10 +154,10 @@ class StoreDatabase {
   }
   // Returns the total size of the tables and memtables of `family`.
   [[nodiscard]] std::uint64_t family_size_bytes(rocksdb::ColumnFamilyHandle& family) const;
-  // Fills `measured` with RocksDB's statistics and the total size of `families`. Call this function
+  // Fills `measurements` with RocksDB's statistics and the total size of `families`. Call this function
   // regularly, because it also speeds up the deletion of obsolete files while disk space is short.
   void collect_measurements(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
-                            StoreMeasurements& measured) const;
+                            StoreMeasurements& measurements) const;
   // Returns the column family with the current data of `group`, and passes its ownership to the
   // caller. Call this function once for each group, and destroy the handle before the database.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_data_family(GroupId group) {
@@ -178,17 +178,18 @@ class StoreDatabase {
   // Returns whether a batch of `batch_bytes` would push the memtables far beyond their budget.
   // RocksDB does not prevent that, because a memtable accepts a batch of any size.
   [[nodiscard]] bool would_overfill_memtables(std::size_t batch_bytes) const {
-    const rocksdb::WriteBufferManager& buffers = *db_options_.write_buffer_manager;
-    const bool is_large = batch_bytes > buffers.buffer_size() / 2;
-    return is_large && buffers.memory_usage() + batch_bytes > 2 * buffers.buffer_size();
+    const rocksdb::WriteBufferManager& buffer_manager = *db_options_.write_buffer_manager;
+    const bool is_large = batch_bytes > buffer_manager.buffer_size() / 2;
+    return is_large &&
+           buffer_manager.memory_usage() + batch_bytes > 2 * buffer_manager.buffer_size();
   }
   // Runs one compaction step on the calling thread. Only one thread may call it at a time.
   [[nodiscard]] rocksdb::Status run_compaction_step(rocksdb::ColumnFamilyHandle& family,
                                                     const CompactionStep& step,
-                                                    std::uint64_t table_bytes) {
+                                                    std::uint64_t target_table_bytes) {
     rocksdb::CompactionOptions options;
     options.compression = store_detail::preferred_compression();
-    options.output_file_size_limit = table_bytes;
+    options.output_file_size_limit = target_table_bytes;
     partitioner_factory_->set_split_keys(step.split_keys);
     disk_space_->set_compaction_input_bytes(step.input_bytes);
     store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
@@ -238,8 +239,8 @@ class StoreDatabase {
   // Handles RocksDB's background events: reports errors and tracks compactions.
   class BackgroundEventListener final : public rocksdb::EventListener {
    public:
-    BackgroundEventListener(BackgroundErrorCallback on_failure, DiskSpace& space)
-        : on_failure_(std::move(on_failure)), disk_space_(space) {}
+    BackgroundEventListener(BackgroundErrorCallback on_failure, DiskSpace& disk_space)
+        : on_failure_(std::move(on_failure)), disk_space_(disk_space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
       // Ignore follow-up errors: the thread that hit the original error reports it.
       if (error->ToString().find("previous error") != std::string::npos) return;
@@ -314,7 +315,7 @@ class StoreDatabase {
   }
   // Drops the unused data column families that a crash during a snapshot installation left behind.
   [[nodiscard]] Result<void> drop_orphaned_data_families() {
-    if (options_.read_only) return {};
+    if (options_.is_read_only) return {};
     for (rocksdb::ColumnFamilyHandle* handle : unassigned_family_handles_) {
       const rocksdb::Status status = db_->DropColumnFamily(handle);
       if (!status.ok())
@@ -350,17 +351,18 @@ class StoreDatabase {
     if (status.ok()) return {};
     return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
-  // Returns the error for a disk that has lost synced data. `found_sequence` is the last sequence number
+  // Returns the error for a disk that has lost synced data. `last_intact_sequence` is the last sequence number
   // that is still on disk.
-  [[nodiscard]] Error synced_data_lost_error(std::uint64_t found_sequence,
+  [[nodiscard]] Error synced_data_lost_error(std::uint64_t last_intact_sequence,
                                              const std::string& file) const {
-    const std::string where = file.empty() ? data_dir_->rocksdb_path() : file;
-    return Error{
-        "synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
-        " says that all changes up to " + std::to_string(synced_sequence_file_->sequence()) +
-        " are on disk, but only those up to " + std::to_string(found_sequence) + " are there (" +
-        where + "). The disk has lost synced data, which may include votes " +
-        "and log entries of this node. " + node_rebuild_instructions(path())};
+    const std::string damaged_path = file.empty() ? data_dir_->rocksdb_path() : file;
+    return Error{"synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
+                 " says that all changes up to " +
+                 std::to_string(synced_sequence_file_->sequence()) +
+                 " are on disk, but only those up to " + std::to_string(last_intact_sequence) +
+                 " are there (" + damaged_path +
+                 "). The disk has lost synced data, which may include votes " +
+                 "and log entries of this node. " + node_rebuild_instructions(path())};
   }
 
   std::unique_ptr<rocksdb::Env> real_disk_env_;  // null if a test supplies its own Env
@@ -409,13 +411,13 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   background_event_listener_ =
       std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
-  if (options_.read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
+  if (options_.is_read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
   if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
   const std::vector<std::string> empty_wals =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
   if (Result<void> result = load_or_create_identity(); !result) return result;
-  if (options_.read_only) return {};
+  if (options_.is_read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : non_data_column_families())
     merge_small_tables(*db_, *family);
@@ -440,7 +442,7 @@ inline void StoreDatabase::close() {
 }
 
 inline Result<void> StoreDatabase::open_data_dir() {
-  Result<DataDir> dir = options_.read_only
+  Result<DataDir> dir = options_.is_read_only
                             ? DataDir::open_existing(*options_.env, options_.data_dir)
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
@@ -462,33 +464,34 @@ inline Result<void> StoreDatabase::open_data_dir() {
 
 inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>>
 StoreDatabase::list_family_descriptors() {
-  std::vector<std::string> existing;
+  std::vector<std::string> existing_family_names;
   if (data_dir_->has_database()) {
-    const rocksdb::Status status =
-        rocksdb::DB::ListColumnFamilies(db_options_, data_dir_->rocksdb_path(), &existing);
+    const rocksdb::Status status = rocksdb::DB::ListColumnFamilies(
+        db_options_, data_dir_->rocksdb_path(), &existing_family_names);
     if (!status.ok()) return unusable_data_dir_error(status.ToString());
   }
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
-  descriptors.reserve(std::max(existing.size(), store_detail::kColumnFamilyNames.size()));
+  descriptors.reserve(
+      std::max(existing_family_names.size(), store_detail::kColumnFamilyNames.size()));
   for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
     descriptors.emplace_back(store_detail::kColumnFamilyNames[family],
                              store_detail::make_family_options(family, options_, block_cache_));
   }
   for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
-    const std::string log = store_detail::log_family_name(id);
-    const auto is_generation = [&](const std::string& name) {
+    const std::string log_name = store_detail::log_family_name(id);
+    const auto is_data_family_name = [&](const std::string& name) {
       return store_detail::parse_generation_number(name, id).has_value();
     };
-    const bool has_data_family = std::ranges::any_of(existing, is_generation);
+    const bool has_data_family = std::ranges::any_of(existing_family_names, is_data_family_name);
     if (!store_detail::uses_builtin_families(id) && !has_data_family &&
-        std::ranges::count(existing, log) == 0)
+        std::ranges::count(existing_family_names, log_name) == 0)
       continue;
     const GroupColumnFamilies& group = find_or_add_group_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
-    descriptors.emplace_back(log, group.log_options);
+    descriptors.emplace_back(log_name, group.log_options);
     if (!has_data_family)
       descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
-    for (const std::string& name : existing) {
+    for (const std::string& name : existing_family_names) {
       const auto generation = store_detail::parse_generation_number(name, id);
       if (!generation) continue;
       descriptors.emplace_back(name, group.data_options);
@@ -496,7 +499,7 @@ StoreDatabase::list_family_descriptors() {
         next_data_generation_number_ = *generation + 1;
     }
   }
-  if (descriptors.size() < existing.size()) {
+  if (descriptors.size() < existing_family_names.size()) {
     return unusable_data_dir_error(
         "it has unknown Raft groups: use the release of seshat that wrote it");
   }
@@ -532,11 +535,11 @@ inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_fami
   return group;
 }
 
-inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing) {
+inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing_groups) {
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   // This batch records the name of each new group's data column family.
   rocksdb::WriteBatch batch;
-  for (const GroupId id : missing) {
+  for (const GroupId id : missing_groups) {
     const std::string key = store_detail::current_generation_key(id);
     if (std::string name; db_->Get(rocksdb::ReadOptions(), key, &name).ok()) {
       return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
@@ -555,7 +558,7 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
                                     handles.end());
   if (!status.ok())
     return unusable_data_dir_error("its Raft groups can't be created: " + status.ToString());
-  for (const GroupId id : missing) {
+  for (const GroupId id : missing_groups) {
     families_by_group_.at(id.value)->log_family =
         take_family_handle(store_detail::log_family_name(id));
     families_by_group_.at(id.value)->data_family =
@@ -574,17 +577,17 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   open_options.create_missing_column_families = true;
   const std::string path = data_dir_->rocksdb_path();
   const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db_, [&](auto* db) {
-    return options_.read_only ? rocksdb::DB::OpenForReadOnly(open_options, path, *descriptors,
-                                                             &unassigned_family_handles_, db)
-                              : rocksdb::DB::Open(open_options, path, *descriptors,
-                                                  &unassigned_family_handles_, db);
+    return options_.is_read_only ? rocksdb::DB::OpenForReadOnly(open_options, path, *descriptors,
+                                                                &unassigned_family_handles_, db)
+                                 : rocksdb::DB::Open(open_options, path, *descriptors,
+                                                     &unassigned_family_handles_, db);
   });
   if (!status.ok()) return unusable_data_dir_error(status.ToString());
   if (Result<void> assigned = assign_family_handles(); !assigned) return assigned;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
-  const std::uint64_t found_sequence = db_->GetLatestSequenceNumber();
-  if (found_sequence < synced_sequence_file_->sequence())
-    return synced_data_lost_error(found_sequence, wal_gap_detector_.last_good_file());
+  const std::uint64_t last_intact_sequence = db_->GetLatestSequenceNumber();
+  if (last_intact_sequence < synced_sequence_file_->sequence())
+    return synced_data_lost_error(last_intact_sequence, wal_gap_detector_.last_good_file());
   return {};
 }
 
@@ -622,28 +625,28 @@ inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_family(Gr
 inline Result<void> StoreDatabase::load_or_create_identity() {
   std::string bytes;
   const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kNodeIdentityKey, &bytes);
-  if (status.IsNotFound() && options_.read_only)
+  if (status.IsNotFound() && options_.is_read_only)
     return unusable_data_dir_error("it contains no node id");
   if (status.IsNotFound()) return create_identity();
   if (!status.ok())
     return unusable_data_dir_error("its identity can't be read: " + status.ToString());
-  Result<NodeIdentity> found = codec::decode_node_identity(bytes);
-  if (!found) return unusable_data_dir_error(found.error().text);
-  if (found->id != options_.node_id && !options_.read_only) {
-    const std::string stored_id = std::to_string(found->id.value);
-    const bool was_refused =
-        found->origin.has_join_address() && found->cluster_id.empty() && has_no_group_data();
+  Result<NodeIdentity> stored_identity = codec::decode_node_identity(bytes);
+  if (!stored_identity) return unusable_data_dir_error(stored_identity.error().text);
+  if (stored_identity->id != options_.node_id && !options_.is_read_only) {
+    const std::string stored_id = std::to_string(stored_identity->id.value);
+    const bool has_never_joined = stored_identity->origin.has_join_address() &&
+                                  stored_identity->cluster_id.empty() && has_no_group_data();
     return Error{
         path() + " belongs to node " + stored_id + ", but this node is " +
         std::to_string(options_.node_id.value) +
-        (was_refused
+        (has_never_joined
              ? ": delete this directory, which holds no data because its join never succeeded"
              : ": give each node its own data directory, or start this one as node " + stored_id)};
   }
-  if (is_older_version(found->written_by, kReleases.front().version))
+  if (is_older_version(stored_identity->written_by, kReleases.front().version))
     return unusable_data_dir_error(std::string(kDataTooOldError));
-  identity_ = std::move(*found);
-  if (options_.read_only || !is_older_version(identity_.written_by, kVersion)) return {};
+  identity_ = std::move(*stored_identity);
+  if (options_.is_read_only || !is_older_version(identity_.written_by, kVersion)) return {};
   identity_.written_by = kVersion;  // record the upgrade before this version writes anything else
   return write_identity();
 }
@@ -652,24 +655,26 @@ inline std::uint64_t StoreDatabase::family_size_bytes(rocksdb::ColumnFamilyHandl
   std::uint64_t size_bytes = 0;
   for (const std::string* property :
        {&rocksdb::DB::Properties::kLiveSstFilesSize, &rocksdb::DB::Properties::kSizeAllMemTables}) {
-    std::uint64_t part_bytes = 0;
-    if (db_->GetIntProperty(&family, *property, &part_bytes)) size_bytes += part_bytes;
+    std::uint64_t property_bytes = 0;
+    if (db_->GetIntProperty(&family, *property, &property_bytes)) size_bytes += property_bytes;
   }
   return size_bytes;
 }
 
 inline void StoreDatabase::collect_measurements(
-    const std::vector<rocksdb::ColumnFamilyHandle*>& families, StoreMeasurements& measured) const {
-  measured.size_bytes = 0;
+    const std::vector<rocksdb::ColumnFamilyHandle*>& families,
+    StoreMeasurements& measurements) const {
+  measurements.size_bytes = 0;
   for (rocksdb::ColumnFamilyHandle* family : families)
-    measured.size_bytes += family_size_bytes(*family);
-  measured.block_cache_bytes = block_cache_->GetUsage();
-  measured.memtable_bytes = db_options_.write_buffer_manager->memory_usage();
-  measured.compactions = background_event_listener_->compaction_count() + compaction_step_count_;
-  measured.write_stall_us = ticker_count(rocksdb::STALL_MICROS);
-  measured.skipped_rows = ticker_count(rocksdb::NUMBER_ITER_SKIP);
-  measured.block_cache_hits = ticker_count(rocksdb::BLOCK_CACHE_HIT);
-  measured.block_cache_misses = ticker_count(rocksdb::BLOCK_CACHE_MISS);
+    measurements.size_bytes += family_size_bytes(*family);
+  measurements.block_cache_bytes = block_cache_->GetUsage();
+  measurements.memtable_bytes = db_options_.write_buffer_manager->memory_usage();
+  measurements.compaction_count =
+      background_event_listener_->compaction_count() + compaction_step_count_;
+  measurements.write_stall_us = ticker_count(rocksdb::STALL_MICROS);
+  measurements.skipped_row_count = ticker_count(rocksdb::NUMBER_ITER_SKIP);
+  measurements.block_cache_hits = ticker_count(rocksdb::BLOCK_CACHE_HIT);
+  measurements.block_cache_misses = ticker_count(rocksdb::BLOCK_CACHE_MISS);
   store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
 }
 
@@ -681,9 +686,10 @@ inline bool StoreDatabase::has_no_group_data() const {
   for (const auto& [id, group] : list_group_families()) families.push_back(group.data_family);
   for (const auto& [id, group] : list_group_families()) families.push_back(group.log_family);
   for (rocksdb::ColumnFamilyHandle* family : families) {
-    const std::unique_ptr<rocksdb::Iterator> at(db_->NewIterator(rocksdb::ReadOptions(), family));
-    at->SeekToFirst();
-    if (at->Valid() || !at->status().ok()) return false;
+    const std::unique_ptr<rocksdb::Iterator> iterator(
+        db_->NewIterator(rocksdb::ReadOptions(), family));
+    iterator->SeekToFirst();
+    if (iterator->Valid() || !iterator->status().ok()) return false;
   }
   return true;
 }

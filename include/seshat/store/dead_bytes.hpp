@@ -57,12 +57,12 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  public:
   const char* Name() const override { return "seshat.RowSampler"; }
 
-  // Randomly decides whether this row becomes the sample of its data block. `file_bytes` is the
+  // Randomly decides whether this row becomes the sample of its data block. `file_offset` is the
   // offset of that block in the table file.
   rocksdb::Status AddUserKey(const rocksdb::Slice& key, const rocksdb::Slice& value,
                              rocksdb::EntryType type, rocksdb::SequenceNumber,
-                             std::uint64_t file_bytes) override {
-    if (file_bytes != block_offset_) sample_finished_block(file_bytes);
+                             std::uint64_t file_offset) override {
+    if (file_offset != block_offset_) sample_finished_block(file_offset);
     const std::uint64_t row_bytes = 1 + key.size() + value.size();
     block_bytes_ += row_bytes;
     if (splitmix64(random_state_) % block_bytes_ >= row_bytes) return {};
@@ -74,8 +74,8 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   }
   rocksdb::Status Finish(rocksdb::UserCollectedProperties* properties) override {
     sample_finished_block(block_offset_ + block_bytes_);
-    std::string& all = (*properties)[kRowSamplesProperty];
-    for (const std::string& sample : samples_) all += sample;
+    std::string& encoded_samples = (*properties)[kRowSamplesProperty];
+    for (const std::string& sample : samples_) encoded_samples += sample;
     return {};
   }
   rocksdb::UserCollectedProperties GetReadableProperties() const override { return {}; }
@@ -83,13 +83,13 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  private:
   static constexpr std::size_t kMaxSamples = 64;
 
-  // Samples the table block that ends at the offset `file_bytes`. One sample is due every
+  // Samples the table block that ends at the offset `block_end_offset`. One sample is due every
   // sample_distance_bytes_, so a large block may add `candidate_row_` several times. When there are
   // kMaxSamples, drops half of them and doubles the distance.
-  void sample_finished_block(std::uint64_t file_bytes) {
-    block_offset_ = file_bytes;
+  void sample_finished_block(std::uint64_t block_end_offset) {
+    block_offset_ = block_end_offset;
     block_bytes_ = 0;
-    while ((samples_.size() + 1) * sample_distance_bytes_ <= file_bytes) {
+    while ((samples_.size() + 1) * sample_distance_bytes_ <= block_end_offset) {
       samples_.push_back(candidate_row_);
       if (samples_.size() < kMaxSamples) continue;
       for (std::size_t i = 0; i < kMaxSamples / 2; ++i) samples_[i].swap(samples_[2 * i + 1]);
@@ -117,19 +117,20 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   }
 };
 
-// Returns whether a sampled row is dead (deleted or overwritten). `position`, in [0, 1), selects
-// one of the samples in the table property `property`. An unreadable row counts as live.
+// Returns whether a sampled row is dead (deleted or overwritten). `relative_position`, in [0, 1), selects
+// one of the samples in the table property `encoded_samples`. An unreadable row counts as live.
 [[nodiscard]] inline bool is_sampled_row_dead(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
     const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers,
-    std::string_view property, double position) {
+    std::string_view encoded_samples, double relative_position) {
   std::vector<std::pair<std::string_view, std::string_view>> samples;
-  for (std::string_view key, hash; take_snapshot_row(property, key, hash);)
+  for (std::string_view key, hash; take_snapshot_row(encoded_samples, key, hash);)
     samples.emplace_back(key, hash);
   if (samples.empty()) return false;
   const auto [key, hash] =
-      samples[static_cast<std::size_t>(position * static_cast<double>(samples.size()))];
-  if (const auto number = storage_number_of_row(key); number && storage_numbers.is_dead(*number))
+      samples[static_cast<std::size_t>(relative_position * static_cast<double>(samples.size()))];
+  if (const auto storage_number = storage_number_of_row(key);
+      storage_number && storage_numbers.is_dead(*storage_number))
     return true;
   rocksdb::ReadOptions options;
   options.fill_cache = false;
@@ -156,32 +157,34 @@ struct DeadBytesEstimate {
   constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
   DeadBytesEstimate estimate;
-  rocksdb::TablePropertiesCollection unordered;
-  if (!db.GetPropertiesOfAllTables(&family, &unordered).ok()) return estimate;
-  const std::map tables(unordered.begin(), unordered.end());
-  const auto size_of = [](const rocksdb::TableProperties& table) {
+  rocksdb::TablePropertiesCollection unordered_tables;
+  if (!db.GetPropertiesOfAllTables(&family, &unordered_tables).ok()) return estimate;
+  const std::map tables(unordered_tables.begin(), unordered_tables.end());
+  const auto table_size_bytes = [](const rocksdb::TableProperties& table) {
     return table.data_size + table.index_size + table.filter_size;
   };
   db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable,
                     &estimate.tombstone_count);
   for (const auto& [name, table] : tables) {
-    estimate.table_bytes += size_of(*table);
+    estimate.table_bytes += table_size_bytes(*table);
     estimate.tombstone_count += table->num_deletions;
   }
-  const std::uint64_t distance_bytes =
+  const std::uint64_t sample_distance_bytes =
       std::max(estimate.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
-  std::uint64_t offset = distance_bytes / 2;
+  std::uint64_t offset = sample_distance_bytes / 2;
   for (const auto& [name, table] : tables) {
-    const std::uint64_t size_bytes = size_of(*table);
+    const std::uint64_t size_bytes = table_size_bytes(*table);
     const auto samples = table->user_collected_properties.find(store_detail::kRowSamplesProperty);
     if (samples == table->user_collected_properties.end()) {
       estimate.unsampled_bytes += size_bytes;
       continue;
     }
-    for (; offset < size_bytes; offset += distance_bytes) {
-      const double position = static_cast<double>(offset) / static_cast<double>(size_bytes);
-      if (store_detail::is_sampled_row_dead(db, family, storage_numbers, samples->second, position))
-        estimate.dead_bytes += distance_bytes;
+    for (; offset < size_bytes; offset += sample_distance_bytes) {
+      const double relative_position =
+          static_cast<double>(offset) / static_cast<double>(size_bytes);
+      if (store_detail::is_sampled_row_dead(db, family, storage_numbers, samples->second,
+                                            relative_position))
+        estimate.dead_bytes += sample_distance_bytes;
     }
     offset -= size_bytes;
   }

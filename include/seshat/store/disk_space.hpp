@@ -63,8 +63,8 @@ class DiskSpace {
   // Returns how many bytes the next compaction should write at most.
   [[nodiscard]] std::uint64_t max_compaction_bytes() const {
     const std::uint64_t free_bytes = free_bytes_;
-    const std::uint64_t reserved_bytes = std::min(free_bytes, reserve_bytes_);
-    return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;
+    const std::uint64_t free_reserve_bytes = std::min(free_bytes, reserve_bytes_);
+    return free_reserve_bytes / 3 + (free_bytes - free_reserve_bytes) / 4;
   }
   // Records the input size of the compaction that starts now. Pass 0 when the compaction ends.
   void set_compaction_input_bytes(std::uint64_t input_bytes) {

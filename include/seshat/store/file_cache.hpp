@@ -62,31 +62,32 @@ namespace file_cache_detail {
 // because it hides the file descriptor that preadv2() needs.
 class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
  public:
-  NonblockingSstFile(int file, std::string path) : fd_(file), path_(std::move(path)) {}
+  NonblockingSstFile(int fd, std::string path) : fd_(fd), path_(std::move(path)) {}
   ~NonblockingSstFile() override { ::close(fd_); }
   NonblockingSstFile(const NonblockingSstFile&) = delete;
   NonblockingSstFile& operator=(const NonblockingSstFile&) = delete;
 
   rocksdb::IOStatus Read(std::uint64_t offset, std::size_t size_bytes, const rocksdb::IOOptions&,
-                         rocksdb::Slice* result, char* to,
+                         rocksdb::Slice* result, char* destination,
                          rocksdb::IODebugContext*) const override {
     *result = {};
     if (NonblockingReadScope::is_active()) {
-      if (!try_read_nonblocking(offset, size_bytes, to)) return would_block_status();
-      *result = {to, size_bytes};
+      if (!try_read_nonblocking(offset, size_bytes, destination)) return would_block_status();
+      *result = {destination, size_bytes};
       return {};
     }
-    std::size_t done = 0;
-    while (done < size_bytes) {
-      const ssize_t got =
-          ::pread(fd_, to + done, size_bytes - done, static_cast<off_t>(offset + done));
-      if (got == 0) break;  // the end of the file
-      if (got > 0) done += static_cast<std::size_t>(got);
-      if (got < 0 && errno != EINTR) {
+    std::size_t total_bytes_read = 0;
+    while (total_bytes_read < size_bytes) {
+      const ssize_t bytes_read =
+          ::pread(fd_, destination + total_bytes_read, size_bytes - total_bytes_read,
+                  static_cast<off_t>(offset + total_bytes_read));
+      if (bytes_read == 0) break;  // the end of the file
+      if (bytes_read > 0) total_bytes_read += static_cast<std::size_t>(bytes_read);
+      if (bytes_read < 0 && errno != EINTR) {
         return rocksdb::IOStatus::IOError(path_, std::generic_category().message(errno));
       }
     }
-    *result = {to, done};
+    *result = {destination, total_bytes_read};
     return {};
   }
   // Disables the kernel's readahead, which would otherwise run for every lookup. Scans and
@@ -104,15 +105,15 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
   // Reads from the kernel's page cache, without waiting for the disk. Returns whether all bytes
   // were read.
   [[nodiscard]] bool try_read_nonblocking([[maybe_unused]] std::uint64_t offset,
-                                          std::size_t size_bytes, char* to) const {
-    [[maybe_unused]] const iovec buffer{to, size_bytes};
-    ssize_t got = -1;
+                                          std::size_t size_bytes, char* destination) const {
+    [[maybe_unused]] const iovec buffer{destination, size_bytes};
+    ssize_t bytes_read = -1;
     if (size_bytes <= kMaxNonblockingReadBytes) {
 #ifdef RWF_NOWAIT
-      got = ::preadv2(fd_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
+      bytes_read = ::preadv2(fd_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
 #endif
     }
-    return got == static_cast<ssize_t>(size_bytes);
+    return bytes_read == static_cast<ssize_t>(size_bytes);
   }
 
   const int fd_;
@@ -133,10 +134,10 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
                                         std::unique_ptr<rocksdb::FSRandomAccessFile>* result,
                                         rocksdb::IODebugContext* debug) override {
     if (NonblockingReadScope::is_active()) return would_block_status();
-    const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+    const int fd = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
     // On failure, let RocksDB try to open the file, so that the caller gets RocksDB's usual error.
-    if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
-    *result = std::make_unique<NonblockingSstFile>(file, path);
+    if (fd < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
+    *result = std::make_unique<NonblockingSstFile>(fd, path);
     return {};
   }
 };

@@ -47,8 +47,8 @@ class DataGeneration {
   // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads that row and
   // can't wait for the disk.
   DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-                 std::size_t row_cache_size_bytes, ReadTier nonblocking_read_mode,
-                 ColumnFamilyMap::OnCorruption on_corruption)
+                 std::size_t row_cache_size_bytes, ReadTier nonblocking_read_tier,
+                 ColumnFamilyMap::CorruptionCallback on_corruption)
       : db_(db),
         column_family_(family),
         // The expiry index is not cached, because only scans read it.
@@ -57,7 +57,7 @@ class DataGeneration {
         memory_only_view_(write_behind_buffer_, row_cache_,
                           ColumnFamilyMap(db, family, ReadTier::kMemory)),
         nonblocking_view_(write_behind_buffer_, row_cache_,
-                          ColumnFamilyMap(db, family, nonblocking_read_mode, on_corruption)),
+                          ColumnFamilyMap(db, family, nonblocking_read_tier, on_corruption)),
         blocking_disk_view_(
             write_behind_buffer_, row_cache_,
             ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_corruption))) {}
@@ -96,7 +96,7 @@ class CurrentGenerationView final : public OrderedMap {
     return current_generation()->nonblocking_view().get(key, value);
   }
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
-                                const VisitRow& visit) const override {
+                                const LookupVisitor& visit) const override {
     constexpr std::size_t kMaxFileCacheLookups = 128;  // this many reads take about a millisecond
     const std::shared_ptr<const DataGeneration> generation = current_generation();
     const bool has_few_keys = keys.size() <= kMaxFileCacheLookups;
@@ -108,11 +108,11 @@ class CurrentGenerationView final : public OrderedMap {
     const std::lock_guard lock(mutex_);
     return current_generation_;
   }
-  // Replaces the group's current data by `next`, and returns the previous data.
+  // Replaces the group's current data by `next_generation`, and returns the previous data.
   std::shared_ptr<const DataGeneration> switch_to_generation(
-      std::shared_ptr<const DataGeneration> next) {
+      std::shared_ptr<const DataGeneration> next_generation) {
     const std::lock_guard lock(mutex_);
-    return std::exchange(current_generation_, std::move(next));
+    return std::exchange(current_generation_, std::move(next_generation));
   }
 
  private:
@@ -122,12 +122,12 @@ class CurrentGenerationView final : public OrderedMap {
 
 // Returns a point-in-time view of the data in `generation`. The view omits changes that are still
 // in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
-// view may delete files, so do that on a thread that may block. `cleanup_pause` is a token from
+// view may delete files, so do that on a thread that may block. `cleanup_pause_token` is a token from
 // EmptiedDatabaseTracker::pause_row_cleanup(). The token keeps compactions from removing the view's
 // rows after a later FLUSHDB.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
-    std::shared_ptr<const void> cleanup_pause) {
+    std::shared_ptr<const void> cleanup_pause_token) {
   // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
   struct PointInTimeView {
     std::shared_ptr<const void> cleanup_pause_token;
@@ -138,7 +138,7 @@ class CurrentGenerationView final : public OrderedMap {
   const ColumnFamilyMap live_map(db, generation->column_family(), ReadTier::kDisk);
   auto snapshot = live_map.take_rocksdb_snapshot();
   const auto view = std::make_shared<const PointInTimeView>(
-      PointInTimeView{std::move(cleanup_pause), std::move(generation), snapshot,
+      PointInTimeView{std::move(cleanup_pause_token), std::move(generation), snapshot,
                       live_map.view_at_snapshot(*snapshot)});
   return {view, &view->map};
 }
@@ -157,18 +157,18 @@ namespace store_detail {
 // Returns the name of the column family that holds one generation of the group's data. Installing a
 // snapshot begins a new generation.
 [[nodiscard]] inline std::string generation_family_name(GroupId group, std::uint64_t generation) {
-  const std::string first = initial_data_family_name(group);
-  return generation == 0 ? first : first + "." + std::to_string(generation);
+  const std::string initial_name = initial_data_family_name(group);
+  return generation == 0 ? initial_name : initial_name + "." + std::to_string(generation);
 }
 
 // Returns the generation number in a column family name: 2 for "data_kv.2", and 0 for "data_kv".
 // Returns nullopt if `name` is not a data column family of `group`.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_generation_number(std::string_view name,
                                                                           GroupId group) {
-  const std::string first = initial_data_family_name(group);
-  if (name == first) return 0;
-  if (!name.starts_with(first) || name[first.size()] != '.') return std::nullopt;
-  return parse_number<std::uint64_t>(name.substr(first.size() + 1));
+  const std::string initial_name = initial_data_family_name(group);
+  if (name == initial_name) return 0;
+  if (!name.starts_with(initial_name) || name[initial_name.size()] != '.') return std::nullopt;
+  return parse_number<std::uint64_t>(name.substr(initial_name.size() + 1));
 }
 
 }  // namespace store_detail

@@ -43,8 +43,8 @@ class StoreGroup {
  public:
   // Creates the group, which takes ownership of its data column family from `database`. `on_corruption`
   // is called when a read finds corrupt data.
-  StoreGroup(const GroupInfo& group, StoreDatabase& database,
-             ColumnFamilyMap::OnCorruption on_corruption);
+  StoreGroup(const GroupInfo& info, StoreDatabase& database,
+             ColumnFamilyMap::CorruptionCallback on_corruption);
 
   // Loads the state of the group's Raft log from disk.
   [[nodiscard]] Result<void> load_log() {
@@ -77,13 +77,13 @@ class StoreGroup {
   // Returns nullopt and changes nothing if the work would take too long, a key is not in memory, or
   // the state machine fails. The caller then uses apply_with_disk_reads(), which reports errors.
   [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_in_memory(
-      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
+      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
   // `flush_changes` must flush the buffered changes to RocksDB, so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
-      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
-      std::function<bool()> flush_changes);
+      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
+      ThreadPool& reader_pool, std::function<bool()> flush_changes);
 
   // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
@@ -111,7 +111,7 @@ class StoreGroup {
                                                        const MachineState& state,
                                                        rocksdb::WriteBatch& batch) {
     rocksdb::Status status =
-        batch.Put(&database_.shared_family(store_detail::kDefault),
+        batch.Put(&database_.shared_family(store_detail::kDefaultFamily),
                   store_detail::current_generation_key(id), generation.column_family().GetName());
     if (!status.ok()) return status;
     return log.reset_to_snapshot({state.applied_index, state.applied_term}, batch);
@@ -177,17 +177,17 @@ class StoreGroup {
   struct RowPrefetchState {
     std::vector<std::string> keys;
     std::atomic<std::size_t> next_key_index{0};
-    std::atomic<std::size_t> size_bytes{0};  // total size of the values read so far
+    std::atomic<std::size_t> prefetched_bytes{0};  // total size of the values read so far
   };
   [[nodiscard]] std::shared_ptr<RowPrefetchState> prefetch_rows(
-      const std::vector<raft::Entry>& entries, ThreadPool& readers) const;
-  // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
-  void publish_applied_batch(StoreBatch& batch, Index last) {
-    batch.commit(last);
+      const std::vector<raft::Entry>& entries, ThreadPool& reader_pool) const;
+  // Makes the changes in `batch` visible to readers, and records `last_index` as the applied index.
+  void publish_applied_batch(StoreBatch& batch, Index last_index) {
+    batch.commit(last_index);
     // Set `applied_index` before on_batch_visible(). A scan first waits until RocksDB has all
     // changes up to `applied_index`. If the scan saw the old index, it could miss this batch's
     // rows.
-    applied_index = last.value;
+    applied_index = last_index.value;
     machine->on_batch_visible();
   }
   [[nodiscard]] Error unusable_data_dir_error(const std::string& why) const {
@@ -199,7 +199,7 @@ class StoreGroup {
   }
 
   StoreDatabase& database_;
-  ColumnFamilyMap::OnCorruption on_corruption_;
+  ColumnFamilyMap::CorruptionCallback on_corruption_;
   // Whether the group owns Redis keys. If not, it gets only a small row cache.
   std::atomic<bool> owns_redis_keys_{true};
 };
@@ -208,10 +208,10 @@ class StoreGroup {
 // Bodies
 // =================================================================================================
 
-inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
-                              ColumnFamilyMap::OnCorruption on_corruption)
-    : id(group.id),
-      kind(group.kind),
+inline StoreGroup::StoreGroup(const GroupInfo& info, StoreDatabase& database,
+                              ColumnFamilyMap::CorruptionCallback on_corruption)
+    : id(info.id),
+      kind(info.kind),
       log(database.db(), *database.column_families_of(id).log_family,
           database.shared_family(raft_state_column_family(id)),
           database.column_families_of(id).log_low_watermark,
@@ -244,7 +244,7 @@ inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
 // ---- Applying -----------------------------------------------------------------------------------
 
 inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
-    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
+    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries) {
   constexpr std::size_t kMaxInlineApplyEntries = 512;
   // The limit on the total size of `entries`.
   constexpr std::size_t kMaxInlineApplyEntryBytes = 256 << 10;
@@ -258,68 +258,68 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
   StoreBatch batch(generation->write_behind_buffer(), generation->memory_only_view(), batch_changes,
                    kMaxInlineApplyReadBytes);
   Result<std::vector<Outcome>> outcomes =
-      machine->apply(batch, entries, {awaited, kMaxInlineApplyOutputBytes, true});
+      machine->apply(batch, entries, {awaited_entries, kMaxInlineApplyOutputBytes, true});
   if (batch.has_unanswered_lookup() || !outcomes) return std::nullopt;
   publish_applied_batch(batch, entries.back().index);
   return std::move(*outcomes);
 }
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
-    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
-    std::function<bool()> flush_changes) {
+    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
+    ThreadPool& reader_pool, std::function<bool()> flush_changes) {
   const std::shared_ptr<const DataGeneration> generation = data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->nonblocking_view(),
                    batch_changes);
   std::shared_ptr<RowPrefetchState> prefetch;
   batch.enable_disk_fallback(generation->blocking_disk_view(),
-                             [&] { prefetch = prefetch_rows(entries, readers); });
+                             [&] { prefetch = prefetch_rows(entries, reader_pool); });
   batch.enable_scans(std::move(flush_changes));
-  Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
+  Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited_entries});
   if (prefetch != nullptr)
     prefetch->next_key_index = prefetch->keys.size();  // stop the prefetching threads
-  const std::string name = "group " + std::to_string(id.value);
+  const std::string group_name = "group " + std::to_string(id.value);
   if (!batch.last_read_error().ok()) {
-    return Error{name + " could not be read: " + batch.last_read_error().ToString()};
+    return Error{group_name + " could not be read: " + batch.last_read_error().ToString()};
   }
-  if (!outcomes) return Error{name + ": " + outcomes.error().text};
+  if (!outcomes) return Error{group_name + ": " + outcomes.error().text};
   last_batch_changed_bytes = 0;
   for (const RowTable::Row& row : batch_changes) last_batch_changed_bytes += row.size_bytes();
   publish_applied_batch(batch, entries[outcomes->size() - 1].index);
   return outcomes;
 }
 
-// Prefetches the rows that `entries` will read, in parallel on the thread pool `readers`. Without
+// Prefetches the rows that `entries` will read, in parallel on the thread pool `reader_pool`. Without
 // prefetching, each entry would wait for the disk in turn. Prefetching only fills the caches, so it
 // can't change a result. Half of the pool's threads stay free for client reads.
 inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
-    const std::vector<raft::Entry>& entries, ThreadPool& readers) const {
+    const std::vector<raft::Entry>& entries, ThreadPool& reader_pool) const {
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
-  auto rows = std::make_shared<RowPrefetchState>();
-  rows->keys = machine->rows_to_prefetch(entries);
+  auto prefetch = std::make_shared<RowPrefetchState>();
+  prefetch->keys = machine->rows_to_prefetch(entries);
   const std::size_t extra_key_count =
-      rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
-  for (std::size_t i = 0; i < std::min(extra_key_count, readers.thread_count() / 2); ++i) {
-    readers.post([rows, generation = data.current_generation()] {
-      for (std::size_t at = rows->next_key_index++; at < rows->keys.size();
-           at = rows->next_key_index++) {
+      prefetch->keys.size() - std::min<std::size_t>(prefetch->keys.size(), 1);
+  for (std::size_t i = 0; i < std::min(extra_key_count, reader_pool.thread_count() / 2); ++i) {
+    reader_pool.post([prefetch, generation = data.current_generation()] {
+      for (std::size_t key_index = prefetch->next_key_index++; key_index < prefetch->keys.size();
+           key_index = prefetch->next_key_index++) {
         std::string value;
-        (void)generation->blocking_disk_view().get(rows->keys[at], value);
-        rows->size_bytes += value.size();
-        if (rows->size_bytes > kMaxPrefetchBytes) return;
+        (void)generation->blocking_disk_view().get(prefetch->keys[key_index], value);
+        prefetch->prefetched_bytes += value.size();
+        if (prefetch->prefetched_bytes > kMaxPrefetchBytes) return;
       }
     });
   }
-  return rows;
+  return prefetch;
 }
 
 // The set of open Raft groups. One thread may add a group while other threads use the set.
 class StoreGroups {
  public:
   struct Iterator {
-    const std::atomic<StoreGroup*>* at;
-    StoreGroup& operator*() const { return **at; }
-    void operator++() { ++at; }
-    bool operator!=(std::nullptr_t) const { return *at != nullptr; }
+    const std::atomic<StoreGroup*>* position;
+    StoreGroup& operator*() const { return **position; }
+    void operator++() { ++position; }
+    bool operator!=(std::nullptr_t) const { return *position != nullptr; }
   };
   [[nodiscard]] Iterator begin() const { return {groups_in_insertion_order_.data()}; }
   [[nodiscard]] static std::nullptr_t end() { return nullptr; }

@@ -2,7 +2,7 @@
 // seshat/store/housekeeping.hpp - the cleanup that a store runs once a second. It records which
 // Redis databases were emptied, and frees memory and disk space when the store becomes idle.
 //
-// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `post`.
+// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `post_work`.
 //          Any thread may call the other functions.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
@@ -33,10 +33,10 @@ namespace seshat {
 class StoreHousekeeping {
  public:
   // A function that queues slow background work. The work is dropped if the store stops or fails.
-  using PostWork = std::function<void(std::function<void()>)>;
+  using PostWorkFunction = std::function<void(std::function<void()>)>;
 
-  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, PostWork post)
-      : database_(database), groups_(groups), post_background_work_(std::move(post)) {}
+  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, PostWorkFunction post_work)
+      : database_(database), groups_(groups), post_background_work_(std::move(post_work)) {}
 
   // Lets compactions remove the rows of emptied databases, once the FLUSHDB or FLUSHALL is durable.
   void record_emptied_databases() {
@@ -68,11 +68,11 @@ class StoreHousekeeping {
   void reclaim_space_if_idle(const StoreStats& stats) {
     constexpr int kIdleChecksBeforeReclaim = 5;
     constexpr std::uint64_t kMinMemtableBytesToFlush = 8 << 20;
-    const bool is_idle =
-        std::exchange(last_log_batch_count_, stats.log_write_batches) == stats.log_write_batches;
-    consecutive_idle_checks_ =
-        is_idle ? std::min(consecutive_idle_checks_, kIdleChecksBeforeReclaim) + 1 : 0;
-    if (consecutive_idle_checks_ != kIdleChecksBeforeReclaim) return;
+    const bool is_idle = std::exchange(last_log_batch_count_, stats.log_write_batch_count) ==
+                         stats.log_write_batch_count;
+    consecutive_idle_check_count_ =
+        is_idle ? std::min(consecutive_idle_check_count_, kIdleChecksBeforeReclaim) + 1 : 0;
+    if (consecutive_idle_check_count_ != kIdleChecksBeforeReclaim) return;
     post_background_work_(
         [this, is_worth_flushing = stats.memtable_bytes >= kMinMemtableBytesToFlush] {
           if (is_worth_flushing) return flush_and_reclaim_space();
@@ -85,9 +85,9 @@ class StoreHousekeeping {
 
   StoreDatabase& database_;
   const StoreGroups& groups_;
-  const PostWork post_background_work_;
+  const PostWorkFunction post_background_work_;
   std::uint64_t last_log_batch_count_ = 0;
-  int consecutive_idle_checks_ = 0;  // counted by reclaim_space_if_idle()
+  int consecutive_idle_check_count_ = 0;  // counted by reclaim_space_if_idle()
 };
 
 }  // namespace seshat

@@ -28,17 +28,17 @@ namespace seshat {
 // Returns the paths of the empty write-ahead logs of a closed database. The caller should delete
 // them only after opening the database.
 [[nodiscard]] inline std::vector<std::string> find_empty_wals(rocksdb::Env& env,
-                                                              const std::string& database) {
-  std::vector<std::string> names;
-  env.GetChildren(database, &names).PermitUncheckedError();
-  std::vector<std::string> empty;
-  for (const std::string& name : names) {
+                                                              const std::string& rocksdb_path) {
+  std::vector<std::string> file_names;
+  env.GetChildren(rocksdb_path, &file_names).PermitUncheckedError();
+  std::vector<std::string> empty_wal_paths;
+  for (const std::string& name : file_names) {
     if (!name.ends_with(".log")) continue;
-    const std::string path = std::string(database).append("/").append(name);
+    const std::string path = std::string(rocksdb_path).append("/").append(name);
     std::uint64_t size_bytes = 0;
-    if (env.GetFileSize(path, &size_bytes).ok() && size_bytes == 0) empty.push_back(path);
+    if (env.GetFileSize(path, &size_bytes).ok() && size_bytes == 0) empty_wal_paths.push_back(path);
   }
-  return empty;
+  return empty_wal_paths;
 }
 
 // Merges small tables that are next to each other in a level. The merge is quick, because large
@@ -49,19 +49,19 @@ inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& fam
   constexpr std::size_t kMinTablesToMerge = 4;
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kDisableCompressionOption;  // use the family's compression
-  rocksdb::ColumnFamilyMetaData tables;
-  db.GetColumnFamilyMetaData(&family, &tables);
-  for (const rocksdb::LevelMetaData& level : tables.levels) {
+  rocksdb::ColumnFamilyMetaData family_metadata;
+  db.GetColumnFamilyMetaData(&family, &family_metadata);
+  for (const rocksdb::LevelMetaData& level : family_metadata.levels) {
     if (level.level == 0) continue;  // RocksDB itself limits the number of level-0 tables
-    std::vector<std::vector<std::string>> runs(1);
+    std::vector<std::vector<std::string>> small_table_runs(1);
     for (const rocksdb::SstFileMetaData& table : level.files) {
       if (table.size < kSmallTableBytes) {
-        runs.back().push_back(table.name);
+        small_table_runs.back().push_back(table.name);
       } else {
-        runs.emplace_back();
+        small_table_runs.emplace_back();
       }
     }
-    for (const std::vector<std::string>& run : runs) {
+    for (const std::vector<std::string>& run : small_table_runs) {
       if (run.size() < kMinTablesToMerge) continue;
       db.CompactFiles(options, &family, run, level.level).PermitUncheckedError();
     }

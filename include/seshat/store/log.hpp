@@ -69,32 +69,33 @@ struct LogKey {
   [[nodiscard]] rocksdb::Slice slice() const { return {bytes.data(), bytes.size()}; }
 };
 
-// Returns the key of the row that starts with the entry `first`.
-[[nodiscard]] LogKey log_key(Index first);
+// Returns the key of the row that starts with the entry `first_index`.
+[[nodiscard]] LogKey log_key(Index first_index);
 // Returns the index of the first entry in the row `key`, or nullopt if `key` is not a log key.
 [[nodiscard]] std::optional<Index> parse_log_key(rocksdb::Slice key);
 
 // Returns how many entries at the front of `entries` go into one row. `entries` must not be empty.
 [[nodiscard]] std::size_t count_entries_fitting_in_row(std::span<const raft::Entry> entries);
 
-// Returns an iterator over the rows of `log` that does not fill the block cache.
-[[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
-                                                                  rocksdb::ColumnFamilyHandle& log);
+// Returns an iterator over the rows of `log_family` that does not fill the block cache.
+[[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_row_iterator(
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family);
 
-// Returns the index of the last entry in the last row of `log`, or 0 if there are no rows.
-[[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
+// Returns the index of the last entry in the last row of `log_family`, or 0 if there are no rows.
+[[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db,
+                                              rocksdb::ColumnFamilyHandle& log_family);
 
 // Returns "log entry N", for error messages.
-[[nodiscard]] inline std::string describe_entry(Index entry) {
-  return "log entry " + std::to_string(entry.value);
+[[nodiscard]] inline std::string describe_entry(Index index) {
+  return "log entry " + std::to_string(index.value);
 }
 
 // A cursor that reads log entries in order, and loads only the RocksDB rows that it needs.
 class LogReader {
  public:
-  LogReader(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, Index from)
-      : row_iterator_(log_row_iterator(db, log)), next_index_(from) {
-    row_iterator_->SeekForPrev(log_key(from).slice());
+  LogReader(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family, Index first_index)
+      : row_iterator_(log_row_iterator(db, log_family)), next_index_(first_index) {
+    row_iterator_->SeekForPrev(log_key(first_index).slice());
   }
 
   // Returns the next entry, or an error if it is missing, damaged or unreadable.
@@ -131,14 +132,15 @@ class LogReader {
   bool has_checked_next_row_ = true;
 };
 
-// Returns the key of the row that starts with the entry `first`. The index is padded with zeros to
+// Returns the key of the row that starts with the entry `first_index`. The index is padded with zeros to
 // a fixed width, so that keys sort by index.
-inline LogKey log_key(Index first) {
+inline LogKey log_key(Index first_index) {
   LogKey key;
   std::copy(kLogKeyPrefix.begin(), kLogKeyPrefix.end(), key.bytes.begin());
-  std::uint64_t left = first.value;
-  for (std::size_t at = key.bytes.size(); at > kLogKeyPrefix.size(); left /= 10) {
-    key.bytes[--at] = static_cast<char>('0' + left % 10);
+  std::uint64_t remaining_digits = first_index.value;
+  for (std::size_t position = key.bytes.size(); position > kLogKeyPrefix.size();
+       remaining_digits /= 10) {
+    key.bytes[--position] = static_cast<char>('0' + remaining_digits % 10);
   }
   return key;
 }
@@ -159,52 +161,53 @@ inline std::optional<Index> parse_log_key(rocksdb::Slice key) {
 inline std::size_t count_entries_fitting_in_row(std::span<const raft::Entry> entries) {
   constexpr std::size_t kMaxLogRowBytes = 64 << 10;
   std::size_t size_bytes = entries.front().size_bytes();
-  std::size_t length = 1;
-  while (length < entries.size()) {
-    size_bytes += entries[length].size_bytes();
+  std::size_t entry_count = 1;
+  while (entry_count < entries.size()) {
+    size_bytes += entries[entry_count].size_bytes();
     if (size_bytes > kMaxLogRowBytes) break;
-    ++length;
+    ++entry_count;
   }
-  return length;
+  return entry_count;
 }
 
-inline std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
-                                                           rocksdb::ColumnFamilyHandle& log) {
+inline std::unique_ptr<rocksdb::Iterator> log_row_iterator(
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family) {
   rocksdb::ReadOptions options;
   options.fill_cache = false;
   options.total_order_seek = true;
-  return std::unique_ptr<rocksdb::Iterator>(db.NewIterator(options, &log));
+  return std::unique_ptr<rocksdb::Iterator>(db.NewIterator(options, &log_family));
 }
 
 // Decodes the entries in the iterator's current row.
-inline Result<std::vector<raft::Entry>> decode_current_row(const rocksdb::Iterator& at) {
-  const std::optional<Index> first = parse_log_key(at.key());
-  if (!first) return Error{"the log contains a key that does not belong to a log entry"};
-  const std::string name = describe_entry(*first);
-  const rocksdb::Slice value = at.value();
+inline Result<std::vector<raft::Entry>> decode_current_row(const rocksdb::Iterator& iterator) {
+  const std::optional<Index> first_index = parse_log_key(iterator.key());
+  if (!first_index) return Error{"the log contains a key that does not belong to a log entry"};
+  const std::string entry_name = describe_entry(*first_index);
+  const rocksdb::Slice value = iterator.value();
   auto entries = codec::decode_entries(std::string_view(value.data(), value.size()));
-  if (!entries) return Error{name + ": " + entries.error().text};
-  if (entries->front().index != *first)
-    return Error{name + " is damaged: it contains another index"};
+  if (!entries) return Error{entry_name + ": " + entries.error().text};
+  if (entries->front().index != *first_index)
+    return Error{entry_name + " is damaged: it contains another index"};
   return entries;
 }
 
-inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log) {
-  const auto at = log_row_iterator(db, log);
-  at->SeekToLast();
-  if (!at->status().ok()) return Error{"the log can't be read: " + at->status().ToString()};
-  if (!at->Valid()) return Index{0};
-  const auto entries = decode_current_row(*at);
+inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family) {
+  const auto iterator = log_row_iterator(db, log_family);
+  iterator->SeekToLast();
+  if (!iterator->status().ok())
+    return Error{"the log can't be read: " + iterator->status().ToString()};
+  if (!iterator->Valid()) return Index{0};
+  const auto entries = decode_current_row(*iterator);
   if (!entries) return entries.error();
   return entries->back().index;
 }
 
 inline Result<raft::Entry> LogReader::next() {
   if (!has_checked_next_row_) {
-    if (Result<void> found = drop_overwritten_entries(); !found) return found.error();
+    if (Result<void> dropped = drop_overwritten_entries(); !dropped) return dropped.error();
   }
   if (position_in_row_ == row_entries_.size()) {
-    if (Result<void> read = read_row(); !read) return read.error();
+    if (Result<void> row_loaded = read_row(); !row_loaded) return row_loaded.error();
   }
   next_index_ = next_index_ + 1;
   return std::move(row_entries_[position_in_row_++]);
@@ -216,10 +219,10 @@ inline Result<void> LogReader::read_row() {
   auto entries = decode_current_row(*row_iterator_);
   if (!entries) return entries.error();
   row_entries_ = std::move(*entries);
-  const Index first = row_entries_.front().index;
-  if (first > next_index_ || next_index_ - first >= row_entries_.size())
+  const Index first_index = row_entries_.front().index;
+  if (first_index > next_index_ || next_index_ - first_index >= row_entries_.size())
     return Error{describe_entry(next_index_) + " is missing"};
-  position_in_row_ = next_index_ - first;
+  position_in_row_ = next_index_ - first_index;
   has_checked_next_row_ = false;
   return {};
 }
@@ -239,8 +242,8 @@ namespace seshat {
 class LogSizeEstimator {
  public:
   LogSizeEstimator() = default;
-  // Starts with an empty log whose first entry will follow `base`.
-  explicit LogSizeEstimator(Index base) : last_compacted_index_(base) {}
+  // Starts with an empty log whose first entry will follow `base_index`.
+  explicit LogSizeEstimator(Index base_index) : last_compacted_index_(base_index) {}
 
   [[nodiscard]] std::uint64_t size_bytes() const {
     return end_offset_bytes() - start_offset_bytes_;
@@ -249,43 +252,47 @@ class LogSizeEstimator {
   // is already that small, returns the index before its first entry.
   [[nodiscard]] Index last_index_to_compact(std::uint64_t keep_size_bytes) const {
     if (size_bytes() <= keep_size_bytes) return last_compacted_index_;
-    const std::uint64_t until_bytes = end_offset_bytes() - keep_size_bytes;
-    const auto first_kept = std::partition_point(
+    const std::uint64_t cutoff_offset_bytes = end_offset_bytes() - keep_size_bytes;
+    const auto first_kept_segment = std::partition_point(
         segments_.begin(), segments_.end(),
-        [=](const Segment& segment) { return segment.end_offset_bytes <= until_bytes; });
-    return segment_before(static_cast<std::size_t>(first_kept - segments_.begin())).last;
+        [=](const Segment& segment) { return segment.end_offset_bytes <= cutoff_offset_bytes; });
+    return segment_before(static_cast<std::size_t>(first_kept_segment - segments_.begin()))
+        .last_index;
   }
-  // Returns the size of the entries up to and including `last`.
-  [[nodiscard]] std::uint64_t bytes_through_index(Index last) const {
-    return last <= last_compacted_index_ ? 0
-                                         : estimate_entry_end_offset(last) - start_offset_bytes_;
+  // Returns the size of the entries up to and including `last_index`.
+  [[nodiscard]] std::uint64_t bytes_through_index(Index last_index) const {
+    return last_index <= last_compacted_index_
+               ? 0
+               : estimate_entry_end_offset(last_index) - start_offset_bytes_;
   }
 
-  // Records that `size_bytes` of entries were appended, up to and including `last`.
-  void record_append(Index last, std::uint64_t size_bytes) {
-    const std::size_t count = segments_.size();
-    const bool full = count == 0 || segments_.back().end_offset_bytes -
-                                            segment_before(count - 1).end_offset_bytes >=
-                                        kSegmentSizeBytes;
-    const std::uint64_t end = end_offset_bytes() + size_bytes;
-    if (full) {
-      segments_.push_back({last, end});
+  // Records that `size_bytes` of entries were appended, up to and including `last_index`.
+  void record_append(Index last_index, std::uint64_t size_bytes) {
+    const std::size_t segment_count = segments_.size();
+    const bool needs_new_segment =
+        segment_count == 0 ||
+        segments_.back().end_offset_bytes - segment_before(segment_count - 1).end_offset_bytes >=
+            kSegmentSizeBytes;
+    const std::uint64_t new_end_offset_bytes = end_offset_bytes() + size_bytes;
+    if (needs_new_segment) {
+      segments_.push_back({last_index, new_end_offset_bytes});
     } else {
-      segments_.back() = {last, end};
+      segments_.back() = {last_index, new_end_offset_bytes};
     }
   }
-  // Records that the entries after `last` were removed.
-  void truncate_suffix(Index last) {
-    const std::uint64_t end = estimate_entry_end_offset(last);
-    while (!segments_.empty() && segment_before(segments_.size() - 1).last >= last)
+  // Records that the entries after `last_index` were removed.
+  void truncate_suffix(Index last_index) {
+    const std::uint64_t new_end_offset_bytes = estimate_entry_end_offset(last_index);
+    while (!segments_.empty() && segment_before(segments_.size() - 1).last_index >= last_index)
       segments_.pop_back();
-    if (!segments_.empty() && segments_.back().last > last) segments_.back() = {last, end};
+    if (!segments_.empty() && segments_.back().last_index > last_index)
+      segments_.back() = {last_index, new_end_offset_bytes};
   }
-  // Records that the entries up to and including `base` were removed.
-  void truncate_prefix(Index base) {
-    start_offset_bytes_ = estimate_entry_end_offset(base);
-    while (!segments_.empty() && segments_.front().last <= base) segments_.pop_front();
-    last_compacted_index_ = base;
+  // Records that the entries up to and including `base_index` were removed.
+  void truncate_prefix(Index base_index) {
+    start_offset_bytes_ = estimate_entry_end_offset(base_index);
+    while (!segments_.empty() && segments_.front().last_index <= base_index) segments_.pop_front();
+    last_compacted_index_ = base_index;
   }
 
  private:
@@ -294,7 +301,7 @@ class LogSizeEstimator {
 
   // A run of consecutive log entries, and the byte offset at which it ends.
   struct Segment {
-    Index last;  // last entry of the segment
+    Index last_index;  // last entry of the segment
     std::uint64_t end_offset_bytes;
   };
 
@@ -310,15 +317,17 @@ class LogSizeEstimator {
   [[nodiscard]] std::uint64_t estimate_entry_end_offset(Index index) const {
     const auto found =
         std::partition_point(segments_.begin(), segments_.end(),
-                             [=](const Segment& segment) { return segment.last < index; });
+                             [=](const Segment& segment) { return segment.last_index < index; });
     if (found == segments_.end()) return end_offset_bytes();
-    const Segment from = segment_before(static_cast<std::size_t>(found - segments_.begin()));
-    if (index <= from.last) return from.end_offset_bytes;
-    const double fraction =
-        static_cast<double>(index - from.last) / static_cast<double>(found->last - from.last);
-    return from.end_offset_bytes +
+    const Segment previous_segment =
+        segment_before(static_cast<std::size_t>(found - segments_.begin()));
+    if (index <= previous_segment.last_index) return previous_segment.end_offset_bytes;
+    const double fraction = static_cast<double>(index - previous_segment.last_index) /
+                            static_cast<double>(found->last_index - previous_segment.last_index);
+    return previous_segment.end_offset_bytes +
            static_cast<std::uint64_t>(
-               fraction * static_cast<double>(found->end_offset_bytes - from.end_offset_bytes));
+               fraction *
+               static_cast<double>(found->end_offset_bytes - previous_segment.end_offset_bytes));
   }
 
   // The index before the first entry of the log.
@@ -342,11 +351,12 @@ class StoreLog {
     Term term;
   };
 
-  StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, rocksdb::ColumnFamilyHandle& state,
+  StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
+           rocksdb::ColumnFamilyHandle& raft_state_family,
            std::shared_ptr<LogLowWatermark> low_watermark, const std::string& key_suffix)
       : db_(db),
-        log_family_(log),
-        raft_state_family_(state),
+        log_family_(log_family),
+        raft_state_family_(raft_state_family),
         hard_state_key_("state" + key_suffix),
         last_compacted_entry_key_("base" + key_suffix),
         low_watermark_(std::move(low_watermark)) {}
@@ -369,28 +379,30 @@ class StoreLog {
     const std::lock_guard lock(mutex_);
     return size_estimator_.last_index_to_compact(keep_size_bytes);
   }
-  // Returns the approximate size of the entries up to and including `last`.
-  [[nodiscard]] std::uint64_t bytes_through_index(Index last) const {
+  // Returns the approximate size of the entries up to and including `through_index`.
+  [[nodiscard]] std::uint64_t bytes_through_index(Index through_index) const {
     const std::lock_guard lock(mutex_);
-    return size_estimator_.bytes_through_index(last);
+    return size_estimator_.bytes_through_index(through_index);
   }
 
   // Adds the entries and hard state of `write` to `batch`. Also adds deletions for any conflicting
   // old entries. last_index() changes at once, so the caller must write the batch.
   [[nodiscard]] rocksdb::Status append(const raft::Write& write, rocksdb::WriteBatch& batch);
-  // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
+  // Compacts the log: adds a record to `batch` that marks all entries up to `through_index` as deleted.
   // first_index() changes at once; disk space is freed after on_compaction_durable(). Returns false
   // if there is nothing to delete.
-  [[nodiscard]] Result<bool> compact_through(Index to, rocksdb::WriteBatch& batch);
+  [[nodiscard]] Result<bool> compact_through(Index through_index, rocksdb::WriteBatch& batch);
   // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
   [[nodiscard]] rocksdb::Status reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch);
-  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call this function
+  // Allows reclaim_disk_space() to remove the entries below `new_first_index` from disk. Call this function
   // after the write of compact_through() is durable.
-  void on_compaction_durable(Index first) { durable_compacted_index_ = first.value - 1; }
-  // Allows the log rows before index `first` to be removed from disk. Call this function after the
+  void on_compaction_durable(Index new_first_index) {
+    durable_compacted_index_ = new_first_index.value - 1;
+  }
+  // Allows the log rows before index `new_first_index` to be removed from disk. Call this function after the
   // writes of reset_to_snapshot() are durable.
-  void on_snapshot_reset_durable(Index first) {
-    low_watermark_->advance_to(store_detail::log_key(first).slice().ToString());
+  void on_snapshot_reset_durable(Index new_first_index) {
+    low_watermark_->advance_to(store_detail::log_key(new_first_index).slice().ToString());
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
@@ -402,9 +414,10 @@ class StoreLog {
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
-  // Returns the log that Raft starts with. It contains all entries after `applied`. It also
+  // Returns the log that Raft starts with. It contains all entries after `applied_index`. It also
   // contains up to `tail_size_bytes` of earlier entries, for followers that are slightly behind.
-  [[nodiscard]] Result<raft::Restored> restore(Index applied, std::size_t tail_size_bytes) const;
+  [[nodiscard]] Result<raft::Restored> restore(Index applied_index,
+                                               std::size_t tail_size_bytes) const;
   // Returns the entries that `fetch` asks for, and the term of the
   // entry before them. Returns no entries if they have been deleted.
   [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
@@ -444,9 +457,9 @@ class StoreLog {
     std::erase_if(first_entry_of_each_term_,
                   [&](IndexAndTerm start) { return start.index >= entries.front().index; });
     for (const raft::Entry& entry : entries) {
-      const bool is_new =
+      const bool starts_new_term =
           first_entry_of_each_term_.empty() || first_entry_of_each_term_.back().term != entry.term;
-      if (is_new) first_entry_of_each_term_.push_back({entry.index, entry.term});
+      if (starts_new_term) first_entry_of_each_term_.push_back({entry.index, entry.term});
     }
   }
   // Returns the term of entry `index`. Avoids the disk if possible, because reading a large entry
@@ -454,9 +467,9 @@ class StoreLog {
   [[nodiscard]] Result<Term> term_at_compaction_point(Index index) {
     while (first_entry_of_each_term_.size() > 1 && first_entry_of_each_term_[1].index <= index)
       first_entry_of_each_term_.pop_front();
-    const bool is_known =
+    const bool is_term_cached =
         !first_entry_of_each_term_.empty() && first_entry_of_each_term_.front().index <= index;
-    return is_known ? first_entry_of_each_term_.front().term : term_of(index);
+    return is_term_cached ? first_entry_of_each_term_.front().term : term_of(index);
   }
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
@@ -470,11 +483,11 @@ class StoreLog {
                   kFirstReleaseRecordVersion);
     return batch.Put(&raft_state_family_, last_compacted_entry_key_, bytes);
   }
-  [[nodiscard]] store_detail::LogReader reader_starting_at(Index from) const {
-    return {db_, log_family_, from};
+  [[nodiscard]] store_detail::LogReader reader_starting_at(Index start_index) const {
+    return {db_, log_family_, start_index};
   }
   [[nodiscard]] Result<Term> term_of(Index index) const {
-    if (const IndexAndTerm at = last_compacted_entry(); index == at.index) return at.term;
+    if (const IndexAndTerm base = last_compacted_entry(); index == base.index) return base.term;
     const Result<raft::Entry> entry = reader_starting_at(index).next();
     if (!entry) return entry.error();
     return entry->term;
@@ -482,7 +495,8 @@ class StoreLog {
   // Reads the entries that `fetch` asks for. Stops at the size limit of `fetch`, but always reads
   // at least one entry.
   [[nodiscard]] Result<FetchedEntries> read_entries_unchecked(const raft::Fetch& fetch) const;
-  [[nodiscard]] Result<Index> first_index_to_preload(Index applied, std::size_t size_bytes) const;
+  [[nodiscard]] Result<Index> first_index_to_preload(Index applied_index,
+                                                     std::size_t size_bytes) const;
 
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& log_family_;
@@ -507,14 +521,15 @@ class StoreLog {
 // =================================================================================================
 
 inline Result<void> StoreLog::load() {
-  if (Result<void> found = load_last_compacted_entry(); !found) return found;
-  const Result<Index> last = store_detail::last_stored_index(db_, log_family_);
-  if (!last) return last.error();
-  last_index_ = std::max(*last, last_compacted_entry_.index);
+  if (Result<void> loaded = load_last_compacted_entry(); !loaded) return loaded;
+  const Result<Index> last_stored = store_detail::last_stored_index(db_, log_family_);
+  if (!last_stored) return last_stored.error();
+  last_index_ = std::max(*last_stored, last_compacted_entry_.index);
   if (last_index_ > last_compacted_entry_.index) {
-    if (Result<raft::Entry> first = reader_starting_at(last_compacted_entry_.index + 1).next();
-        !first)
-      return first.error();
+    if (Result<raft::Entry> first_entry =
+            reader_starting_at(last_compacted_entry_.index + 1).next();
+        !first_entry)
+      return first_entry.error();
   }
   estimate_initial_size();
   advance_low_watermark(last_compacted_entry_.index + 1);  // the stored base is durable
@@ -524,21 +539,21 @@ inline Result<void> StoreLog::load() {
 // Estimates the size of the log from table metadata, without reading entries.
 inline void StoreLog::estimate_initial_size() {
   size_estimator_ = LogSizeEstimator(last_compacted_entry_.index);
-  const std::uint64_t count = last_index_ - last_compacted_entry_.index;
-  const std::uint64_t parts = std::min<std::uint64_t>(count, kSizeEstimateRangeCount);
+  const std::uint64_t entry_count = last_index_ - last_compacted_entry_.index;
+  const std::uint64_t range_count = std::min<std::uint64_t>(entry_count, kSizeEstimateRangeCount);
   rocksdb::SizeApproximationOptions options;
   options.include_files = options.include_memtables = true;
-  Index from = last_compacted_entry_.index;
-  for (std::uint64_t part = 1; part <= parts; ++part) {
-    const Index to =
-        last_compacted_entry_.index + count / parts * part + count % parts * part / parts;
-    const store_detail::LogKey begin = store_detail::log_key(from + 1);
-    const store_detail::LogKey end = store_detail::log_key(to + 1);
-    const rocksdb::Range range{begin.slice(), end.slice()};
+  Index previous_range_end = last_compacted_entry_.index;
+  for (std::uint64_t range_number = 1; range_number <= range_count; ++range_number) {
+    const Index range_end = last_compacted_entry_.index + entry_count / range_count * range_number +
+                            entry_count % range_count * range_number / range_count;
+    const store_detail::LogKey begin_key = store_detail::log_key(previous_range_end + 1);
+    const store_detail::LogKey end_key = store_detail::log_key(range_end + 1);
+    const rocksdb::Range range{begin_key.slice(), end_key.slice()};
     std::uint64_t size_bytes = 0;
     db_.GetApproximateSizes(options, &log_family_, &range, 1, &size_bytes).PermitUncheckedError();
-    size_estimator_.record_append(to, size_bytes);
-    from = to;
+    size_estimator_.record_append(range_end, size_bytes);
+    previous_range_end = range_end;
   }
 }
 
@@ -553,59 +568,60 @@ inline rocksdb::Status StoreLog::append(const raft::Write& write, rocksdb::Write
 
 inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
                                         rocksdb::WriteBatch& batch) {
-  const Index from = entries.front().index;
-  raft::require(from > last_compacted_entry_.index && from <= last_index_ + 1,
+  const Index first_new_index = entries.front().index;
+  raft::require(first_new_index > last_compacted_entry_.index && first_new_index <= last_index_ + 1,
                 "a write would leave a gap in the log");
   // Delete each row that may hold conflicting entries. Use single-key deletes, because a range
   // tombstone would slow down all later reads of the log. Conflicts are rare and involve few
   // entries.
-  for (Index old = from + 1; old <= last_index_; ++old) {
-    rocksdb::Status status = batch.Delete(&log_family_, store_detail::log_key(old).slice());
+  for (Index stale_index = first_new_index + 1; stale_index <= last_index_; ++stale_index) {
+    rocksdb::Status status = batch.Delete(&log_family_, store_detail::log_key(stale_index).slice());
     if (!status.ok()) return status;
   }
   {
     const std::lock_guard lock(mutex_);
-    size_estimator_.truncate_suffix(from - 1);
+    size_estimator_.truncate_suffix(first_new_index - 1);
     last_index_ = entries.back().index;
   }
   record_term_starts(entries);
   while (!entries.empty()) {
-    const auto row = entries.first(store_detail::count_entries_fitting_in_row(entries));
-    const store_detail::LogKey key = store_detail::log_key(row.front().index);
+    const auto row_entries = entries.first(store_detail::count_entries_fitting_in_row(entries));
+    const store_detail::LogKey key = store_detail::log_key(row_entries.front().index);
     encode_buffer_.clear();
-    codec::encode(row, encode_buffer_);
+    codec::encode(row_entries, encode_buffer_);
     rocksdb::Status status = batch.Put(&log_family_, key.slice(), encode_buffer_);
     if (!status.ok()) return status;
-    entries = entries.subspan(row.size());
+    entries = entries.subspan(row_entries.size());
     const std::lock_guard lock(mutex_);
-    size_estimator_.record_append(row.back().index, key.bytes.size() + encode_buffer_.size());
+    size_estimator_.record_append(row_entries.back().index,
+                                  key.bytes.size() + encode_buffer_.size());
   }
   constexpr std::size_t kMaxKeptBufferBytes = 256 << 10;
   if (encode_buffer_.capacity() > kMaxKeptBufferBytes) std::string().swap(encode_buffer_);
   return {};
 }
 
-inline Result<bool> StoreLog::compact_through(Index to, rocksdb::WriteBatch& batch) {
-  to = std::min(to, last_index_);
-  if (to <= last_compacted_entry_.index) return false;
-  const Result<Term> term = term_at_compaction_point(to);
+inline Result<bool> StoreLog::compact_through(Index through_index, rocksdb::WriteBatch& batch) {
+  through_index = std::min(through_index, last_index_);
+  if (through_index <= last_compacted_entry_.index) return false;
+  const Result<Term> term = term_at_compaction_point(through_index);
   if (!term) return term.error();
-  const IndexAndTerm base{to, *term};
+  const IndexAndTerm base{through_index, *term};
   if (const rocksdb::Status status = stage_last_compacted_entry(base, batch); !status.ok()) {
     return Error{"the log's base can't be written: " + status.ToString()};
   }
   const std::lock_guard lock(mutex_);
   last_compacted_entry_ = base;
-  size_estimator_.truncate_prefix(to);
+  size_estimator_.truncate_prefix(through_index);
   return true;
 }
 
 // Allows the removal of all rows before the row that contains entry `index`. This function reads
 // that row from disk, so it is slow if the row is large.
 inline void StoreLog::advance_low_watermark(Index index) {
-  const auto at = store_detail::log_row_iterator(db_, log_family_);
-  at->SeekForPrev(store_detail::log_key(index).slice());
-  if (at->Valid()) low_watermark_->advance_to(at->key().ToString());
+  const auto iterator = store_detail::log_row_iterator(db_, log_family_);
+  iterator->SeekForPrev(store_detail::log_key(index).slice());
+  if (iterator->Valid()) low_watermark_->advance_to(iterator->key().ToString());
 }
 
 // Adds writes to `batch` that empty the log. Uses a range tombstone, which is cheap enough for a
@@ -637,45 +653,48 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
 }
 
 // Returns the first log index to load into memory, chosen so that the entries from there to
-// `applied` take about `size_bytes`.
-inline Result<Index> StoreLog::first_index_to_preload(Index applied, std::size_t size_bytes) const {
-  Index from = applied + 1;
-  std::size_t gathered_bytes = 0;
-  const auto at = store_detail::log_row_iterator(db_, log_family_);
-  at->SeekForPrev(store_detail::log_key(applied).slice());
-  for (; from > last_compacted_entry_.index + 1 && at->Valid(); at->Prev()) {
-    gathered_bytes += at->value().size();
-    if (gathered_bytes > size_bytes) break;
-    const std::optional<Index> first = store_detail::parse_log_key(at->key());
-    if (!first) break;
-    from = std::max(*first, last_compacted_entry_.index + 1);
+// `applied_index` take about `size_bytes`.
+inline Result<Index> StoreLog::first_index_to_preload(Index applied_index,
+                                                      std::size_t size_bytes) const {
+  Index start_index = applied_index + 1;
+  std::size_t preload_bytes = 0;
+  const auto iterator = store_detail::log_row_iterator(db_, log_family_);
+  iterator->SeekForPrev(store_detail::log_key(applied_index).slice());
+  for (; start_index > last_compacted_entry_.index + 1 && iterator->Valid(); iterator->Prev()) {
+    preload_bytes += iterator->value().size();
+    if (preload_bytes > size_bytes) break;
+    const std::optional<Index> row_first_index = store_detail::parse_log_key(iterator->key());
+    if (!row_first_index) break;
+    start_index = std::max(*row_first_index, last_compacted_entry_.index + 1);
   }
-  if (!at->status().ok()) return Error{"the log can't be read: " + at->status().ToString()};
-  return from;
+  if (!iterator->status().ok())
+    return Error{"the log can't be read: " + iterator->status().ToString()};
+  return start_index;
 }
 
-inline Result<raft::Restored> StoreLog::restore(Index applied, std::size_t tail_size_bytes) const {
+inline Result<raft::Restored> StoreLog::restore(Index applied_index,
+                                                std::size_t tail_size_bytes) const {
   raft::Restored restored;
-  restored.applied_index = applied;
-  if (applied > last_index_) {
-    return Error{"the state machine has applied entry " + std::to_string(applied.value) +
+  restored.applied_index = applied_index;
+  if (applied_index > last_index_) {
+    return Error{"the state machine has applied entry " + std::to_string(applied_index.value) +
                  ", but the log ends at " + std::to_string(last_index_.value)};
   }
-  if (applied < last_compacted_entry_.index) {
-    return Error{"the log begins at entry " +
-                 std::to_string(last_compacted_entry_.index.value + 1) +
-                 ", but the state machine has applied only entry " + std::to_string(applied.value)};
+  if (applied_index < last_compacted_entry_.index) {
+    return Error{
+        "the log begins at entry " + std::to_string(last_compacted_entry_.index.value + 1) +
+        ", but the state machine has applied only entry " + std::to_string(applied_index.value)};
   }
-  const Result<Index> from = first_index_to_preload(applied, tail_size_bytes);
-  if (!from) return from.error();
+  const Result<Index> start_index = first_index_to_preload(applied_index, tail_size_bytes);
+  if (!start_index) return start_index.error();
   restored.first_index = last_compacted_entry_.index + 1;
-  restored.base_index = *from - 1;
+  restored.base_index = *start_index - 1;
   const Result<Term> base_term = term_of(restored.base_index);
   if (!base_term) return base_term.error();
   restored.base_term = *base_term;
-  store_detail::LogReader entries = reader_starting_at(*from);
-  for (Index index = *from; index <= last_index_; ++index) {
-    Result<raft::Entry> entry = entries.next();
+  store_detail::LogReader reader = reader_starting_at(*start_index);
+  for (Index index = *start_index; index <= last_index_; ++index) {
+    Result<raft::Entry> entry = reader.next();
     if (!entry) return entry.error();
     restored.entries.push_back(std::move(*entry));
   }
@@ -689,9 +708,9 @@ inline Result<StoreLog::FetchedEntries> StoreLog::read_entries_unchecked(
   if (!prev_log_term) return prev_log_term.error();
   fetched.prev_log_term = *prev_log_term;
   std::size_t size_bytes = 0;
-  store_detail::LogReader entries = reader_starting_at(fetch.from);
+  store_detail::LogReader reader = reader_starting_at(fetch.from);
   for (Index index = fetch.from; index <= fetch.to; ++index) {
-    Result<raft::Entry> entry = entries.next();
+    Result<raft::Entry> entry = reader.next();
     if (!entry) return entry.error();
     size_bytes += entry->size_bytes();
     if (size_bytes > fetch.max_size_bytes && !fetched.entries.empty()) break;

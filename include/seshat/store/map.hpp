@@ -48,10 +48,10 @@ class ColumnFamilyMap final : public OrderedMap {
  public:
   ColumnFamilyMap() = default;
   // A callback that runs on the reading thread when a read finds corrupt data.
-  using OnCorruption = std::function<void(const rocksdb::Status&)>;
+  using CorruptionCallback = std::function<void(const rocksdb::Status&)>;
 
   ColumnFamilyMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadTier read_tier,
-                  OnCorruption on_corruption = nullptr)
+                  CorruptionCallback on_corruption = nullptr)
       : db_(&db),
         family_(&family),
         read_tier_(read_tier),
@@ -84,20 +84,20 @@ class ColumnFamilyMap final : public OrderedMap {
   // snapshot.
   [[nodiscard]] std::shared_ptr<const rocksdb::Snapshot> take_rocksdb_snapshot() const {
     return {db_->GetSnapshot(),
-            [db = db_](const rocksdb::Snapshot* taken) { db->ReleaseSnapshot(taken); }};
+            [db = db_](const rocksdb::Snapshot* snapshot) { db->ReleaseSnapshot(snapshot); }};
   }
   static constexpr std::size_t kMaxMultiGetKeys = 32;
   // Reads up to kMaxMultiGetKeys keys from `snapshot`. `lookups` and `values` need one element for
   // each key. After 4 MB of values, the remaining keys are skipped with Lookup::kNotInMemory.
   void multi_get(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
                  Lookup* lookups, rocksdb::PinnableSlice* values) const {
-    std::array<rocksdb::Slice, kMaxMultiGetKeys> slices;
+    std::array<rocksdb::Slice, kMaxMultiGetKeys> key_slices;
     std::array<rocksdb::Status, kMaxMultiGetKeys> statuses;
-    std::transform(keys.begin(), keys.end(), slices.begin(), to_slice);
+    std::transform(keys.begin(), keys.end(), key_slices.begin(), to_slice);
     rocksdb::ReadOptions options = read_options_;
     options.snapshot = &snapshot;
     options.value_size_soft_limit = 4 << 20;
-    db_->MultiGet(options, family_, keys.size(), slices.data(), values, statuses.data());
+    db_->MultiGet(options, family_, keys.size(), key_slices.data(), values, statuses.data());
     for (std::size_t i = 0; i < keys.size(); ++i) {
       if (statuses[i].IsCorruption() && on_corruption_) on_corruption_(statuses[i]);
       lookups[i] = statuses[i].IsAborted() ? Lookup::kNotInMemory : to_lookup_result(statuses[i]);
@@ -116,36 +116,36 @@ class ColumnFamilyMap final : public OrderedMap {
   // Visits the rows in [from, to). The scan uses a single iterator, so it sees one point in time
   // even if `visit` skips ahead.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return scan_with_tombstone_limit(from, to, visit, nullptr);
   }
   [[nodiscard]] Lookup scan_with_tombstone_limit(
-      std::string_view from, std::string_view to, const VisitOrSkip& visit,
-      const OnTombstoneRun& on_tombstone_run) const override {
+      std::string_view from, std::string_view to, const ScanVisitor& visit,
+      const TombstoneRunCallback& on_tombstone_run) const override {
     if (is_nonblocking()) return Lookup::kNotInMemory;
     rocksdb::ReadOptions options;
     options.fill_cache = false;
     options.snapshot = read_options_.snapshot;
     if (on_tombstone_run) options.max_skippable_internal_keys = 1024;
-    const rocksdb::Slice end = to_slice(to);
-    options.iterate_upper_bound = &end;
-    const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator(options, family_));
-    std::string skip_to;
-    row->Seek(to_slice(from));
-    while (row->Valid() || (on_tombstone_run && row->status().IsIncomplete())) {
-      if (row->Valid()) {
-        if (!visit(row->key().ToStringView(), row->value().ToStringView(), skip_to))
+    const rocksdb::Slice upper_bound = to_slice(to);
+    options.iterate_upper_bound = &upper_bound;
+    const std::unique_ptr<rocksdb::Iterator> iterator(db_->NewIterator(options, family_));
+    std::string skip_to_key;
+    iterator->Seek(to_slice(from));
+    while (iterator->Valid() || (on_tombstone_run && iterator->status().IsIncomplete())) {
+      if (iterator->Valid()) {
+        if (!visit(iterator->key().ToStringView(), iterator->value().ToStringView(), skip_to_key))
           return Lookup::kFound;
       } else {
-        if (!row->GetProperty("rocksdb.iterator.internal-key", &skip_to).ok())
+        if (!iterator->GetProperty("rocksdb.iterator.internal-key", &skip_to_key).ok())
           return Lookup::kFailed;
-        if (!on_tombstone_run(skip_to)) return Lookup::kFound;
+        if (!on_tombstone_run(skip_to_key)) return Lookup::kFound;
       }
-      skip_to.empty() ? row->Next() : row->Seek(to_slice(skip_to));
-      skip_to.clear();
+      skip_to_key.empty() ? iterator->Next() : iterator->Seek(to_slice(skip_to_key));
+      skip_to_key.clear();
     }
-    if (row->status().IsCorruption() && on_corruption_) on_corruption_(row->status());
-    return row->status().ok() ? Lookup::kFound : Lookup::kFailed;
+    if (iterator->status().IsCorruption() && on_corruption_) on_corruption_(iterator->status());
+    return iterator->status().ok() ? Lookup::kFound : Lookup::kFailed;
   }
 
   [[nodiscard]] static rocksdb::Slice to_slice(std::string_view text) {
@@ -163,7 +163,7 @@ class ColumnFamilyMap final : public OrderedMap {
   ReadTier read_tier_ = ReadTier::kDisk;
   rocksdb::ReadOptions read_options_;
   // May be null.
-  OnCorruption on_corruption_;
+  CorruptionCallback on_corruption_;
 };
 
 // A column family with the write-behind buffer and the row cache in front of it.
@@ -181,29 +181,30 @@ class CachedColumnFamilyMap final : public OrderedMap {
   // reaches RocksDB.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    if (const std::optional<Lookup> found = write_behind_buffer_.get(key, value)) return *found;
+    if (const std::optional<Lookup> buffered_lookup = write_behind_buffer_.get(key, value))
+      return *buffered_lookup;
     if (row_cache_.get(key, value)) return Lookup::kFound;
-    const std::uint64_t version = row_cache_.write_version();
+    const std::uint64_t cache_version = row_cache_.write_version();
     const Lookup lookup = rocksdb_map_.get(key, value, status);
     if (lookup == Lookup::kFound &&
         (!rocksdb_map_.is_nonblocking() || row_cache_.should_cache_nonblocking_read()))
-      row_cache_.put_unless_stale(key, value, version);
+      row_cache_.put_unless_stale(key, value, cache_version);
     return lookup;
   }
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
-                                const VisitRow& visit) const override {
+                                const LookupVisitor& visit) const override {
     return rocksdb_map_.is_nonblocking() ? get_many_in_memory(keys, visit)
                                          : get_many_from_disk(keys, visit);
   }
   // Visits the rows in [from, to) in RocksDB. The scan does not see the write-behind buffer, so the
   // store flushes that buffer first (DiskReadKind::kScan).
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return rocksdb_map_.scan_with_skips(from, to, visit);
   }
   [[nodiscard]] Lookup scan_with_tombstone_limit(
-      std::string_view from, std::string_view to, const VisitOrSkip& visit,
-      const OnTombstoneRun& on_tombstone_run) const override {
+      std::string_view from, std::string_view to, const ScanVisitor& visit,
+      const TombstoneRunCallback& on_tombstone_run) const override {
     return rocksdb_map_.scan_with_tombstone_limit(from, to, visit, on_tombstone_run);
   }
 
@@ -214,9 +215,9 @@ class CachedColumnFamilyMap final : public OrderedMap {
   static constexpr int kMaxReadAttempts = 3;
 
   [[nodiscard]] Lookup get_many_in_memory(std::span<const std::string> keys,
-                                          const VisitRow& visit) const;
+                                          const LookupVisitor& visit) const;
   [[nodiscard]] Lookup get_many_from_disk(std::span<const std::string> keys,
-                                          const VisitRow& visit) const;
+                                          const LookupVisitor& visit) const;
 
   const WriteBehindBuffer& write_behind_buffer_;
   RowCache& row_cache_;
@@ -226,21 +227,21 @@ class CachedColumnFamilyMap final : public OrderedMap {
 // Reads the keys one by one. Starts over if changes were applied during the read, so that all
 // values come from the same state.
 inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::string> keys,
-                                                        const VisitRow& visit) const {
-  std::vector<std::pair<Lookup, std::string>> rows(keys.size());
-  for (int tries = 0; tries < kMaxReadAttempts; ++tries) {
+                                                        const LookupVisitor& visit) const {
+  std::vector<std::pair<Lookup, std::string>> lookup_results(keys.size());
+  for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
     const std::uint64_t batch_count_before = write_behind_buffer_.added_batch_count();
-    std::size_t size_bytes = 0;
+    std::size_t total_value_bytes = 0;
     for (std::size_t i = 0; i < keys.size(); ++i) {
-      auto& [lookup, value] = rows[i];
+      auto& [lookup, value] = lookup_results[i];
       lookup = get(keys[i], value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
       if (lookup == Lookup::kAbsent) value.clear();
-      size_bytes += value.size();
-      if (size_bytes > kMaxInMemoryReadBytes) return Lookup::kNotInMemory;
+      total_value_bytes += value.size();
+      if (total_value_bytes > kMaxInMemoryReadBytes) return Lookup::kNotInMemory;
     }
     if (write_behind_buffer_.added_batch_count() != batch_count_before) continue;
-    for (const auto& [lookup, value] : rows) {
+    for (const auto& [lookup, value] : lookup_results) {
       if (!visit(lookup, value)) break;
     }
     return Lookup::kFound;
@@ -251,51 +252,55 @@ inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::str
 // Reads `keys` at one point in time: from the write-behind buffer, or else from a RocksDB snapshot
 // of the same moment. A key that occurs several times is copied from the buffer only once.
 inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::string> keys,
-                                                        const VisitRow& visit) const {
+                                                        const LookupVisitor& visit) const {
   std::vector<std::string_view> unique_keys(keys.begin(), keys.end());
   std::sort(unique_keys.begin(), unique_keys.end());
   unique_keys.erase(std::unique(unique_keys.begin(), unique_keys.end()), unique_keys.end());
-  std::vector<WriteBehindBuffer::LookupResult> buffered;
-  std::uint64_t version = 0;
+  std::vector<WriteBehindBuffer::LookupResult> buffer_results;
+  std::uint64_t cache_version = 0;
   std::shared_ptr<const rocksdb::Snapshot> snapshot;
-  std::uint64_t write_count_before = 0;
+  std::uint64_t flush_count_before = 0;
   do {
-    write_count_before = write_behind_buffer_.flushed_batch_count();
-    version = row_cache_.write_version();
+    flush_count_before = write_behind_buffer_.flushed_batch_count();
+    cache_version = row_cache_.write_version();
     snapshot = rocksdb_map_.take_rocksdb_snapshot();
-  } while (!write_behind_buffer_.try_get_many(unique_keys, write_count_before, buffered));
-  const auto buffered_at = [&](std::string_view key) -> const WriteBehindBuffer::LookupResult& {
-    const auto at = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
-    return buffered[static_cast<std::size_t>(at - unique_keys.begin())];
+  } while (!write_behind_buffer_.try_get_many(unique_keys, flush_count_before, buffer_results));
+  const auto buffer_result_of =
+      [&](std::string_view key) -> const WriteBehindBuffer::LookupResult& {
+    const auto key_position = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
+    return buffer_results[static_cast<std::size_t>(key_position - unique_keys.begin())];
   };
 
   constexpr std::size_t kKeysPerBatch = ColumnFamilyMap::kMaxMultiGetKeys;
-  for (std::size_t first = 0; first < keys.size(); first += kKeysPerBatch) {
-    const auto batch_keys = keys.subspan(first, std::min(kKeysPerBatch, keys.size() - first));
+  for (std::size_t batch_start = 0; batch_start < keys.size(); batch_start += kKeysPerBatch) {
+    const auto batch_keys =
+        keys.subspan(batch_start, std::min(kKeysPerBatch, keys.size() - batch_start));
     std::array<std::string_view, kKeysPerBatch> unbuffered_keys;
     std::array<Lookup, kKeysPerBatch> lookups{};
     std::array<rocksdb::PinnableSlice, kKeysPerBatch> values;
-    std::size_t count = 0;
+    std::size_t unbuffered_count = 0;
     for (const std::string& key : batch_keys) {
-      if (!buffered_at(key).lookup) unbuffered_keys[count++] = key;
+      if (!buffer_result_of(key).lookup) unbuffered_keys[unbuffered_count++] = key;
     }
-    if (count > 0)
-      rocksdb_map_.multi_get({unbuffered_keys.data(), count}, *snapshot, lookups.data(),
+    if (unbuffered_count > 0)
+      rocksdb_map_.multi_get({unbuffered_keys.data(), unbuffered_count}, *snapshot, lookups.data(),
                              values.data());
-    std::size_t next = 0;
+    std::size_t next_result_index = 0;
     for (const std::string& key : batch_keys) {
-      const WriteBehindBuffer::LookupResult& found = buffered_at(key);
-      const std::size_t at = found.lookup ? next : next++;
-      Lookup lookup = found.lookup ? *found.lookup : lookups[at];
-      std::string_view value = found.lookup ? found.value : values[at].ToStringView();
-      std::string skipped_value;  // used if multi_get() hit its size limit before this key
+      const WriteBehindBuffer::LookupResult& buffer_result = buffer_result_of(key);
+      const std::size_t result_index =
+          buffer_result.lookup ? next_result_index : next_result_index++;
+      Lookup lookup = buffer_result.lookup ? *buffer_result.lookup : lookups[result_index];
+      std::string_view value =
+          buffer_result.lookup ? buffer_result.value : values[result_index].ToStringView();
+      std::string refetched_value;  // used if multi_get() hit its size limit before this key
       if (lookup == Lookup::kNotInMemory) {
-        lookup = rocksdb_map_.view_at_snapshot(*snapshot).get(key, skipped_value);
-        value = skipped_value;
+        lookup = rocksdb_map_.view_at_snapshot(*snapshot).get(key, refetched_value);
+        value = refetched_value;
       }
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      if (!found.lookup && lookup == Lookup::kFound)
-        row_cache_.put_unless_stale(key, value, version);
+      if (!buffer_result.lookup && lookup == Lookup::kFound)
+        row_cache_.put_unless_stale(key, value, cache_version);
       if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) {
         return Lookup::kFound;
       }
@@ -308,24 +313,24 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
 // visible at once. Reads through the batch see its own changes.
 class StoreBatch final : public Batch {
  public:
-  // Starts a write batch on top of `base_state`. The batch collects writes in the empty table
-  // `changes`. commit() moves the writes to `buffer`, the write-behind buffer of `base_state`.
+  // Starts a write batch on top of `base_map`. The batch collects writes in the empty table
+  // `changes`. commit() moves the writes to `buffer`, the write-behind buffer of `base_map`.
   // After the batch has read `max_read_bytes`, its lookups fail with Lookup::kNotInMemory.
-  StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_state, RowTable& changes,
+  StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_map, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : write_behind_buffer_(buffer),
-        base_map_(base_state),
+        base_map_(base_map),
         changes_(changes),
         remaining_read_budget_bytes_(max_read_bytes) {}
   StoreBatch(const StoreBatch&) = delete;
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
 
-  // Makes lookups read from `disk` if a row is not in memory. `on_first_disk_read` is called before
-  // the first read from `disk`.
-  void enable_disk_fallback(const CachedColumnFamilyMap& disk,
+  // Makes lookups read from `disk_map` if a row is not in memory. `on_first_disk_read` is called before
+  // the first read from `disk_map`.
+  void enable_disk_fallback(const CachedColumnFamilyMap& disk_map,
                             std::function<void()> on_first_disk_read) {
-    disk_fallback_map_ = &disk;
+    disk_fallback_map_ = &disk_map;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
   // Enables range scans; call enable_disk_fallback() first. Each scan calls `flush_changes`. That
@@ -340,8 +345,8 @@ class StoreBatch final : public Batch {
   // Returns whether a lookup was not answered because it needed the disk or exceeded the read
   // limit. The caller must then discard the batch.
   [[nodiscard]] bool has_unanswered_lookup() const { return has_unanswered_lookup_; }
-  // Makes the changes visible as the state after entry `last`.
-  void commit(Index last) { write_behind_buffer_.add_batch(changes_, last); }
+  // Makes the changes visible as the state after entry `last_index`.
+  void commit(Index last_index) { write_behind_buffer_.add_batch(changes_, last_index); }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     const Lookup lookup = remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory
@@ -353,7 +358,7 @@ class StoreBatch final : public Batch {
     return lookup;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     if (!wait_for_earlier_batches_ || !wait_for_earlier_batches_()) return Lookup::kFailed;
     if (!scanner_) scanner_ = std::make_unique<BatchScanner>(*disk_fallback_map_, changes_);
     return scanner_->scan(from, to, visit);

@@ -51,13 +51,13 @@ struct StoreOptions {
   std::string data_dir;  // the node's own data directory; created if absent
   NodeId node_id;
   // Whether to open an existing directory without changing any file. `node_id` is then not checked.
-  bool read_only = false;
+  bool is_read_only = false;
   std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
   NodeOrigin origin;            // how the node entered its cluster; used only if `data_dir` is new
   std::uint32_t shards = 0;     // initial number of shards; used only if `data_dir` is new
   // The memory limit of the whole process; 0 means no limit. The caches shrink when the process
   // exceeds this limit.
-  std::size_t memory_size_bytes = 0;
+  std::size_t memory_limit_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // total size of the row caches of all shards
   std::size_t block_cache_size_bytes = 256u << 20;
   std::uint64_t min_free_disk_mb = 512;  // with less free space, disk_low() is true
@@ -81,10 +81,10 @@ struct StoreOptions {
   // Up to this data size, compactions are cheap, so the store compacts RocksDB's level 0 before
   // that level is full. Above this size, the store compacts level 0 early only if it slows down
   // reads.
-  std::uint64_t small_data_size_bytes = 256u << 20;
+  std::uint64_t small_data_threshold_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
-  std::size_t reader_threads = 2;
+  std::size_t reader_pool_size = 2;
 
   // The RocksDB environment. Tests set it to simulate a disk.
   rocksdb::Env* env = nullptr;  // null: the real disk
@@ -94,7 +94,7 @@ namespace store_detail {
 
 // The column families that every data directory has, as indexes into kColumnFamilyNames.
 enum ColumnFamilyIndex : std::size_t {
-  kDefault,
+  kDefaultFamily,
   kSystemLog,
   kSystemRaftState,
   kSystemData,
@@ -141,9 +141,9 @@ template <class Open>
 #if ROCKSDB_MAJOR >= 10
   return open(&db);
 #else
-  rocksdb::DB* opened = nullptr;
-  rocksdb::Status status = open(&opened);
-  db.reset(opened);
+  rocksdb::DB* raw_db = nullptr;
+  rocksdb::Status status = open(&raw_db);
+  db.reset(raw_db);
   return status;
 #endif
 }
@@ -151,9 +151,9 @@ template <class Open>
 // Returns LZ4 if this build of RocksDB supports it, or else no compression. Every build can read
 // uncompressed data.
 [[nodiscard]] inline rocksdb::CompressionType preferred_compression() {
-  const auto supported = rocksdb::GetSupportedCompressions();
-  const bool has_lz4 =
-      std::find(supported.begin(), supported.end(), rocksdb::kLZ4Compression) != supported.end();
+  const auto supported_types = rocksdb::GetSupportedCompressions();
+  const bool has_lz4 = std::find(supported_types.begin(), supported_types.end(),
+                                 rocksdb::kLZ4Compression) != supported_types.end();
   return has_lz4 ? rocksdb::kLZ4Compression : rocksdb::kNoCompression;
 }
 
@@ -180,125 +180,130 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 
 // Sets the rate of file deletion. Normally the rate is limited. The limit is lifted while disk
 // space is short or many files wait for deletion. Call this function regularly.
-inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace& space) {
-  const std::uint64_t max_trash_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
+inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
+                                      const DiskSpace& disk_space) {
+  const std::uint64_t max_trash_bytes =
+      std::min<std::uint64_t>(1 << 30, disk_space.free_bytes() / 8);
   const bool is_urgent =
-      space.is_below_twice_reserve() || files.GetTotalTrashSize() > max_trash_bytes;
-  files.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kFileDeletionBytesPerSecond);
+      disk_space.is_below_twice_reserve() || file_manager.GetTotalTrashSize() > max_trash_bytes;
+  file_manager.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kFileDeletionBytesPerSecond);
 }
 
 [[nodiscard]] inline rocksdb::DBOptions make_db_options(const StoreOptions& options) {
-  rocksdb::DBOptions db;
-  if (options.env != nullptr) db.env = options.env;
+  rocksdb::DBOptions db_options;
+  if (options.env != nullptr) db_options.env = options.env;
   std::uint64_t free_bytes = 0;
-  const bool is_free_space_known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
-  db.allow_fallocate = !is_free_space_known || free_bytes >= kFallocateMinFreeDiskBytes;
+  const bool is_free_space_known = db_options.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
+  db_options.allow_fallocate = !is_free_space_known || free_bytes >= kFallocateMinFreeDiskBytes;
   // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects
   // whether that loses synced data.
-  db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
+  db_options.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
   // Flush the recovered data before the database opens, because Raft assumes that everything it
   // reads at startup is durable.
-  db.avoid_flush_during_recovery = false;
+  db_options.avoid_flush_during_recovery = false;
 
   // Limit the total size of all memtables (96 MB by default).
-  db.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
+  db_options.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
       options.write_buffer_size_bytes + options.write_buffer_size_bytes / 2);
   // Limit the WAL (about 48 MB by default), to bound disk space and recovery time. At the limit,
   // RocksDB flushes the memtables, which slows down syncs. The limit varies with the node id.
   // Otherwise all nodes would flush at the same time, and commits would be delayed.
-  db.max_total_wal_size = options.write_buffer_size_bytes / 4 * 3 -
-                          options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
-  db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
+  db_options.max_total_wal_size =
+      options.write_buffer_size_bytes / 4 * 3 -
+      options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
+  db_options.max_background_jobs =
+      3;  // a flush, a compaction, and one more if compactions fall behind
   // Let Raft log writes proceed while WriteBehindFlusher writes a large batch. The cost is that a
   // RocksDB snapshot may contain only part of that batch. A RocksDB checkpoint never contains a
   // partial batch, because it waits for running writes.
-  db.unordered_write = true;
-  db.max_manifest_file_size = 16 << 20;  // by default, the manifest would grow to 1 GB
-  db.compaction_readahead_size = 256 << 10;
+  db_options.unordered_write = true;
+  db_options.max_manifest_file_size = 16 << 20;  // by default, the manifest would grow to 1 GB
+  db_options.compaction_readahead_size = 256 << 10;
   // Write table files to disk gradually, so that their final fsync does not delay WAL syncs.
-  db.bytes_per_sync = 1 << 20;
+  db_options.bytes_per_sync = 1 << 20;
   // Limit the number of open table files, so that writes do not run out of file descriptors. Each
   // partition of RocksDB's table cache keeps a file open, so use only one partition if the limit is
   // low.
-  db.max_open_files = static_cast<int>(options.max_open_files / 2);
-  db.table_cache_numshardbits = db.max_open_files >= 256 ? 4 : 0;
+  db_options.max_open_files = static_cast<int>(options.max_open_files / 2);
+  db_options.table_cache_numshardbits = db_options.max_open_files >= 256 ? 4 : 0;
   // Obsolete files are deleted in the background, not by a reading thread.
-  db.avoid_unnecessary_blocking_io = true;
+  db_options.avoid_unnecessary_blocking_io = true;
 
   // Never resume after a failed write, flush or sync, because the node shuts down. By default,
   // RocksDB would resume after "no space left".
-  db.max_bgerror_resume_count = 0;
-  db.paranoid_checks = true;
+  db_options.max_bgerror_resume_count = 0;
+  db_options.paranoid_checks = true;
 
-  db.info_log = std::make_shared<NullLogger>();
-  db.sst_file_manager = make_throttled_file_manager(*db.env);
-  db.statistics = rocksdb::CreateDBStatistics();
-  db.statistics->set_stats_level(rocksdb::StatsLevel::kExceptHistogramOrTimers);
-  db.stats_dump_period_sec = 0;
-  db.stats_persist_period_sec = 0;
-  return db;
+  db_options.info_log = std::make_shared<NullLogger>();
+  db_options.sst_file_manager = make_throttled_file_manager(*db_options.env);
+  db_options.statistics = rocksdb::CreateDBStatistics();
+  db_options.statistics->set_stats_level(rocksdb::StatsLevel::kExceptHistogramOrTimers);
+  db_options.stats_dump_period_sec = 0;
+  db_options.stats_persist_period_sec = 0;
+  return db_options;
 }
 
 // Creates the block cache. Filters and indexes get priority, and may fill most of the cache. Data
 // blocks matter less, because a lookup needs several filters but only one data block. Also, hot
 // rows are already in the row cache.
 [[nodiscard]] inline std::shared_ptr<rocksdb::Cache> make_block_cache(const StoreOptions& options) {
-  rocksdb::LRUCacheOptions cache;
-  cache.capacity = options.block_cache_size_bytes;
-  cache.high_pri_pool_ratio = 0.9;
-  return rocksdb::NewLRUCache(cache);
+  rocksdb::LRUCacheOptions cache_options;
+  cache_options.capacity = options.block_cache_size_bytes;
+  cache_options.high_pri_pool_ratio = 0.9;
+  return rocksdb::NewLRUCache(cache_options);
 }
 
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions make_family_options(
     ColumnFamilyIndex family, const StoreOptions& options,
-    const std::shared_ptr<rocksdb::Cache>& cache) {
-  rocksdb::ColumnFamilyOptions cf;
-  cf.write_buffer_size = options.write_buffer_size_bytes;
-  cf.max_write_buffer_number = 3;
-  cf.target_file_size_base = 64u << 20;
-  cf.compaction_style = rocksdb::kCompactionStyleLevel;
-  cf.level_compaction_dynamic_level_bytes = true;
-  cf.compression = preferred_compression();
+    const std::shared_ptr<rocksdb::Cache>& block_cache) {
+  rocksdb::ColumnFamilyOptions family_options;
+  family_options.write_buffer_size = options.write_buffer_size_bytes;
+  family_options.max_write_buffer_number = 3;
+  family_options.target_file_size_base = 64u << 20;
+  family_options.compaction_style = rocksdb::kCompactionStyleLevel;
+  family_options.level_compaction_dynamic_level_bytes = true;
+  family_options.compression = preferred_compression();
 
-  rocksdb::BlockBasedTableOptions table;
-  table.format_version = kTableFormatVersion;
-  table.block_cache = cache;
+  rocksdb::BlockBasedTableOptions table_options;
+  table_options.format_version = kTableFormatVersion;
+  table_options.block_cache = block_cache;
   // Index and filter blocks are part of the cache, so memory stays limited as the data grows.
-  table.cache_index_and_filter_blocks = true;
-  table.cache_index_and_filter_blocks_with_high_priority = true;
-  table.pin_l0_filter_and_index_blocks_in_cache = true;
+  table_options.cache_index_and_filter_blocks = true;
+  table_options.cache_index_and_filter_blocks_with_high_priority = true;
+  table_options.pin_l0_filter_and_index_blocks_in_cache = true;
   if (family == kDataKv) {
-    cf.disable_auto_compactions = true;  // StoreCompactor runs the compactions instead
+    family_options.disable_auto_compactions = true;  // StoreCompactor runs the compactions instead
     // Level 0 is rewritten soon, so compressing it does not pay.
-    cf.compression_per_level = {rocksdb::kNoCompression, cf.compression};
+    family_options.compression_per_level = {rocksdb::kNoCompression, family_options.compression};
     // A Bloom filter speeds up lookups of absent keys: a SET checks whether its key exists.
-    table.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
-    table.whole_key_filtering = true;
+    table_options.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
+    table_options.whole_key_filtering = true;
     // Partition indexes and filters, so that a small block cache can keep the partitions in use. An
     // unpartitioned index or filter takes several MB, which is more than one shard of RocksDB's
     // block cache can hold.
-    table.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
-    table.partition_filters = true;
+    table_options.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
+    table_options.partition_filters = true;
     // Use prefix compression in the index, so that more of the index fits into the block cache.
-    table.index_block_restart_interval = 8;
+    table_options.index_block_restart_interval = 8;
     // Keep the memtable's Bloom filter small, because writes wait while RocksDB zeroes the filter
     // of each new memtable. This ratio gives about 8 bits per 100-byte row.
-    cf.memtable_prefix_bloom_size_ratio = 0.01;
-    cf.memtable_whole_key_filtering = true;
+    family_options.memtable_prefix_bloom_size_ratio = 0.01;
+    family_options.memtable_whole_key_filtering = true;
   }
-  cf.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
-  return cf;
+  family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
+  return family_options;
 }
 
 // Returns the options for the log or data column family of any shard except the first. The family's
 // memtables allocate memory in small blocks. Large blocks would waste the memory budget that all
 // families share, because RocksDB counts even a nearly empty block in full.
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions extra_shard_family_options(
-    ColumnFamilyIndex family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
+    ColumnFamilyIndex family, StoreOptions options,
+    const std::shared_ptr<rocksdb::Cache>& block_cache) {
   options.write_buffer_size_bytes /= 4;
-  rocksdb::ColumnFamilyOptions cf = make_family_options(family, options, cache);
-  cf.arena_block_size = 64 << 10;
-  return cf;
+  rocksdb::ColumnFamilyOptions family_options = make_family_options(family, options, block_cache);
+  family_options.arena_block_size = 64 << 10;
+  return family_options;
 }
 
 // Returns the store options for a server that runs with `config`.
@@ -309,15 +314,15 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.groups = {kSystemGroup, kFirstDataGroup};
   options.origin = origin_from_settings(make_founding_settings(config));
   options.shards = make_founding_settings(config).shards;
-  options.memory_size_bytes = config.storage.memory_mb << 20;
+  options.memory_limit_bytes = config.storage.memory_mb << 20;
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
-  const MemoryBudget shares = memory_budget(config.storage.memory_mb);
-  options.write_buffer_size_bytes = (shares.write_buffers_mb << 20) / 3 * 2;
-  options.write_behind_size_bytes = shares.write_behind_mb << 20;
-  options.reader_threads =
+  const MemoryBudget budget = memory_budget(config.storage.memory_mb);
+  options.write_buffer_size_bytes = (budget.write_buffers_mb << 20) / 3 * 2;
+  options.write_behind_size_bytes = budget.write_behind_mb << 20;
+  options.reader_pool_size =
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
-  options.max_open_files = open_file_budget(config).store;
+  options.max_open_files = open_file_budget(config).store_files;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
   options.stops_on_corruption =
       config.has_join_address() || config.cluster.initial_members.size() > 1;

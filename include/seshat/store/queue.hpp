@@ -60,16 +60,17 @@ class StorageWorkQueue {
 
     // Estimates the size of the RocksDB batch for `log_writes`, including keys and hard states.
     [[nodiscard]] std::size_t size_bytes() const {
-      std::size_t total = 256;
-      for (const LogWrite& work : log_writes) total += work.write.size_bytes();
-      return total;
+      std::size_t total_bytes = 256;
+      for (const LogWrite& log_write : log_writes) total_bytes += log_write.write.size_bytes();
+      return total_bytes;
     }
     // Returns the id of each group's last write in `log_writes`. Acknowledging that id also
     // acknowledges the group's earlier writes.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_write_ids() const {
-      std::map<GroupId, std::uint64_t> last;
-      for (const LogWrite& work : log_writes) last[work.group->id] = work.write.id;
-      return last;
+      std::map<GroupId, std::uint64_t> last_id_by_group;
+      for (const LogWrite& log_write : log_writes)
+        last_id_by_group[log_write.group->id] = log_write.write.id;
+      return last_id_by_group;
     }
   };
 
@@ -163,9 +164,9 @@ class StorageWorkQueue {
   }
   // Moves queued log writes into `work_batch` until their size reaches kMaxBatchWriteBytes.
   void take_log_writes(WorkBatch& work_batch) {
-    std::size_t taken_bytes = 0;
-    while (!log_writes_.empty() && taken_bytes < kMaxBatchWriteBytes) {
-      taken_bytes += log_writes_.front().write.size_bytes();
+    std::size_t batch_bytes = 0;
+    while (!log_writes_.empty() && batch_bytes < kMaxBatchWriteBytes) {
+      batch_bytes += log_writes_.front().write.size_bytes();
       work_batch.log_writes.push_back(std::move(log_writes_.front()));
       log_writes_.pop_front();
     }

@@ -63,26 +63,27 @@ class OfflineRecovery {
     return options;
   }
 
-  // Opens the database and loads all groups. If `loads_applied_tail` is set and there are several
+  // Opens the database and loads all groups. If `should_load_applied_tail` is set and there are several
   // shards, also loads each shard's recently applied entries. Those entries are needed to find
   // multi-shard transactions.
-  [[nodiscard]] Result<void> open_and_load_groups(bool loads_applied_tail = false) {
+  [[nodiscard]] Result<void> open_and_load_groups(bool should_load_applied_tail = false) {
     constexpr std::size_t kMaxLogTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, 0); !loaded) return loaded;
     const auto membership = read_membership(*surviving_node_.groups[kSystemGroup].rows);
-    const Result<ShardMap> map = newest_shard_map(surviving_node_);
-    if (!membership || !map)
-      return database_.unusable_data_dir_error((map ? membership.error() : map.error()).text);
+    const Result<ShardMap> shard_map = newest_shard_map(surviving_node_);
+    if (!membership || !shard_map)
+      return database_.unusable_data_dir_error(
+          (shard_map ? membership.error() : shard_map.error()).text);
     membership_ = *membership;
-    shard_map_ = *map;
+    shard_map_ = *shard_map;
     for (GroupId id = kFirstDataGroup; id.value < kMaxGroups; ++id.value) {
-      const bool has_tail = loads_applied_tail && map->shards.size() > 1 &&
-                            std::ranges::count(map->shards, id, &GroupInfo::id) != 0;
+      const bool should_load_tail = should_load_applied_tail && shard_map->shards.size() > 1 &&
+                                    std::ranges::count(shard_map->shards, id, &GroupInfo::id) != 0;
       if (!database_.has_group(id)) continue;
       if (Result<void> loaded =
-              load_group(id, has_tail ? kMaxLogTailBytes / map->shards.size() : 0);
+              load_group(id, should_load_tail ? kMaxLogTailBytes / shard_map->shards.size() : 0);
           !loaded)
         return loaded;
     }
@@ -95,9 +96,9 @@ class OfflineRecovery {
     const OrderedMap& rows = group.data.current_generation()->blocking_disk_view();
     const auto state = detail::read_machine_state(rows, store_detail::machine_state_row_key(id));
     if (!state) return database_.unusable_data_dir_error(state.error().text);
-    Result<raft::Restored> log = group.restore_log(*state, tail_bytes);
-    if (!log) return log.error();
-    surviving_node_.groups[id] = {&rows, *state, *std::move(log)};
+    Result<raft::Restored> restored_log = group.restore_log(*state, tail_bytes);
+    if (!restored_log) return restored_log.error();
+    surviving_node_.groups[id] = {&rows, *state, *std::move(restored_log)};
     return {};
   }
 
@@ -105,14 +106,14 @@ class OfflineRecovery {
   [[nodiscard]] StoppedNodeSummary describe_node() const;
   [[nodiscard]] bool is_only_voter() const;
   // Returns the newest leader timestamp in the group's log or applied state.
-  [[nodiscard]] static std::uint64_t last_write_at_ms(const SurvivingNode::Group& data) {
-    std::uint64_t last_ms = data.state.time_ms;
-    for (const raft::Entry& entry : data.log.entries) {
+  [[nodiscard]] static std::uint64_t last_write_at_ms(const SurvivingNode::Group& group) {
+    std::uint64_t newest_time_ms = group.state.time_ms;
+    for (const raft::Entry& entry : group.log.entries) {
       if (entry.type != raft::EntryType::kNormal || !entry.data) continue;
       const Result<Operation> operation = codec::decode_operation(*entry.data);
-      if (operation) last_ms = std::max(last_ms, operation->time_ms);
+      if (operation) newest_time_ms = std::max(newest_time_ms, operation->time_ms);
     }
-    return last_ms;
+    return newest_time_ms;
   }
 
   [[nodiscard]] bool is_only_surviving_member(const raft::Configuration& members) const;
@@ -160,48 +161,48 @@ namespace recovery_detail {
 }  // namespace recovery_detail
 
 inline Result<StoppedNodeSummary> OfflineRecovery::examine_data_dir(StoreOptions options) {
-  options.read_only = true;
+  options.is_read_only = true;
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
   return recovery.describe_node();
 }
 
 inline Result<StoppedNodeSummary> OfflineRecovery::dry_run(StoreOptions options) {
-  options.read_only = true;
+  options.is_read_only = true;
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(true); !loaded) return loaded.error();
-  StoppedNodeSummary node = recovery.describe_node();
-  if (node.is_only_voter || !node.has_received_shard_data()) return node;
+  StoppedNodeSummary summary = recovery.describe_node();
+  if (summary.is_only_voter || !summary.has_received_shard_data()) return summary;
   const Result<RecoveryPlan> plan = recovery.make_recovery_plan();
   if (!plan) return plan.error();
-  node.losses = plan->losses;
-  std::ranges::set_intersection(plan->lagging_shards, node.shards_without_quorum,
-                                std::back_inserter(node.lagging_shards));
-  return node;
+  summary.losses = plan->losses;
+  std::ranges::set_intersection(plan->lagging_shards, summary.shards_without_quorum,
+                                std::back_inserter(summary.lagging_shards));
+  return summary;
 }
 
 inline Result<StoppedNodeSummary> OfflineRecovery::recover_as_only_voter(
     const StoreOptions& options) {
-  Result<StoppedNodeSummary> before = examine_data_dir(options);
-  if (!before || before->is_only_voter) return before;
-  if (!before->has_received_shard_data())
-    return Error{before->data_dir + std::string(kNothingToRecoverMessage)};
-  StoreOptions writable = options;
-  writable.node_id = before->identity.id;
+  Result<StoppedNodeSummary> summary = examine_data_dir(options);
+  if (!summary || summary->is_only_voter) return summary;
+  if (!summary->has_received_shard_data())
+    return Error{summary->data_dir + std::string(kNothingToRecoverMessage)};
+  StoreOptions writable_options = options;
+  writable_options.node_id = summary->identity.id;
   {
-    OfflineRecovery recovery(std::move(writable));
+    OfflineRecovery recovery(std::move(writable_options));
     if (Result<void> loaded = recovery.open_and_load_groups(true); !loaded) return loaded.error();
     recovery.database_.data_dir().delete_node_removed_marker();
-    if (Result<void> founded = recovery.bootstrap_single_node_cluster(); !founded)
-      return founded.error();
+    if (Result<void> bootstrapped = recovery.bootstrap_single_node_cluster(); !bootstrapped)
+      return bootstrapped.error();
   }
   return examine_data_dir(options);
 }
 
 inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOptions options) {
-  Result<StoppedNodeSummary> before = examine_data_dir(options);
-  if (!before || !before->has_lost_nodes) return before;
-  options.node_id = before->identity.id;
+  Result<StoppedNodeSummary> summary = examine_data_dir(options);
+  if (!summary || !summary->has_lost_nodes) return summary;
+  options.node_id = summary->identity.id;
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
   rocksdb::WriteBatch batch;
@@ -219,43 +220,44 @@ inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOpt
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline StoppedNodeSummary OfflineRecovery::describe_node() const {
-  StoppedNodeSummary node;
-  node.data_dir = database_.path();
-  node.identity = identity_;
-  if (membership_) node.membership = *membership_;
-  node.is_only_voter = is_only_voter();
-  node.has_lost_nodes = !shard_map_->leaving.empty();
+  StoppedNodeSummary summary;
+  summary.data_dir = database_.path();
+  summary.identity = identity_;
+  if (membership_) summary.membership = *membership_;
+  summary.is_only_voter = is_only_voter();
+  summary.has_lost_nodes = !shard_map_->leaving.empty();
   for (const GroupInfo& info : all_groups_of(*shard_map_)) {
     if (info.id == kSystemGroup || !surviving_node_.groups.contains(info.id)) continue;
-    const SurvivingNode::Group& data = surviving_node_.groups.at(info.id);
-    const std::uint64_t written_ms = info.kind == GroupKind::kData ? last_write_at_ms(data) : 0;
-    if (data.has_replica() && (info.owns_keys() || info.kind == GroupKind::kSql))
-      node.group_log_ends.push_back(
-          {info.id, info.kind, data.last_term(), data.last_index(), written_ms});
-    node.last_term = std::max(node.last_term, data.last_term());
-    // Each index in `node` is a sum over the node's Raft groups. The operator compares these sums
+    const SurvivingNode::Group& group = surviving_node_.groups.at(info.id);
+    const std::uint64_t group_last_write_at_ms =
+        info.kind == GroupKind::kData ? last_write_at_ms(group) : 0;
+    if (group.has_replica() && (info.owns_keys() || info.kind == GroupKind::kSql))
+      summary.group_log_ends.push_back(
+          {info.id, info.kind, group.last_term(), group.last_index(), group_last_write_at_ms});
+    summary.last_term = std::max(summary.last_term, group.last_term());
+    // Each index in `summary` is a sum over the node's Raft groups. The operator compares these sums
     // to find the most up-to-date surviving node. The SQL group contributes its last log index to
     // each sum.
     if (info.kind != GroupKind::kData) {
-      for (Index* sum : {&node.last_index, &node.applied_index, &node.commit_index})
-        sum->value += data.last_index().value;
+      for (Index* sum : {&summary.last_index, &summary.applied_index, &summary.commit_index})
+        sum->value += group.last_index().value;
       continue;
     }
-    const raft::Restored& log = data.log;
+    const raft::Restored& log = group.log;
     const raft::Configuration members = recovery_detail::newest_configuration(log);
-    node.was_learner =
-        node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
-    const Index last = data.last_index();
-    if (info.is_placed && data.has_replica() && is_only_surviving_member(members))
-      node.shards_without_quorum.push_back(info.id);
-    node.last_index.value += last.value;
-    node.applied_index.value += log.applied_index.value;
-    node.commit_index.value +=
-        std::max(log.applied_index, std::min(log.hard_state.commit, last)).value;
-    node.key_count += data.state.key_count;
-    node.last_write_at_ms = std::max(node.last_write_at_ms, written_ms);
+    summary.was_learner =
+        summary.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
+    const Index group_last_index = group.last_index();
+    if (info.is_placed && group.has_replica() && is_only_surviving_member(members))
+      summary.shards_without_quorum.push_back(info.id);
+    summary.last_index.value += group_last_index.value;
+    summary.applied_index.value += log.applied_index.value;
+    summary.commit_index.value +=
+        std::max(log.applied_index, std::min(log.hard_state.commit, group_last_index)).value;
+    summary.key_count += group.state.key_count;
+    summary.last_write_at_ms = std::max(summary.last_write_at_ms, group_last_write_at_ms);
   }
-  return node;
+  return summary;
 }
 
 // Returns whether this node is the only survivor of a group with these `members`. Three conditions
@@ -279,7 +281,7 @@ inline bool OfflineRecovery::is_only_surviving_member(const raft::Configuration&
 
 inline bool OfflineRecovery::is_only_voter() const {
   if (identity_.removed) return false;
-  const std::vector<NodeId> self = {identity_.id};
+  const std::vector<NodeId> only_self = {identity_.id};
   if (membership_) {
     const auto member = membership_->members.find(identity_.id);
     if (member == membership_->members.end()) return false;
@@ -292,14 +294,14 @@ inline bool OfflineRecovery::is_only_voter() const {
     const raft::Configuration members =
         recovery_detail::newest_configuration(surviving_node_.groups.at(info.id).log);
     if (members.voters.empty()) return is_sole_founder || info.kind == GroupKind::kSql;
-    return members.voters == self && !members.is_joint();
+    return members.voters == only_self && !members.is_joint();
   });
 }
 
 inline Result<RecoveryPlan> OfflineRecovery::make_recovery_plan() {
   const std::string sql_path = database_.path() + "/sql";
-  if (struct ::stat found{}; ::stat(sql_path.c_str(), &found) == 0) {
-    const postgres::OsAccount owner{found.st_uid, found.st_gid};
+  if (struct ::stat file_status{}; ::stat(sql_path.c_str(), &file_status) == 0) {
+    const postgres::OsAccount owner{file_status.st_uid, file_status.st_gid};
     auto opened =
         postgres::Directory::open(sql_path, ::geteuid() == 0 ? std::optional(owner) : std::nullopt);
     if (!opened) return opened.error();
@@ -336,10 +338,10 @@ inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
       return synced;
   }
   rocksdb::Env& env = *database_.options().env;
-  const std::string snapshots = database_.data_dir().snapshots_path();
-  if (env.FileExists(snapshots).ok()) {
-    const rocksdb::Status removed = store_detail::remove_recursively(env, snapshots);
-    if (!removed.ok()) return Error{snapshots + " can't be deleted: " + removed.ToString()};
+  const std::string snapshots_path = database_.data_dir().snapshots_path();
+  if (env.FileExists(snapshots_path).ok()) {
+    const rocksdb::Status removed = store_detail::remove_recursively(env, snapshots_path);
+    if (!removed.ok()) return Error{snapshots_path + " can't be deleted: " + removed.ToString()};
   }
   rocksdb::WriteBatch batch;
   rocksdb::Status status =
@@ -366,9 +368,9 @@ inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& ba
 inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan& plan,
                                                               StoreGroup& group,
                                                               rocksdb::WriteBatch& batch) {
-  if (const auto last = plan.entries_to_append.find(group.id);
-      last != plan.entries_to_append.end()) {
-    const raft::Entry& entry = last->second;
+  if (const auto planned_entry = plan.entries_to_append.find(group.id);
+      planned_entry != plan.entries_to_append.end()) {
+    const raft::Entry& entry = planned_entry->second;
     return group.log.append({0, raft::HardState{entry.term, {}, entry.index}, {entry}}, batch);
   }
   if (!plan.recovered_groups.contains(group.id)) return rocksdb::Status::OK();
@@ -391,7 +393,7 @@ template <class>
 Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
   StoreOptions options;
   options.data_dir = data_dir;
-  options.max_open_files = open_file_budget(Config()).store;
+  options.max_open_files = open_file_budget(Config()).store_files;
   return OfflineRecovery::examine_data_dir(std::move(options));
 }
 
@@ -399,7 +401,7 @@ template <class>
 Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir, RecoveryMode mode) {
   StoreOptions options;
   options.data_dir = data_dir;
-  options.max_open_files = open_file_budget(Config()).store;
+  options.max_open_files = open_file_budget(Config()).store_files;
   if (mode == RecoveryMode::kDryRun) return OfflineRecovery::dry_run(options);
   return mode == RecoveryMode::kTakeOverShards ? OfflineRecovery::allow_shard_takeover(options)
                                                : OfflineRecovery::recover_as_only_voter(options);

@@ -29,30 +29,30 @@ namespace seshat {
 // Passes events to the store's owner: one at a time, and none after a failure.
 class StoreEventDispatcher {
  public:
-  // Starts passing events to `events`. A failure that has already happened is reported at once.
-  void start(StoreEvents& events) {
+  // Starts passing events to `listener`. A failure that has already happened is reported at once.
+  void start(StoreEvents& listener) {
     const std::lock_guard lock(mutex_);
-    listener_ = &events;
+    listener_ = &listener;
     if (has_failed()) listener_->on_storage_failed(failure_message_);
   }
   [[nodiscard]] bool has_started() const { return listener_ != nullptr; }
 
   // Calls event(StoreEvents&), unless the store has failed.
-  template <class Event>
-  void dispatch(Event event) {
+  template <class Notify>
+  void dispatch(Notify notify) {
     const std::lock_guard lock(mutex_);
-    if (!has_failed()) event(*listener_);
+    if (!has_failed()) notify(*listener_);
   }
   // Calls StoreEvents::on_batch_end() after a series of events. The lock is not taken, because the
   // receiver may process the events during this call.
   void end_event_batch(bool may_run_long) { listener_->on_batch_end(may_run_long); }
 
-  // Marks the store as failed and reports `what`. Returns false, and does nothing, if the store has
+  // Marks the store as failed and reports `message`. Returns false, and does nothing, if the store has
   // already failed.
-  bool report_first_failure(std::string what) {
+  bool report_first_failure(std::string message) {
     const std::lock_guard lock(mutex_);
     if (has_failed()) return false;
-    failure_message_ = std::move(what);
+    failure_message_ = std::move(message);
     has_failed_.store(true, std::memory_order_release);
     if (listener_ != nullptr) listener_->on_storage_failed(failure_message_);
     return true;
@@ -99,29 +99,30 @@ class StoreUsageMeter {
   // Measures disk and memory use, and stores the results in the counters. Only one thread may call
   // it.
   void measure() {
-    StoreMeasurements measured = counters_.current_stats();
+    StoreMeasurements measurements = counters_.current_stats();
     database_.disk_space().measure_free_space();
-    measured.free_disk_bytes = database_.disk_space().free_bytes();
+    measurements.free_disk_bytes = database_.disk_space().free_bytes();
     std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
-    database_.collect_measurements(all_column_families(database_, groups_, generations), measured);
-    measured.row_cache_bytes = measured.write_behind_bytes = 0;
+    database_.collect_measurements(all_column_families(database_, groups_, generations),
+                                   measurements);
+    measurements.row_cache_bytes = measurements.write_behind_bytes = 0;
     for (const auto& generation : generations) {
-      measured.row_cache_bytes += generation->row_cache().size_bytes();
-      measured.write_behind_bytes += generation->write_behind_buffer().total_memory_bytes();
+      measurements.row_cache_bytes += generation->row_cache().size_bytes();
+      measurements.write_behind_bytes += generation->write_behind_buffer().total_memory_bytes();
     }
-    measured.live_bytes = measured.dead_bytes = 0;
-    for (StoreGroup& group : groups_) measure_group_disk_usage(group, measured);
-    counters_.update([&](StoreMeasurements& stats) { stats = measured; });
+    measurements.live_bytes = measurements.dead_bytes = 0;
+    for (StoreGroup& group : groups_) measure_group_disk_usage(group, measurements);
+    counters_.update([&](StoreMeasurements& stats) { stats = measurements; });
   }
 
  private:
-  void measure_group_disk_usage(StoreGroup& group, StoreMeasurements& measured) const {
+  void measure_group_disk_usage(StoreGroup& group, StoreMeasurements& measurements) const {
     const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
     group.data_size_bytes = database_.family_size_bytes(generation->column_family());
     const std::uint64_t dead_bytes =
         std::min<std::uint64_t>(group.dead_bytes, group.data_size_bytes);
-    measured.dead_bytes += dead_bytes;
-    measured.live_bytes += group.data_size_bytes - dead_bytes;
+    measurements.dead_bytes += dead_bytes;
+    measurements.live_bytes += group.data_size_bytes - dead_bytes;
     std::string table_count_text;
     database_.db().GetProperty(&generation->column_family(), "rocksdb.num-files-at-level0",
                                &table_count_text);

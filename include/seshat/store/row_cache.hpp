@@ -57,8 +57,8 @@ class CompactRowTable {
   }
   void put(std::uint64_t hash, std::string_view key, std::string_view value) {
     if (4 * (row_count_ + 1) > 3 * rows_.size()) grow();
-    const std::size_t slot = find_bucket(hash, key);
-    Row& row = rows_[slot];
+    const std::size_t bucket = find_bucket(hash, key);
+    Row& row = rows_[bucket];
     const std::size_t row_bytes = row_allocation_bytes(key, value);
     if (row == nullptr || row_allocation_bytes(key, value_of(row.get())) != row_bytes) {
       if (row != nullptr) free_row(row);
@@ -66,20 +66,21 @@ class CompactRowTable {
       ++row_count_;
       size_bytes_ += kRowOverheadBytes + row_bytes;
     }
-    const RowHeader sizes{static_cast<std::uint32_t>(key.size()),
-                          static_cast<std::uint32_t>(value.size())};
-    std::memcpy(row.get(), &sizes, sizeof sizes);
-    std::ranges::copy(value, std::ranges::copy(key, row.get() + sizeof sizes).out);
-    hash_tags_[slot] = hash_tag_of(hash);
+    const RowHeader header{static_cast<std::uint32_t>(key.size()),
+                           static_cast<std::uint32_t>(value.size())};
+    std::memcpy(row.get(), &header, sizeof header);
+    std::ranges::copy(value, std::ranges::copy(key, row.get() + sizeof header).out);
+    hash_tags_[bucket] = hash_tag_of(hash);
   }
   void erase(std::uint64_t hash, std::string_view key) {
-    const std::size_t slot = rows_.empty() ? 0 : find_bucket(hash, key);
-    if (rows_.empty() || rows_[slot] == nullptr) return;
-    free_row(rows_[slot]);
+    const std::size_t bucket = rows_.empty() ? 0 : find_bucket(hash, key);
+    if (rows_.empty() || rows_[bucket] == nullptr) return;
+    free_row(rows_[bucket]);
     // Reinsert the rows that follow the erased one. Otherwise a lookup would stop at the empty
     // bucket and miss them.
-    for (std::size_t at = next_bucket(slot); rows_[at] != nullptr; at = next_bucket(at)) {
-      reinsert_row(std::move(rows_[at]));
+    for (std::size_t later_bucket = next_bucket(bucket); rows_[later_bucket] != nullptr;
+         later_bucket = next_bucket(later_bucket)) {
+      reinsert_row(std::move(rows_[later_bucket]));
     }
   }
 
@@ -97,9 +98,9 @@ class CompactRowTable {
     return RowTable::rounded_allocation_size(key.size() + value.size());
   }
   [[nodiscard]] static RowHeader header_of(const char* row) {
-    RowHeader sizes{};
-    std::memcpy(&sizes, row, sizeof sizes);
-    return sizes;
+    RowHeader header{};
+    std::memcpy(&header, row, sizeof header);
+    return header;
   }
   [[nodiscard]] static std::string_view key_of(const char* row) {
     return {row + sizeof(RowHeader), header_of(row).key_size};
@@ -111,23 +112,23 @@ class CompactRowTable {
   [[nodiscard]] static std::uint8_t hash_tag_of(std::uint64_t hash) {
     return static_cast<std::uint8_t>(hash >> 56);
   }
-  [[nodiscard]] std::size_t next_bucket(std::size_t slot) const {
-    return (slot + 1) & (rows_.size() - 1);
+  [[nodiscard]] std::size_t next_bucket(std::size_t bucket) const {
+    return (bucket + 1) & (rows_.size() - 1);
   }
   // Returns the bucket that holds `key`, or the empty bucket where `key` belongs.
   [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
-    std::size_t at = hash & (rows_.size() - 1);
-    while (rows_[at] != nullptr &&
-           (hash_tags_[at] != hash_tag_of(hash) || key_of(rows_[at].get()) != key)) {
-      at = next_bucket(at);
+    std::size_t bucket = hash & (rows_.size() - 1);
+    while (rows_[bucket] != nullptr &&
+           (hash_tags_[bucket] != hash_tag_of(hash) || key_of(rows_[bucket].get()) != key)) {
+      bucket = next_bucket(bucket);
     }
-    return at;
+    return bucket;
   }
   void reinsert_row(Row row) {
     const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
-    const std::size_t slot = find_bucket(hash, key_of(row.get()));
-    rows_[slot] = std::move(row);
-    hash_tags_[slot] = hash_tag_of(hash);
+    const std::size_t bucket = find_bucket(hash, key_of(row.get()));
+    rows_[bucket] = std::move(row);
+    hash_tags_[bucket] = hash_tag_of(hash);
   }
   // Frees `row`, and subtracts it from the row count and the memory use.
   void free_row(Row& row) {
@@ -137,9 +138,9 @@ class CompactRowTable {
   }
   // Doubles the size of the hash table, and reinserts all rows.
   void grow() {
-    const std::size_t slots = std::max<std::size_t>(16, 2 * rows_.size());
-    hash_tags_.assign(slots, 0);
-    for (Row& row : std::exchange(rows_, std::vector<Row>(slots))) {
+    const std::size_t bucket_count = std::max<std::size_t>(16, 2 * rows_.size());
+    hash_tags_.assign(bucket_count, 0);
+    for (Row& row : std::exchange(rows_, std::vector<Row>(bucket_count))) {
       if (row != nullptr) reinsert_row(std::move(row));
     }
   }
@@ -157,11 +158,11 @@ class RowCache {
  public:
   // Creates a cache of about `limit_bytes`; 0 disables it. The row `pinned_key` is never evicted to
   // make room for another row. A row is never cached if the first byte of its key is in
-  // `skipped_prefixes`.
+  // `uncached_prefixes`.
   explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
-                    std::string skipped_prefixes = {})
+                    std::string uncached_prefixes = {})
       : pinned_key_(pinned_key),
-        uncached_prefixes_(std::move(skipped_prefixes)),
+        uncached_prefixes_(std::move(uncached_prefixes)),
         partition_limit_bytes_(limit_bytes / kPartitionCount) {}
 
   // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
@@ -169,11 +170,11 @@ class RowCache {
     if (partition_limit_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
     Partition& partition = partition_of(hash);
-    CompactRowTable evicted;
+    CompactRowTable evicted_rows;
     const std::lock_guard lock(partition.mutex);
     if (partition.young_rows.get(hash, key, value)) return true;
     if (!partition.old_rows.get(hash, key, value)) return false;
-    put(partition, hash, key, value, evicted);
+    put(partition, hash, key, value, evicted_rows);
     return true;
   }
 
@@ -186,17 +187,19 @@ class RowCache {
   }
   // Returns the version to pass to put_unless_stale(). Call it before reading the row from RocksDB.
   [[nodiscard]] std::uint64_t write_version() const { return write_version_; }
-  // Caches a row that was read from RocksDB, unless a write has happened since `version`.
-  void put_unless_stale(std::string_view key, std::string_view value, std::uint64_t version) {
+  // Caches a row that was read from RocksDB, unless a write has happened since `version_before_read`.
+  void put_unless_stale(std::string_view key, std::string_view value,
+                        std::uint64_t version_before_read) {
     if (!is_cacheable_size(key.size() + value.size()) || has_uncached_prefix(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Partition& partition = partition_of(hash);
-    CompactRowTable evicted;
+    CompactRowTable evicted_rows;
     const std::lock_guard lock(partition.mutex);
     // Check the size again under the lock. The cache may have been disabled since the first check.
     // Writes do not update a disabled cache, so the row would go stale.
     const bool still_fits = is_cacheable_size(key.size() + value.size());
-    if (still_fits && write_version_ == version) put(partition, hash, key, value, evicted);
+    if (still_fits && write_version_ == version_before_read)
+      put(partition, hash, key, value, evicted_rows);
   }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
   // buffer until this call returns. If a concurrent reader tries to cache an old value, either
@@ -208,7 +211,7 @@ class RowCache {
       if (has_uncached_prefix(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Partition& partition = partition_of(hash);
-      CompactRowTable evicted;
+      CompactRowTable evicted_rows;
       const std::lock_guard lock(partition.mutex);
       const bool should_cache = row.size_bytes() <= kMaxWriteThroughRowBytes ||
                                 partition.young_rows.contains(hash, row.key()) ||
@@ -217,7 +220,7 @@ class RowCache {
         partition.young_rows.erase(hash, row.key());
         partition.old_rows.erase(hash, row.key());
       } else {
-        put(partition, hash, row.key(), row.value(), evicted);
+        put(partition, hash, row.key(), row.value(), evicted_rows);
       }
     }
   }
@@ -267,12 +270,12 @@ class RowCache {
     return !key.empty() && uncached_prefixes_.find(key.front()) != std::string::npos;
   }
   // Adds a row to `partition`. The caller holds its lock. Evicted rows are moved to
-  // `evicted`, so that the caller can free them after unlocking.
+  // `evicted_rows`, so that the caller can free them after unlocking.
   void put(Partition& partition, std::uint64_t hash, std::string_view key, std::string_view value,
-           CompactRowTable& evicted) {
+           CompactRowTable& evicted_rows) {
     if (2 * partition.young_rows.size_bytes() >= partition_limit_bytes_) {
-      std::swap(evicted, partition.old_rows);
-      if (evicted.size_bytes() != 0) has_filled_up_.store(true, std::memory_order_relaxed);
+      std::swap(evicted_rows, partition.old_rows);
+      if (evicted_rows.size_bytes() != 0) has_filled_up_.store(true, std::memory_order_relaxed);
       std::swap(partition.old_rows, partition.young_rows);
       const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
@@ -291,12 +294,13 @@ class RowCache {
         continue;
       const std::uint64_t hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
-      const bool has_pinned = partition.young_rows.get(hash, pinned_key_, pinned_value) ||
-                              partition.old_rows.get(hash, pinned_key_, pinned_value);
+      const bool has_pinned_row = partition.young_rows.get(hash, pinned_key_, pinned_value) ||
+                                  partition.old_rows.get(hash, pinned_key_, pinned_value);
       std::swap(old_rows, partition.old_rows);
       if (partition.young_rows.size_bytes() > limit_bytes)
         std::swap(young_rows, partition.young_rows);
-      if (has_pinned && limit_bytes != 0) partition.young_rows.put(hash, pinned_key_, pinned_value);
+      if (has_pinned_row && limit_bytes != 0)
+        partition.young_rows.put(hash, pinned_key_, pinned_value);
     }
   }
 

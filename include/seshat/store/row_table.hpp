@@ -78,8 +78,8 @@ class RowTable {
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
     if (size_ == 0) return nullptr;
-    const std::uint64_t slot = buckets_[find_bucket(hash, key)];
-    return slot == 0 ? nullptr : &rows_[(slot & kRowPositionMask) - 1];
+    const std::uint64_t bucket_value = buckets_[find_bucket(hash, key)];
+    return bucket_value == 0 ? nullptr : &rows_[(bucket_value & kRowPositionMask) - 1];
   }
   // Looks up `key`. Returns true and sets `value` if the key has a value. Returns false if the key
   // is marked as deleted, and nullopt if the key has no row.
@@ -125,21 +125,21 @@ class RowTable {
   // memory. Sets `*was_inserted` to whether the key is new.
   Row& put_by_swapping(Row& row, bool* was_inserted = nullptr) {
     bool is_new = false;
-    Row& stored = find_or_add_row(hash_of(row.key()), row.key(), is_new);
+    Row& stored_row = find_or_add_row(hash_of(row.key()), row.key(), is_new);
     if (was_inserted != nullptr) *was_inserted = is_new;
-    if (is_new) stored.set_key({});
-    std::swap(stored, row);
-    return stored;
+    if (is_new) stored_row.set_key({});
+    std::swap(stored_row, row);
+    return stored_row;
   }
   [[nodiscard]] Row* begin() { return rows_.data(); }
   [[nodiscard]] Row* end() { return rows_.data() + size_; }
   // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
-  // Removes all rows. Small rows keep their memory for reuse. If capacity() exceeds `kept_rows`,
+  // Removes all rows. Small rows keep their memory for reuse. If capacity() exceeds `max_kept_rows`,
   // all memory is freed instead.
-  void clear(std::size_t kept_rows = kMaxRowsKeptForReuse) {
+  void clear(std::size_t max_kept_rows = kMaxRowsKeptForReuse) {
     if (size_ == 0) return;
-    if (capacity() > kept_rows) {
+    if (capacity() > max_kept_rows) {
       std::vector<Row>().swap(rows_);  // an assignment would keep the memory
       std::vector<std::uint64_t>().swap(buckets_);
       size_ = 0;
@@ -162,33 +162,33 @@ class RowTable {
   // new. The caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
     if (2 * (size_ + 1) > buckets_.size()) grow();
-    std::uint64_t& slot = buckets_[find_bucket(hash, key)];
-    was_inserted = slot == 0;
-    if (!was_inserted) return rows_[(slot & kRowPositionMask) - 1];
+    std::uint64_t& bucket_value = buckets_[find_bucket(hash, key)];
+    was_inserted = bucket_value == 0;
+    if (!was_inserted) return rows_[(bucket_value & kRowPositionMask) - 1];
     if (size_ == rows_.size()) rows_.emplace_back();
     ++size_;
-    slot = (hash & ~kRowPositionMask) | size_;
+    bucket_value = (hash & ~kRowPositionMask) | size_;
     return rows_[size_ - 1];
   }
   // Returns the bucket that holds `key`, or the empty bucket where `key` belongs. The probing ends
   // because the table is never full.
   [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
     const std::size_t mask = buckets_.size() - 1;
-    for (std::size_t at = hash & mask;; at = (at + 1) & mask) {
-      const std::uint64_t slot = buckets_[at];
-      if (slot == 0) return at;
-      if ((slot & ~kRowPositionMask) != (hash & ~kRowPositionMask)) continue;
-      if (rows_[(slot & kRowPositionMask) - 1].key() == key) return at;
+    for (std::size_t bucket = hash & mask;; bucket = (bucket + 1) & mask) {
+      const std::uint64_t bucket_value = buckets_[bucket];
+      if (bucket_value == 0) return bucket;
+      if ((bucket_value & ~kRowPositionMask) != (hash & ~kRowPositionMask)) continue;
+      if (rows_[(bucket_value & kRowPositionMask) - 1].key() == key) return bucket;
     }
   }
   void grow() {
     buckets_.assign(std::max(kMinBuckets, 2 * buckets_.size()), 0);
     const std::size_t mask = buckets_.size() - 1;
-    for (std::size_t row = 0; row < size_; ++row) {
-      const std::uint64_t hash = hash_of(rows_[row].key());
-      std::size_t at = hash & mask;
-      while (buckets_[at] != 0) at = (at + 1) & mask;
-      buckets_[at] = (hash & ~kRowPositionMask) | (row + 1);
+    for (std::size_t row_index = 0; row_index < size_; ++row_index) {
+      const std::uint64_t hash = hash_of(rows_[row_index].key());
+      std::size_t bucket = hash & mask;
+      while (buckets_[bucket] != 0) bucket = (bucket + 1) & mask;
+      buckets_[bucket] = (hash & ~kRowPositionMask) | (row_index + 1);
     }
   }
 

@@ -106,9 +106,8 @@ rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& path);
 // A RocksDB checkpoint, opened read-only to read one of its column families.
 class ReadOnlyCheckpoint {
  public:
-  [[nodiscard]] static Result<std::unique_ptr<ReadOnlyCheckpoint>> open(rocksdb::Env& env,
-                                                                        const std::string& path,
-                                                                        const std::string& family);
+  [[nodiscard]] static Result<std::unique_ptr<ReadOnlyCheckpoint>> open(
+      rocksdb::Env& env, const std::string& path, const std::string& family_name);
   ReadOnlyCheckpoint(const ReadOnlyCheckpoint&) = delete;
   ReadOnlyCheckpoint& operator=(const ReadOnlyCheckpoint&) = delete;
   ~ReadOnlyCheckpoint() {
@@ -141,16 +140,17 @@ class ReadOnlyCheckpoint {
 
 // A complete snapshot on disk. Its files exist at least as long as this object.
 struct SnapshotOnDisk {
-  SnapshotOnDisk(rocksdb::Env& environment, std::string at)
-      : env(environment), path(std::move(at)) {}
+  SnapshotOnDisk(rocksdb::Env& environment, std::string snapshot_path)
+      : env(environment), path(std::move(snapshot_path)) {}
   SnapshotOnDisk(const SnapshotOnDisk&) = delete;
   SnapshotOnDisk& operator=(const SnapshotOnDisk&) = delete;
   // Deletes the files if `should_delete_files` is set. The directory is renamed first, so that a
   // partly deleted snapshot is never mistaken for a complete one.
   ~SnapshotOnDisk() {
     if (!should_delete_files) return;
-    const std::size_t slash = path.rfind('/');
-    const std::string removal_path = path.substr(0, slash) + "/removing-" + path.substr(slash + 1);
+    const std::size_t last_slash_position = path.rfind('/');
+    const std::string removal_path =
+        path.substr(0, last_slash_position) + "/removing-" + path.substr(last_slash_position + 1);
     if (env.FileExists(removal_path).ok())
       remove_recursively(env, removal_path).PermitUncheckedError();
     if (env.RenameFile(path, removal_path).ok())
@@ -169,9 +169,9 @@ struct SnapshotOnDisk {
 // Reads the rows of a snapshot from its RocksDB checkpoint.
 class CheckpointReader final : public SnapshotReader {
  public:
-  CheckpointReader(std::shared_ptr<const SnapshotOnDisk> stored,
+  CheckpointReader(std::shared_ptr<const SnapshotOnDisk> snapshot,
                    std::unique_ptr<ReadOnlyCheckpoint> checkpoint)
-      : snapshot_(std::move(stored)), checkpoint_(std::move(checkpoint)) {}
+      : snapshot_(std::move(snapshot)), checkpoint_(std::move(checkpoint)) {}
 
   [[nodiscard]] Result<SnapshotRows> read(std::string_view after_key,
                                           std::size_t max_size_bytes) override;
@@ -211,21 +211,21 @@ class SnapshotDirectory {
   [[nodiscard]] Result<void> open();
 
   // A function that syncs RocksDB's WAL, and returns false if that fails.
-  using SyncWal = std::function<bool()>;
+  using SyncWalFunction = std::function<bool()>;
   // Builds a snapshot of `generation`, the current data of `group` in `db`. Reuses the newest
-  // snapshot if no entry was applied since. Ends early with an Error when `stop` becomes true.
+  // snapshot if no entry was applied since. Ends early with an Error when `should_stop` becomes true.
   [[nodiscard]] Result<SnapshotMetadata> build_snapshot(rocksdb::DB& db, GroupId group,
                                                         const DataGeneration& generation,
                                                         const ClusterMembership& membership,
-                                                        const SyncWal& sync,
-                                                        const std::atomic<bool>& stop);
+                                                        const SyncWalFunction& sync_wal,
+                                                        const std::atomic<bool>& should_stop);
   // Returns the metadata of the group's newest snapshot, or nullopt if the group has none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot_metadata(GroupId group) const {
     const std::lock_guard lock(mutex_);
-    const auto next_group = snapshots_.lower_bound({group + 1, Index{}});
-    if (next_group == snapshots_.begin() || std::prev(next_group)->first.first != group)
+    const auto next_group_start = snapshots_.lower_bound({group + 1, Index{}});
+    if (next_group_start == snapshots_.begin() || std::prev(next_group_start)->first.first != group)
       return std::nullopt;
-    return std::prev(next_group)->second->metadata;
+    return std::prev(next_group_start)->second->metadata;
   }
   [[nodiscard]] Result<std::shared_ptr<SnapshotReader>> open_reader(GroupId group, Index index);
   // Unregisters and returns the snapshot of `group` at `index`, or null if there is none. Its files
@@ -236,8 +236,8 @@ class SnapshotDirectory {
   // Returns a writer for an incoming snapshot. Returns an error if its directory can't be created,
   // or if an earlier transfer has shown that the disk is too small.
   [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> create_writer(
-      const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
-      DiskSpace& space);
+      const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family_options,
+      DiskSpace& disk_space);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
   // table files. These links keep the files' disk space from being freed.
   [[nodiscard]] bool has_snapshot_checkpoint() const {
@@ -253,58 +253,65 @@ class SnapshotDirectory {
 
   // Returns the directory name of a snapshot, such as "1-00000000000000012345" (group and index).
   [[nodiscard]] static std::string directory_name_of(SnapshotId id) {
-    const std::string index = std::to_string(id.second.value);
-    return std::to_string(id.first.value) + "-" + std::string(20 - index.size(), '0') + index;
+    const std::string index_text = std::to_string(id.second.value);
+    return std::to_string(id.first.value) + "-" + std::string(20 - index_text.size(), '0') +
+           index_text;
   }
   // Returns whether `name` is the directory name of snapshot `id`, with or without a suffix like
   // "-2".
   [[nodiscard]] static bool is_directory_name_of(SnapshotId id, std::string_view name) {
-    const std::string unsuffixed = directory_name_of(id);
-    if (!name.starts_with(unsuffixed)) return false;
-    name.remove_prefix(unsuffixed.size());
+    const std::string base_name = directory_name_of(id);
+    if (!name.starts_with(base_name)) return false;
+    name.remove_prefix(base_name.size());
     if (name.empty()) return true;
     return name.size() > 1 && name.front() == '-' &&
            name.find_first_not_of("0123456789", 1) == std::string_view::npos;
   }
   // Returns a directory path for snapshot `id` that does not exist yet.
   [[nodiscard]] std::string find_unused_snapshot_path(SnapshotId id) const {
-    const std::string unsuffixed = path_ + "/" + directory_name_of(id);
-    std::string path = unsuffixed;
-    for (int number = 2; env_.FileExists(path).ok(); ++number) {
-      path = unsuffixed + "-" + std::to_string(number);
+    const std::string base_path = path_ + "/" + directory_name_of(id);
+    std::string path = base_path;
+    for (int suffix_number = 2; env_.FileExists(path).ok(); ++suffix_number) {
+      path = base_path + "-" + std::to_string(suffix_number);
     }
     return path;
   }
   // Loads the metadata of the snapshot at `path`. Returns null if `path` is unreadable or not a
   // snapshot. The caller then deletes `path`, because a snapshot can be built again.
   [[nodiscard]] SnapshotPtr load_snapshot_metadata(const std::string& path) const {
-    auto stored = std::make_shared<store_detail::SnapshotOnDisk>(env_, path);
-    std::string record;
-    if (!rocksdb::ReadFileToString(&env_, path + "/metadata", &record).ok()) return nullptr;
-    if (!rocksdb::ReadFileToString(&env_, path + "/family", &stored->column_family_name).ok())
+    auto snapshot = std::make_shared<store_detail::SnapshotOnDisk>(env_, path);
+    std::string encoded_metadata;
+    if (!rocksdb::ReadFileToString(&env_, path + "/metadata", &encoded_metadata).ok())
       return nullptr;
-    Result<SnapshotMetadata> metadata = codec::decode_snapshot_metadata(record);
+    if (!rocksdb::ReadFileToString(&env_, path + "/family", &snapshot->column_family_name).ok())
+      return nullptr;
+    Result<SnapshotMetadata> metadata = codec::decode_snapshot_metadata(encoded_metadata);
     if (!metadata) return nullptr;
-    stored->metadata = std::move(*metadata);
-    return stored;
+    snapshot->metadata = std::move(*metadata);
+    return snapshot;
   }
-  [[nodiscard]] Result<void> create_and_scan_checkpoint(
-      const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family,
-      const SyncWal& sync, const std::atomic<bool>& stop, SnapshotMetadata& metadata);
+  [[nodiscard]] Result<void> create_and_scan_checkpoint(const std::string& directory,
+                                                        rocksdb::DB& db, GroupId group,
+                                                        const std::string& family_name,
+                                                        const SyncWalFunction& sync_wal,
+                                                        const std::atomic<bool>& should_stop,
+                                                        SnapshotMetadata& metadata);
   [[nodiscard]] Result<void> finalize_snapshot(const std::string& directory,
-                                               const SnapshotPtr& stored);
-  void register_snapshot(const SnapshotPtr& stored) {
-    std::vector<SnapshotPtr> old;  // destroyed after unlocking: deleting files blocks
+                                               const SnapshotPtr& snapshot);
+  void register_snapshot(const SnapshotPtr& snapshot) {
+    std::vector<SnapshotPtr>
+        replaced_snapshots;  // destroyed after unlocking: deleting files blocks
     const std::lock_guard lock(mutex_);
-    const GroupId group = stored->metadata.group;
-    SnapshotPtr& registered = snapshots_[{group, stored->metadata.snapshot.last_included_index}];
-    if (registered != nullptr) registered->should_delete_files = true;
-    old.push_back(std::exchange(registered, stored));
-    const auto last = std::prev(snapshots_.upper_bound({group, Index{UINT64_MAX}}));
-    for (auto at = snapshots_.lower_bound({group, Index{}}); at != last;) {
-      at->second->should_delete_files = true;
-      old.push_back(at->second);
-      at = snapshots_.erase(at);
+    const GroupId group = snapshot->metadata.group;
+    SnapshotPtr& registered_snapshot =
+        snapshots_[{group, snapshot->metadata.snapshot.last_included_index}];
+    if (registered_snapshot != nullptr) registered_snapshot->should_delete_files = true;
+    replaced_snapshots.push_back(std::exchange(registered_snapshot, snapshot));
+    const auto newest = std::prev(snapshots_.upper_bound({group, Index{UINT64_MAX}}));
+    for (auto it = snapshots_.lower_bound({group, Index{}}); it != newest;) {
+      it->second->should_delete_files = true;
+      replaced_snapshots.push_back(it->second);
+      it = snapshots_.erase(it);
     }
   }
   [[nodiscard]] Error make_io_error(const char* verb, const rocksdb::Status& status) const {
@@ -341,12 +348,13 @@ class IncomingSnapshot final : public SnapshotWriter {
 
   // Prepares to receive a snapshot into the empty `directory`, which the destructor deletes.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
-                   const rocksdb::ColumnFamilyOptions& family, DiskSpaceCheck check_room)
+                   const rocksdb::ColumnFamilyOptions& family_options,
+                   DiskSpaceCheck check_disk_space)
       : env_(env),
-        check_disk_space_(std::move(check_room)),
+        check_disk_space_(std::move(check_disk_space)),
         directory_(std::move(directory)),
         metadata_(std::move(metadata)),
-        options_(rocksdb::DBOptions(), family) {
+        options_(rocksdb::DBOptions(), family_options) {
     options_.env = &env_;
   }
   IncomingSnapshot(const IncomingSnapshot&) = delete;
@@ -429,9 +437,9 @@ namespace store_detail {
 inline rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& path) {
   bool is_directory = false;
   if (!env.IsDirectory(path, &is_directory).ok() || !is_directory) return env.DeleteFile(path);
-  std::vector<std::string> names;
-  rocksdb::Status status = env.GetChildren(path, &names);
-  for (const std::string& name : names) {
+  std::vector<std::string> entry_names;
+  rocksdb::Status status = env.GetChildren(path, &entry_names);
+  for (const std::string& name : entry_names) {
     if (!status.ok()) return status;
     if (name == "." || name == "..") continue;
     std::string child_path = path;
@@ -442,7 +450,7 @@ inline rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& 
 
 // Opens the checkpoint at `path` read-only, without a block cache and with few open files.
 inline Result<std::unique_ptr<ReadOnlyCheckpoint>> ReadOnlyCheckpoint::open(
-    rocksdb::Env& env, const std::string& path, const std::string& family) {
+    rocksdb::Env& env, const std::string& path, const std::string& family_name) {
   rocksdb::DBOptions options;
   options.env = &env;
   options.info_log = std::make_shared<NullLogger>();
@@ -450,12 +458,12 @@ inline Result<std::unique_ptr<ReadOnlyCheckpoint>> ReadOnlyCheckpoint::open(
   options.table_cache_numshardbits = 0;
   options.stats_dump_period_sec = 0;
   options.stats_persist_period_sec = 0;
-  rocksdb::BlockBasedTableOptions table;
-  table.no_block_cache = true;
+  rocksdb::BlockBasedTableOptions table_options;
+  table_options.no_block_cache = true;
   rocksdb::ColumnFamilyOptions family_options;
-  family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
+  family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
   const std::vector<rocksdb::ColumnFamilyDescriptor> families{
-      {rocksdb::kDefaultColumnFamilyName, family_options}, {family, family_options}};
+      {rocksdb::kDefaultColumnFamilyName, family_options}, {family_name, family_options}};
   std::unique_ptr<ReadOnlyCheckpoint> checkpoint(new ReadOnlyCheckpoint());
   const Result<WalCheckResult> wal_check = check_wal_for_gaps(options, path, families);
   if (!wal_check) return Error{path + " can't be read: " + wal_check.error().text};
@@ -502,18 +510,18 @@ inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
 }  // namespace store_detail
 
 inline Result<void> SnapshotDirectory::open() {
-  std::vector<std::string> names;
-  const rocksdb::Status listed = env_.GetChildren(path_, &names);
-  if (listed.IsNotFound()) return {};
-  if (!listed.ok()) return make_io_error("looked for", listed);
-  for (const std::string& name : names) {
+  std::vector<std::string> entry_names;
+  const rocksdb::Status list_status = env_.GetChildren(path_, &entry_names);
+  if (list_status.IsNotFound()) return {};
+  if (!list_status.ok()) return make_io_error("looked for", list_status);
+  for (const std::string& name : entry_names) {
     if (name == "." || name == "..") continue;
     const std::string path = path_ + "/" + name;
-    const SnapshotPtr stored = load_snapshot_metadata(path);
-    if (stored != nullptr &&
+    const SnapshotPtr snapshot = load_snapshot_metadata(path);
+    if (snapshot != nullptr &&
         is_directory_name_of(
-            {stored->metadata.group, stored->metadata.snapshot.last_included_index}, name)) {
-      register_snapshot(stored);
+            {snapshot->metadata.group, snapshot->metadata.snapshot.last_included_index}, name)) {
+      register_snapshot(snapshot);
       continue;
     }
     const rocksdb::Status removed = store_detail::remove_recursively(env_, path);
@@ -535,7 +543,8 @@ inline Result<std::string> SnapshotDirectory::make_temp_directory(const char* pu
 
 inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
     rocksdb::DB& db, GroupId group, const DataGeneration& generation,
-    const ClusterMembership& membership, const SyncWal& sync, const std::atomic<bool>& stop) {
+    const ClusterMembership& membership, const SyncWalFunction& sync_wal,
+    const std::atomic<bool>& should_stop) {
   const Result<MachineState> state = detail::read_machine_state(
       generation.blocking_disk_view(), store_detail::machine_state_row_key(group));
   if (!state) return state.error();
@@ -543,52 +552,55 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   if (newest && newest->snapshot.last_included_index == state->applied_index) return *newest;
   const Result<std::string> directory = make_temp_directory("building");
   if (!directory) return directory.error();
-  const std::string family = generation.column_family().GetName();
+  const std::string family_name = generation.column_family().GetName();
   SnapshotMetadata metadata;
   metadata.group = group;
   metadata.membership = membership;
   is_building_snapshot_ = true;
-  Result<void> build_result =
-      create_and_scan_checkpoint(*directory, db, group, family, sync, stop, metadata);
+  Result<void> build_result = create_and_scan_checkpoint(*directory, db, group, family_name,
+                                                         sync_wal, should_stop, metadata);
   is_building_snapshot_ = false;
   if (!build_result) {
     store_detail::remove_recursively(env_, *directory).PermitUncheckedError();
     return build_result.error();
   }
-  auto stored = std::make_shared<store_detail::SnapshotOnDisk>(
+  auto snapshot = std::make_shared<store_detail::SnapshotOnDisk>(
       env_, find_unused_snapshot_path({group, metadata.snapshot.last_included_index}));
-  stored->column_family_name = family;
-  stored->metadata = metadata;
-  if (Result<void> done = finalize_snapshot(*directory, stored); !done) return done.error();
-  register_snapshot(stored);
+  snapshot->column_family_name = family_name;
+  snapshot->metadata = metadata;
+  if (Result<void> finalized = finalize_snapshot(*directory, snapshot); !finalized)
+    return finalized.error();
+  register_snapshot(snapshot);
   return metadata;
 }
 
 // Creates a RocksDB checkpoint in `directory`, and computes `metadata` from the group's rows.
 inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
-    const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family,
-    const SyncWal& sync, const std::atomic<bool>& stop, SnapshotMetadata& metadata) {
+    const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family_name,
+    const SyncWalFunction& sync_wal, const std::atomic<bool>& should_stop,
+    SnapshotMetadata& metadata) {
   rocksdb::Checkpoint* raw_checkpoint = nullptr;
   rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &raw_checkpoint);
   const std::unique_ptr<rocksdb::Checkpoint> checkpoint(raw_checkpoint);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory + "/checkpoint");
   if (!status.ok()) return make_io_error("built", status);
-  if (!sync()) return Error{"no snapshot was built, because the storage has failed"};
-  const auto opened =
-      store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", family);
-  if (!opened) return opened.error();
-  const ColumnFamilyMap map((*opened)->db(), (*opened)->column_family(), ReadTier::kDisk);
+  if (!sync_wal()) return Error{"no snapshot was built, because the storage has failed"};
+  const auto opened_checkpoint =
+      store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", family_name);
+  if (!opened_checkpoint) return opened_checkpoint.error();
+  const ColumnFamilyMap map((*opened_checkpoint)->db(), (*opened_checkpoint)->column_family(),
+                            ReadTier::kDisk);
   const Result<MachineState> state =
       detail::read_machine_state(map, store_detail::machine_state_row_key(group));
   if (!state) return state.error();
-  store_detail::SnapshotChecksum sum;
-  const auto at = (*opened)->new_iterator();
-  for (at->SeekToFirst(); at->Valid() && !stop; at->Next()) {
-    sum.add(at->key().ToStringView(), at->value().ToStringView());
+  store_detail::SnapshotChecksum checksum;
+  const auto iterator = (*opened_checkpoint)->new_iterator();
+  for (iterator->SeekToFirst(); iterator->Valid() && !should_stop; iterator->Next()) {
+    checksum.add(iterator->key().ToStringView(), iterator->value().ToStringView());
   }
-  if (stop) return Error{"no snapshot was built, because the node is stopping"};
-  if (!at->status().ok()) return make_io_error("read", at->status());
-  sum.copy_totals_to(metadata);
+  if (should_stop) return Error{"no snapshot was built, because the node is stopping"};
+  if (!iterator->status().ok()) return make_io_error("read", iterator->status());
+  checksum.copy_totals_to(metadata);
   metadata.snapshot = store_detail::to_raft_snapshot(*state);
   metadata.created_at_ms = wall_clock_us() / 1000;
   return {};
@@ -596,15 +608,15 @@ inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
 
 // Writes the snapshot's metadata, syncs it, and then renames `directory` to its final name.
 inline Result<void> SnapshotDirectory::finalize_snapshot(const std::string& directory,
-                                                         const SnapshotPtr& stored) {
+                                                         const SnapshotPtr& snapshot) {
   using store_detail::sync_directory;
-  const auto write = [&](const char* name, const std::string& content) {
+  const auto write_file = [&](const char* name, const std::string& content) {
     return rocksdb::WriteStringToFile(&env_, content, directory + "/" + name, /*sync=*/true);
   };
-  rocksdb::Status status = write("family", stored->column_family_name);
-  if (status.ok()) status = write("metadata", codec::encode(stored->metadata));
+  rocksdb::Status status = write_file("family", snapshot->column_family_name);
+  if (status.ok()) status = write_file("metadata", codec::encode(snapshot->metadata));
   if (status.ok()) status = sync_directory(env_, directory);
-  if (status.ok()) status = env_.RenameFile(directory, stored->path);
+  if (status.ok()) status = env_.RenameFile(directory, snapshot->path);
   if (status.ok()) status = sync_directory(env_, path_);
   if (status.ok()) return {};
   store_detail::remove_recursively(env_, directory).PermitUncheckedError();
@@ -613,21 +625,21 @@ inline Result<void> SnapshotDirectory::finalize_snapshot(const std::string& dire
 
 inline Result<std::shared_ptr<SnapshotReader>> SnapshotDirectory::open_reader(GroupId group,
                                                                               Index index) {
-  SnapshotPtr stored;
+  SnapshotPtr snapshot;
   {
     const std::lock_guard lock(mutex_);
     const auto found = snapshots_.find({group, index});
-    if (found != snapshots_.end()) stored = found->second;
+    if (found != snapshots_.end()) snapshot = found->second;
   }
-  if (stored == nullptr) {
+  if (snapshot == nullptr) {
     return Error{"there is no snapshot of group " + std::to_string(group.value) +
                  " as of its entry " + std::to_string(index.value) + " any more"};
   }
-  auto checkpoint = store_detail::ReadOnlyCheckpoint::open(env_, stored->checkpoint_path(),
-                                                           stored->column_family_name);
+  auto checkpoint = store_detail::ReadOnlyCheckpoint::open(env_, snapshot->checkpoint_path(),
+                                                           snapshot->column_family_name);
   if (!checkpoint) return checkpoint.error();
-  return std::shared_ptr<SnapshotReader>(
-      std::make_shared<store_detail::CheckpointReader>(std::move(stored), std::move(*checkpoint)));
+  return std::shared_ptr<SnapshotReader>(std::make_shared<store_detail::CheckpointReader>(
+      std::move(snapshot), std::move(*checkpoint)));
 }
 
 inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::unregister_snapshot(
@@ -636,9 +648,9 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
   const auto found = snapshots_.find({group, index});
   if (found == snapshots_.end()) return nullptr;
   found->second->should_delete_files = true;
-  SnapshotPtr stored = std::move(found->second);
+  SnapshotPtr snapshot = std::move(found->second);
   snapshots_.erase(found);
-  return stored;
+  return snapshot;
 }
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
@@ -647,36 +659,39 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
 // node keeps running. On such a failure, the writer estimates from the rows so far how much disk
 // space the whole snapshot needs. Later transfers are refused until that much space is free.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
-    const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
-    DiskSpace& space) {
+    const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family_options,
+    DiskSpace& disk_space) {
   const std::uint64_t min_free_bytes =
-      std::min<std::uint64_t>(space.reserve_bytes() / 2, 256 << 20);
-  const Error no_room{
+      std::min<std::uint64_t>(disk_space.reserve_bytes() / 2, 256 << 20);
+  const Error disk_full_error{
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +
       " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
   std::atomic<std::uint64_t>& disk_bytes_per_kb =
       disk_bytes_per_snapshot_kb_.at(metadata.group.value);
   const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * disk_bytes_per_kb;
-  if (needed_bytes != 0 && needed_bytes + min_free_bytes > space.free_bytes()) return no_room;
+  if (needed_bytes != 0 && needed_bytes + min_free_bytes > disk_space.free_bytes())
+    return disk_full_error;
   const Result<std::string> directory = make_temp_directory("incoming");
   if (!directory) return directory.error();
-  const auto check_room = [&space, &disk_bytes_per_kb, min_free_bytes, no_room](
-                              std::uint64_t row_bytes, std::uint64_t disk_bytes) -> Result<void> {
-    space.measure_free_space();
-    if (row_bytes == 0 || space.free_bytes() >= min_free_bytes) return {};
+  const auto check_disk_space = [&disk_space, &disk_bytes_per_kb, min_free_bytes, disk_full_error](
+                                    std::uint64_t row_bytes,
+                                    std::uint64_t disk_bytes) -> Result<void> {
+    disk_space.measure_free_space();
+    if (row_bytes == 0 || disk_space.free_bytes() >= min_free_bytes) return {};
     disk_bytes_per_kb = disk_bytes * 1024 / row_bytes + 1;
-    return no_room;
+    return disk_full_error;
   };
-  return std::shared_ptr<SnapshotWriter>(
-      std::make_shared<IncomingSnapshot>(env_, *directory, metadata, family, check_room));
+  return std::shared_ptr<SnapshotWriter>(std::make_shared<IncomingSnapshot>(
+      env_, *directory, metadata, family_options, check_disk_space));
 }
 
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
   const std::uint64_t disk_bytes =
       finished_table_bytes_ + (table_writer_ != nullptr ? table_writer_->FileSize() : 0);
-  if (Result<void> room = check_disk_space_(snapshot_checksum_.size_bytes(), disk_bytes); !room)
-    return room;
+  if (Result<void> space_check = check_disk_space_(snapshot_checksum_.size_bytes(), disk_bytes);
+      !space_check)
+    return space_check;
   std::string_view key;
   std::string_view value;
   while (take_snapshot_row(rows, key, value)) {

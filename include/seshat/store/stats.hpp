@@ -26,9 +26,9 @@ struct StoreMeasurements {
   // The memory used by applied changes that are not in RocksDB yet.
   std::uint64_t write_behind_bytes = 0;
   // Counters of RocksDB
-  std::uint64_t compactions = 0;
-  std::uint64_t write_stall_us = 0;  // how long writes had to wait for compactions
-  std::uint64_t skipped_rows = 0;    // deleted or overwritten rows that scans have stepped over
+  std::uint64_t compaction_count = 0;
+  std::uint64_t write_stall_us = 0;     // how long writes had to wait for compactions
+  std::uint64_t skipped_row_count = 0;  // deleted or overwritten rows that scans have stepped over
   std::uint64_t block_cache_hits = 0;
   std::uint64_t block_cache_misses = 0;
 };
@@ -36,22 +36,22 @@ struct StoreMeasurements {
 // All statistics of a store: the periodic measurements, plus counters and timings.
 struct StoreStats : StoreMeasurements {
   std::uint64_t oldest_unsynced_write_age_ms = 0;  // age of the oldest write that is not durable
-  std::uint64_t log_write_batches = 0;             // number of RocksDB batches with Raft log writes
-  std::uint64_t wal_syncs = 0;
-  std::uint64_t written_rows = 0;  // number of changed rows written to RocksDB
+  std::uint64_t log_write_batch_count = 0;         // number of RocksDB batches with Raft log writes
+  std::uint64_t wal_sync_count = 0;
+  std::uint64_t written_row_count = 0;  // number of changed rows written to RocksDB
   // Total pause in applying entries, to let compactions catch up.
-  std::uint64_t apply_delay_us = 0;
-  std::uint64_t log_compactions = 0;  // number of Raft log compactions
+  std::uint64_t apply_throttle_delay_us = 0;
+  std::uint64_t log_compaction_count = 0;  // number of Raft log compactions
   // How often the disk space of deleted log entries was freed.
-  std::uint64_t log_reclaim_passes = 0;
-  std::uint64_t snapshots_built = 0;
-  std::uint64_t snapshots_received = 0;  // counts only complete transfers
-  std::uint64_t snapshots_installed = 0;
+  std::uint64_t log_reclaim_count = 0;
+  std::uint64_t built_snapshot_count = 0;
+  std::uint64_t received_snapshot_count = 0;  // counts only complete transfers
+  std::uint64_t installed_snapshot_count = 0;
   std::uint64_t last_snapshot_build_duration_ms = 0;
   // How long it took to sync the log, to apply a batch of entries, and to build a snapshot.
-  Histogram sync_times;
-  Histogram apply_times;
-  Histogram snapshot_build_times;
+  Histogram sync_durations;
+  Histogram apply_durations;
+  Histogram snapshot_build_durations;
 };
 
 }  // namespace seshat

@@ -73,8 +73,8 @@ struct StoppedNodeSummary {
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
   [[nodiscard]] bool has_received_shard_data() const {
-    const auto sql = std::ranges::find(group_log_ends, GroupKind::kSql, &GroupLogEnd::kind);
-    return last_index != (sql == group_log_ends.end() ? Index{} : sql->last_index);
+    const auto sql_log_end = std::ranges::find(group_log_ends, GroupKind::kSql, &GroupLogEnd::kind);
+    return last_index != (sql_log_end == group_log_ends.end() ? Index{} : sql_log_end->last_index);
   }
 };
 

@@ -5,7 +5,7 @@
 //                      └── the simulator's disk (tests/sim/storage.hpp)
 //
 // Threads: the owner (the event loop) makes every call. Any thread may call stats(),
-//          disk_low() and cached(). Results are reported to StoreEvents.
+//          disk_low() and nonblocking_view(). Results are reported to StoreEvents.
 // Needs:   no RocksDB headers.
 #ifndef SESHAT_STORE_STORAGE_HPP
 #define SESHAT_STORE_STORAGE_HPP
@@ -35,9 +35,9 @@ class StoreEvents {
   virtual ~StoreEvents() = default;
   // Reports that all writes of `group` up to and including `write_id` are on disk.
   virtual void on_synced(GroupId group, std::uint64_t write_id) = 0;
-  // Reports that all entries up to `last` are applied, with one Outcome for each. The applied
+  // Reports that all entries up to `last_index` are applied, with one Outcome for each. The applied
   // entries may be only a prefix of those given to apply().
-  virtual void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) = 0;
+  virtual void on_applied(GroupId group, Index last_index, std::vector<Outcome> outcomes) = 0;
   // Delivers the log entries that fetch() has read for `peer`, and the term of the entry before
   // them.
   virtual void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
@@ -48,7 +48,7 @@ class StoreEvents {
   // `state`.
   virtual void on_snapshot_installed(GroupId /*group*/, const MachineState& /*state*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
-  virtual void on_storage_failed(std::string what) = 0;
+  virtual void on_storage_failed(std::string message) = 0;
   // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
   // that made those calls, with no lock held. So the implementation may process those events here
   // and call the store. If `may_run_long` is true, the call may take a few milliseconds. Otherwise it
@@ -62,21 +62,21 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // ---- identity
   [[nodiscard]] virtual const NodeIdentity& identity() const = 0;
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
-  [[nodiscard]] virtual bool is_new() const = 0;
+  [[nodiscard]] virtual bool is_new_node() const = 0;
   // Records durably whether this node founds or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
   // Records the cluster's founding members and initial number of shards in identity(). Call this
   // function and the next three setters only after start(). All four write in the background: a
   // change reaches the disk with the next Raft log write, or earlier.
-  virtual void set_founding_config(NodeOrigin origin, std::uint32_t shards) = 0;
+  virtual void set_founding_config(NodeOrigin origin, std::uint32_t shard_count) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
-  virtual void set_removed() = 0;
+  virtual void mark_node_removed() = 0;
   // Records the shards that this node may take over after `seshat recover --shards`.
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
   // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
   // Stopping is useful if other nodes have a replica of the data.
-  virtual void set_stops_on_corruption(bool is_fatal) = 0;
+  virtual void set_stops_on_corruption(bool should_stop) = 0;
   // Marks the data directory as unusable, so that the node can't start from it again. The mark is
   // durable on return. Returns the reason `why`, followed by advice for the operator.
   [[nodiscard]] virtual std::string mark_data_unusable(const std::string& why) = 0;
@@ -97,21 +97,21 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
 
   // ---- reading applied data
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
-  [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
+  [[nodiscard]] virtual const OrderedMap& nonblocking_view(GroupId group) const = 0;
   // Runs `work` with the group's applied data, on a thread that may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;
   using ViewCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
-  // Calls `done`, on any thread, with an immutable view of the group's applied data. Passes nullptr
+  // Calls `on_done`, on any thread, with an immutable view of the group's applied data. Passes nullptr
   // if the storage has failed or does not support views. Use and destroy the view on a thread that
   // may wait for the disk. The view must not outlive the storage.
-  virtual void open_point_in_time_view(GroupId /*group*/, const ViewCallback& done) {
-    done(nullptr);
+  virtual void open_point_in_time_view(GroupId /*group*/, const ViewCallback& on_done) {
+    on_done(nullptr);
   }
 
   using CompactCallback = std::function<void(Result<void>)>;
-  // Frees the disk space of all data deleted so far, and then calls `done` on any thread.
-  virtual void compact(const CompactCallback& done) { done({}); }
+  // Frees the disk space of all data deleted so far, and then calls `on_done` on any thread.
+  virtual void compact(const CompactCallback& on_done) { on_done({}); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
   // Returns the approximate size of the group's applied data.

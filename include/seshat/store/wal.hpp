@@ -65,7 +65,7 @@ class WalGapDetector final : public rocksdb::WalFilter {
   }
 
   const char* Name() const override { return "seshat.WalContinuity"; }
-  WalProcessingOption LogRecordFound(unsigned long long log_number, const std::string& file,
+  WalProcessingOption LogRecordFound(unsigned long long log_number, const std::string& wal_path,
                                      const rocksdb::WriteBatch& batch, rocksdb::WriteBatch*,
                                      bool*) override;
 
@@ -100,19 +100,19 @@ struct WalCheckResult {
 // =================================================================================================
 
 inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
-    unsigned long long, const std::string& file, const rocksdb::WriteBatch& batch,
+    unsigned long long, const std::string& wal_path, const rocksdb::WriteBatch& batch,
     rocksdb::WriteBatch*, bool*) {
   // A batch starts with its sequence number (write_batch.cc in RocksDB).
   const std::uint64_t sequence = read_little_endian(std::string_view(batch.Data()).substr(0, 8));
-  const std::uint64_t count = batch.Count();
+  const std::uint64_t operation_count = batch.Count();
   const bool is_contiguous = next_expected_sequence_ == 0 ? sequence <= max_allowed_first_sequence_
                                                           : sequence == next_expected_sequence_;
-  if (count > 0 && !is_contiguous) has_gap_ = true;
+  if (operation_count > 0 && !is_contiguous) has_gap_ = true;
   if (has_gap_) return WalProcessingOption::kStopReplay;
-  last_good_file_ = file;
-  if (count > 0) {  // RocksDB itself writes empty batches
+  last_good_file_ = wal_path;
+  if (operation_count > 0) {  // RocksDB itself writes empty batches
     if (first_sequence_ == 0) first_sequence_ = sequence;
-    next_expected_sequence_ = sequence + count;
+    next_expected_sequence_ = sequence + operation_count;
   }
   return mode_ == Mode::kCheckOnly ? WalProcessingOption::kIgnoreCurrentRecord
                                    : WalProcessingOption::kContinueProcessing;
@@ -131,8 +131,8 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   check_options.sst_file_manager.reset();
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   std::unique_ptr<rocksdb::DB> db;
-  const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db, [&](auto* opened) {
-    return rocksdb::DB::OpenForReadOnly(check_options, path, families, &handles, opened);
+  const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db, [&](auto* db_out) {
+    return rocksdb::DB::OpenForReadOnly(check_options, path, families, &handles, db_out);
   });
   if (!status.ok()) return Error{status.ToString()};
   for (rocksdb::ColumnFamilyHandle* handle : handles) {
@@ -220,34 +220,36 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   // Extends the file with zeros before an append of `size_bytes`, so that the next appends need not
   // grow it. Writes no zeros while appends are large, or if the disk is full.
   Status zero_fill_ahead(std::size_t size_bytes, const Options& options, Debug* debug) {
-    std::uint64_t from = std::max(appended_bytes_, zero_fill_end_offset_);
+    std::uint64_t fill_offset = std::max(appended_bytes_, zero_fill_end_offset_);
     appended_bytes_ += size_bytes;
     mean_append_bytes_ =
         (7 * mean_append_bytes_ + std::min(size_bytes, kZeroFillAppendLimitBytes)) / 8;
-    const bool is_bulk =
+    const bool is_bulk_append =
         size_bytes > kZeroFillAppendLimitBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
-    if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk || is_disk_full_) return Status::OK();
-    const std::uint64_t end = (appended_bytes_ / kZeroFillAheadBytes + 1) * kZeroFillAheadBytes;
-    while (from < end) {
+    if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk_append || is_disk_full_)
+      return Status::OK();
+    const std::uint64_t fill_end_offset =
+        (appended_bytes_ / kZeroFillAheadBytes + 1) * kZeroFillAheadBytes;
+    while (fill_offset < fill_end_offset) {
       // End the zeros at a block boundary. Otherwise RocksDB could mistake the last few zeros for a
       // truncated record header, and report damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
-      const std::uint64_t to = (from / kZeros.size() + 1) * kZeros.size();
-      const Status status =
-          zero_fill_file_->Write(from, {kZeros.data(), to - from}, options, debug);
+      const std::uint64_t chunk_end_offset = (fill_offset / kZeros.size() + 1) * kZeros.size();
+      const Status status = zero_fill_file_->Write(
+          fill_offset, {kZeros.data(), chunk_end_offset - fill_offset}, options, debug);
       // A full disk is not an error here, because the record itself may still fit.
       is_disk_full_ = status.IsNoSpace();
       if (is_disk_full_) break;
       if (!status.ok()) return disable_truncation_if_failed(status);
-      from = zero_fill_end_offset_ = to;
+      fill_offset = zero_fill_end_offset_ = chunk_end_offset;
     }
     return Status::OK();
   }
-  // Returns `written`, the status of a write, unchanged. If the write has failed, also keeps
+  // Returns `write_status`, the status of a write, unchanged. If the write has failed, also keeps
   // Close() from truncating the file.
-  Status disable_truncation_if_failed(Status written) {
-    if (!written.ok()) zero_fill_end_offset_ = 0;
-    return written;
+  Status disable_truncation_if_failed(Status write_status) {
+    if (!write_status.ok()) zero_fill_end_offset_ = 0;
+    return write_status;
   }
 
   // A second handle to the WAL file, used to write the zeros.
@@ -325,10 +327,10 @@ class SyncedSequenceFile {
     if (status.IsNotFound()) status = create_file(env, path);
     std::unique_ptr<rocksdb::RandomRWFile> file;
     if (status.ok()) status = env.NewRandomRWFile(path, &file, rocksdb::EnvOptions());
-    SyncedSequenceFile mark(path, std::move(file));
-    if (!status.ok()) return mark.make_io_error("open", status);
-    if (Result<void> loaded = mark.load_newest_record(); !loaded) return loaded.error();
-    return mark;
+    SyncedSequenceFile sequence_file(path, std::move(file));
+    if (!status.ok()) return sequence_file.make_io_error("open", status);
+    if (Result<void> loaded = sequence_file.load_newest_record(); !loaded) return loaded.error();
+    return sequence_file;
   }
 
   // Returns the mark: the last RocksDB sequence number that is known to be durable.
@@ -406,28 +408,28 @@ class SyncedSequenceFile {
   }
   // Reads both slots, and takes the sequence number from the newest valid one.
   [[nodiscard]] Result<void> load_newest_record() {
-    std::array<SequenceRecord, 2> slots;
-    for (std::size_t number = 0; number < slots.size(); ++number) {
-      Result<SequenceRecord> slot = read_record(number);
-      if (!slot) return slot.error();
-      slots[number] = *slot;
-      if (slot->is_valid) format_version_ = std::max(format_version_, slot->version);
-      if (slot->is_valid && slot->version > kNewestFormatVersion) {
-        return Error{path_ + " has version " + std::to_string(slot->version) +
+    std::array<SequenceRecord, 2> records;
+    for (std::size_t record_index = 0; record_index < records.size(); ++record_index) {
+      Result<SequenceRecord> record = read_record(record_index);
+      if (!record) return record.error();
+      records[record_index] = *record;
+      if (record->is_valid) format_version_ = std::max(format_version_, record->version);
+      if (record->is_valid && record->version > kNewestFormatVersion) {
+        return Error{path_ + " has version " + std::to_string(record->version) +
                      ", but this version of seshat supports only up to " +
                      std::to_string(kNewestFormatVersion) +
                      ": use the newer version that wrote it"};
       }
     }
-    if (!slots[0].is_valid && !slots[1].is_valid) {
+    if (!records[0].is_valid && !records[1].is_valid) {
       return Error{path_ +
                    " is damaged: neither of its two records can be read, so lost log entries could "
                    "not be detected"};
     }
-    const bool uses_second_slot =
-        !slots[0].is_valid || (slots[1].is_valid && slots[1].sequence > slots[0].sequence);
-    sequence_ = slots[uses_second_slot ? 1 : 0].sequence;
-    next_record_index_ = uses_second_slot ? 0 : 1;
+    const bool is_second_record_newest =
+        !records[0].is_valid || (records[1].is_valid && records[1].sequence > records[0].sequence);
+    sequence_ = records[is_second_record_newest ? 1 : 0].sequence;
+    next_record_index_ = is_second_record_newest ? 0 : 1;
     // Sync the file. If the previous process was killed before its sync(), the newest slot may
     // exist only in the page cache.
     if (const rocksdb::Status status = file_->Sync(); !status.ok())
@@ -435,19 +437,22 @@ class SyncedSequenceFile {
     return {};
   }
   // Reads slot 0 or 1. A missing or damaged slot is returned as not valid.
-  [[nodiscard]] Result<SequenceRecord> read_record(std::size_t number) {
+  [[nodiscard]] Result<SequenceRecord> read_record(std::size_t record_index) {
     std::array<char, kRecordSizeBytes> buffer{};
     rocksdb::Slice bytes;
     const rocksdb::Status status =
-        file_->Read(number * kRecordSpacingBytes, buffer.size(), &bytes, buffer.data());
+        file_->Read(record_index * kRecordSpacingBytes, buffer.size(), &bytes, buffer.data());
     if (!status.ok()) return make_io_error("read", status);
-    SequenceRecord slot;
-    const std::string_view record = bytes.ToStringView();
-    if (record.size() != kRecordSizeBytes || !record.starts_with(kMagic)) return slot;
-    slot.version = static_cast<std::uint32_t>(read_little_endian(record.substr(8, 4)));
-    slot.sequence = read_little_endian(record.substr(12, 8));
-    slot.is_valid = read_little_endian(record.substr(20)) == fnv1a(record.substr(0, 20));
-    return slot;
+    SequenceRecord decoded_record;
+    const std::string_view record_bytes = bytes.ToStringView();
+    if (record_bytes.size() != kRecordSizeBytes || !record_bytes.starts_with(kMagic))
+      return decoded_record;
+    decoded_record.version =
+        static_cast<std::uint32_t>(read_little_endian(record_bytes.substr(8, 4)));
+    decoded_record.sequence = read_little_endian(record_bytes.substr(12, 8));
+    decoded_record.is_valid =
+        read_little_endian(record_bytes.substr(20)) == fnv1a(record_bytes.substr(0, 20));
+    return decoded_record;
   }
   [[nodiscard]] Error make_io_error(const char* verb, const rocksdb::Status& status) const {
     return Error{"could not " + std::string(verb) + " " + path_ + ": " + status.ToString()};

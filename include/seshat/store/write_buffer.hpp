@@ -46,17 +46,17 @@ class WriteBehindBuffer {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. `expected_write_count` is the flushed_batch_count() from before
+  // Looks up all `keys` atomically. `expected_flush_count` is the flushed_batch_count() from before
   // the caller took its RocksDB snapshot. Returns false if a flush has completed since then,
   // because the flushed rows may be in neither the buffer nor the snapshot.
   [[nodiscard]] bool try_get_many(std::span<const std::string_view> keys,
-                                  std::uint64_t expected_write_count,
-                                  std::vector<LookupResult>& found) const {
-    found.resize(keys.size());
+                                  std::uint64_t expected_flush_count,
+                                  std::vector<LookupResult>& results) const {
+    results.resize(keys.size());
     const std::lock_guard lock(mutex_);
-    if (flushed_batch_count_ != expected_write_count) return false;
+    if (flushed_batch_count_ != expected_flush_count) return false;
     for (std::size_t i = 0; i < keys.size(); ++i)
-      found[i].lookup = get_locked(keys[i], found[i].value);
+      results[i].lookup = get_locked(keys[i], results[i].value);
     return true;
   }
   // Returns how many batches were written from the buffer to RocksDB.
@@ -70,17 +70,17 @@ class WriteBehindBuffer {
     Index last_index;      // last log entry whose changes are in `rows`
   };
 
-  // Atomically moves `changes`, the effects of the log entries up to `last`, into the buffer.
+  // Atomically moves `changes`, the effects of the log entries up to `last_index`, into the buffer.
   // `changes` is empty afterwards. Only the thread that applies entries may call it.
-  void add_batch(RowTable& changes, Index last) {
+  void add_batch(RowTable& changes, Index last_index) {
     const std::lock_guard lock(mutex_);
     ++added_batch_count_;
-    last_applied_index_ = last;
+    last_applied_index_ = last_index;
     std::size_t size_bytes = active_rows_bytes_;
     for (RowTable::Row& row : changes) {
       bool was_inserted = false;
-      const RowTable::Row& stored = active_rows_.put_by_swapping(row, &was_inserted);
-      size_bytes += RowTable::rounded_allocation_size(stored.size_bytes()) +
+      const RowTable::Row& stored_row = active_rows_.put_by_swapping(row, &was_inserted);
+      size_bytes += RowTable::rounded_allocation_size(stored_row.size_bytes()) +
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
       // put_by_swapping() has swapped the rows, so `row` now holds the replaced contents.
       if (!was_inserted) size_bytes -= RowTable::rounded_allocation_size(row.size_bytes());
@@ -129,10 +129,10 @@ class WriteBehindBuffer {
   // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.
   [[nodiscard]] std::optional<Lookup> get_locked(std::string_view key, std::string& value) const {
     const std::uint64_t hash = RowTable::hash_of(key);
-    std::optional<bool> found = active_rows_.get(hash, key, value);
-    if (!found) found = frozen_rows_.get(hash, key, value);
-    if (!found) return std::nullopt;
-    return *found ? Lookup::kFound : Lookup::kAbsent;
+    std::optional<bool> has_value = active_rows_.get(hash, key, value);
+    if (!has_value) has_value = frozen_rows_.get(hash, key, value);
+    if (!has_value) return std::nullopt;
+    return *has_value ? Lookup::kFound : Lookup::kAbsent;
   }
 
   mutable std::mutex mutex_;  // guards the members below

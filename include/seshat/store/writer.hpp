@@ -58,22 +58,24 @@ class WriteBehindFlusher {
   };
   struct Callbacks {
     std::function<void()> wake_storage_thread;  // makes the storage thread call start_due_flushes()
-    // Called after a batch of `rows` rows was written and StoreGroup::flushed_applied_index has
+    // Called after a batch of `row_count` rows was written and StoreGroup::flushed_applied_index has
     // advanced.
-    std::function<void(std::size_t rows)> on_flushed;
+    std::function<void(std::size_t row_count)> on_flushed;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
   // The time until the next wake-up if no write is due.
   static constexpr std::chrono::hours kIdleWakeInterval{24};
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
-  void set_flush_threshold_bytes(std::size_t limit_bytes) { flush_threshold_bytes_ = limit_bytes; }
+  void set_flush_threshold_bytes(std::size_t threshold_bytes) {
+    flush_threshold_bytes_ = threshold_bytes;
+  }
   // Returns the buffer size at which to flush, so that the buffer and a running flush together use
-  // at most `size_bytes` of memory.
-  [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t size_bytes) {
+  // at most `budget_bytes` of memory.
+  [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t budget_bytes) {
     // Three things use memory during a flush: the newly buffered rows, the rows being flushed, and
     // their copy in a RocksDB WriteBatch.
-    return size_bytes / (3 * kMaxBufferGrowthFactor);
+    return budget_bytes / (3 * kMaxBufferGrowthFactor);
   }
 
   void start(Options options, Callbacks callbacks) {
@@ -154,15 +156,14 @@ class WriteBehindFlusher {
   [[nodiscard]] rocksdb::Status flush_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time left until buffered changes must be written, or a negative time if they are
-  // overdue. `waited` is the age of the oldest change, and `wall_time` is the wall-clock time. Each node
+  // overdue. `oldest_change_age` is the age of the oldest change, and `wall_time` is the wall-clock time. Each node
   // writes once per `interval`, at an offset that depends on its id. So while one node is busy
   // writing, the other nodes can still form a majority.
-  [[nodiscard]] static std::chrono::nanoseconds time_until_flush(std::chrono::nanoseconds waited,
-                                                                 std::chrono::nanoseconds interval,
-                                                                 std::chrono::nanoseconds wall_time,
-                                                                 NodeId node) {
-    if (interval.count() == 0) return -waited;
-    const std::chrono::nanoseconds min_delay = interval / 2 - waited;
+  [[nodiscard]] static std::chrono::nanoseconds time_until_flush(
+      std::chrono::nanoseconds oldest_change_age, std::chrono::nanoseconds interval,
+      std::chrono::nanoseconds wall_time, NodeId node) {
+    if (interval.count() == 0) return -oldest_change_age;
+    const std::chrono::nanoseconds min_delay = interval / 2 - oldest_change_age;
     const std::chrono::nanoseconds phase =
         (wall_time + min_delay - interval / 3 * static_cast<int>(node.value % 3)) % interval;
     return min_delay + (interval - phase) % interval;
@@ -180,11 +181,11 @@ class WriteBehindFlusher {
   }
   // Starts writing the group's buffered changes to RocksDB.
   void start_flush_unless_busy(StoreDatabase& database, StoreGroup& group);
-  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::flushed_applied_index on
+  // Writes the `frozen_changes` changes to RocksDB, and advances StoreGroup::flushed_applied_index on
   // success.
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
-                              const WriteBehindBuffer::FrozenChanges& frozen);
+                              const WriteBehindBuffer::FrozenChanges& frozen_changes);
   // Removes the rows (pages) of deleted collections in small batches on the writer thread.
   void schedule_page_sweep(StoreDatabase& database, StoreGroup& group);
   // Returns the first 8 bytes of `key` as a number that sorts like the key. These bytes include the
@@ -193,10 +194,10 @@ class WriteBehindFlusher {
     if (key.size() >= 8) return read_big_endian(key.substr(0, 8));
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
   }
-  // Writes the `frozen` changes to RocksDB, and then removes them from the buffer.
+  // Writes the `frozen_changes` changes to RocksDB, and then removes them from the buffer.
   [[nodiscard]] static rocksdb::Status write_frozen_changes(
       StoreDatabase& database, const DataGeneration& generation,
-      const WriteBehindBuffer::FrozenChanges& frozen);
+      const WriteBehindBuffer::FrozenChanges& frozen_changes);
 
   Options options_;
   // The buffer size at which a group's changes are written without further delay.
@@ -221,25 +222,25 @@ class WriteBehindFlusher {
 inline WriteBehindFlusher::Clock::time_point WriteBehindFlusher::start_due_flushes(
     StoreDatabase& database, StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
-  Clock::time_point next = now + kIdleWakeInterval;
+  Clock::time_point next_due_at = now + kIdleWakeInterval;
   for (StoreGroup& group : groups) {
-    const std::int64_t since_ns = group.oldest_unflushed_change_at_ns;
-    if (since_ns == 0) continue;
-    const bool at_once = group.id == kSystemGroup || group.is_flush_requested;
-    const Clock::time_point since{std::chrono::nanoseconds(since_ns)};
-    const Clock::time_point due =
-        at_once ? since
-                : now + time_until_flush(now - since,
-                                         std::chrono::milliseconds(options_.flush_interval_ms),
-                                         std::chrono::system_clock::now().time_since_epoch(),
-                                         database.options().node_id);
-    if (now < due) {
-      next = std::min(next, due);
+    const std::int64_t oldest_change_at_ns = group.oldest_unflushed_change_at_ns;
+    if (oldest_change_at_ns == 0) continue;
+    const bool is_due_now = group.id == kSystemGroup || group.is_flush_requested;
+    const Clock::time_point oldest_change_at{std::chrono::nanoseconds(oldest_change_at_ns)};
+    const Clock::time_point due_at =
+        is_due_now ? oldest_change_at
+                   : now + time_until_flush(now - oldest_change_at,
+                                            std::chrono::milliseconds(options_.flush_interval_ms),
+                                            std::chrono::system_clock::now().time_since_epoch(),
+                                            database.options().node_id);
+    if (now < due_at) {
+      next_due_at = std::min(next_due_at, due_at);
     } else {
       start_flush_unless_busy(database, group);
     }
   }
-  return next;
+  return next_due_at;
 }
 
 // Hands the buffered changes of `group` to the writer thread. Does nothing if the group's previous
@@ -254,30 +255,31 @@ inline void WriteBehindFlusher::start_flush_unless_busy(StoreDatabase& database,
   group.oldest_unflushed_change_at_ns = 0;
   group.is_flush_requested = false;
   const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
-  const auto frozen = generation->write_behind_buffer().freeze_active_rows();
+  const auto frozen_changes = generation->write_behind_buffer().freeze_active_rows();
   {
     const std::lock_guard lock(mutex_);
-    group.is_flushing = frozen.has_value();  // an earlier flush may have emptied the buffer
+    group.is_flushing = frozen_changes.has_value();  // an earlier flush may have emptied the buffer
   }
   state_changed_.notify_all();
-  if (!frozen) return;
-  flush_thread_.post([this, &database, &group, generation, frozen] {
-    flush_batch_and_notify(database, group, generation, *frozen);
+  if (!frozen_changes) return;
+  flush_thread_.post([this, &database, &group, generation, frozen_changes] {
+    flush_batch_and_notify(database, group, generation, *frozen_changes);
   });
 }
 
 inline void WriteBehindFlusher::flush_batch_and_notify(
     StoreDatabase& database, StoreGroup& group,
     const std::shared_ptr<const DataGeneration>& generation,
-    const WriteBehindBuffer::FrozenChanges& frozen) {
-  // Use `frozen.rows` before write_frozen_changes(), which hands their memory back to the buffer.
-  const std::size_t rows_count = frozen.rows->size();
-  if (group.id != kSystemGroup) group.page_sweeper.track_garbage_markers(*generation, *frozen.rows);
-  const rocksdb::Status status = write_frozen_changes(database, *generation, frozen);
+    const WriteBehindBuffer::FrozenChanges& frozen_changes) {
+  // Use `frozen_changes.rows` before write_frozen_changes(), which hands their memory back to the buffer.
+  const std::size_t row_count = frozen_changes.rows->size();
+  if (group.id != kSystemGroup)
+    group.page_sweeper.track_garbage_markers(*generation, *frozen_changes.rows);
+  const rocksdb::Status status = write_frozen_changes(database, *generation, frozen_changes);
   if (status.ok() && group.page_sweeper.has_work() && !group.is_sweeping_pages)
     schedule_page_sweep(database, group);
   if (status.ok()) {
-    group.flushed_applied_index = frozen.last_index.value;
+    group.flushed_applied_index = frozen_changes.last_index.value;
   } else {
     callbacks_.on_failed(status);
   }
@@ -286,7 +288,7 @@ inline void WriteBehindFlusher::flush_batch_and_notify(
     group.is_flushing = false;
   }
   state_changed_.notify_all();
-  if (status.ok()) callbacks_.on_flushed(rows_count);
+  if (status.ok()) callbacks_.on_flushed(row_count);
 }
 
 inline void WriteBehindFlusher::schedule_page_sweep(StoreDatabase& database, StoreGroup& group) {
@@ -301,26 +303,26 @@ inline void WriteBehindFlusher::schedule_page_sweep(StoreDatabase& database, Sto
   });
 }
 
-// Writes `frozen` to RocksDB in one batch. The rows are sorted by key, which is faster because
+// Writes `frozen_changes` to RocksDB in one batch. The rows are sorted by key, which is faster because
 // RocksDB then inserts each key next to the previous one.
 inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
     StoreDatabase& database, const DataGeneration& generation,
-    const WriteBehindBuffer::FrozenChanges& frozen) {
-  const RowTable& rows = *frozen.rows;
-  std::vector<std::pair<std::uint64_t, const RowTable::Row*>> sorted;
-  sorted.reserve(rows.size());
+    const WriteBehindBuffer::FrozenChanges& frozen_changes) {
+  const RowTable& rows = *frozen_changes.rows;
+  std::vector<std::pair<std::uint64_t, const RowTable::Row*>> sorted_rows;
+  sorted_rows.reserve(rows.size());
   std::size_t size_bytes = 0;
   for (const RowTable::Row& row : rows) {
-    sorted.emplace_back(sortable_key_prefix(row.key()), &row);
+    sorted_rows.emplace_back(sortable_key_prefix(row.key()), &row);
     size_bytes += row.size_bytes() + kWriteBatchRowOverheadBytes;
   }
-  std::sort(sorted.begin(), sorted.end(), [](const auto& left, const auto& right) {
+  std::sort(sorted_rows.begin(), sorted_rows.end(), [](const auto& left, const auto& right) {
     if (left.first != right.first) return left.first < right.first;
     return left.second->key() < right.second->key();
   });
   rocksdb::WriteBatch batch(size_bytes);
   rocksdb::Status status;
-  for (const auto& [prefix, row] : sorted) {
+  for (const auto& [prefix, row] : sorted_rows) {
     const rocksdb::Slice key = ColumnFamilyMap::to_slice(row->key());
     status = row->is_tombstone() ? batch.Delete(&generation.column_family(), key)
                                  : batch.Put(&generation.column_family(), key,
@@ -339,30 +341,30 @@ inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
 }
 
 inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group) {
-  const std::uint64_t target = group.applied_index;
-  if (group.flushed_applied_index >= target) return true;
+  const std::uint64_t target_index = group.applied_index;
+  if (group.flushed_applied_index >= target_index) return true;
   group.is_flush_requested = true;
   callbacks_.wake_storage_thread();
   std::unique_lock lock(mutex_);
   state_changed_.wait(
-      lock, [&] { return group.flushed_applied_index >= target || are_waits_cancelled_; });
-  return group.flushed_applied_index >= target;
+      lock, [&] { return group.flushed_applied_index >= target_index || are_waits_cancelled_; });
+  return group.flushed_applied_index >= target_index;
 }
 
 inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group,
                                                const std::function<void()>& callback) {
   if (!flush_and_wait(group)) return false;
-  bool has_called = false;
+  bool should_run_callback = false;
   {
     std::unique_lock lock(mutex_);
     ++flush_pause_request_count_;
     state_changed_.wait(lock, [&] { return !group.is_flushing || are_waits_cancelled_; });
     --flush_pause_request_count_;
-    has_called = !are_waits_cancelled_;
-    if (has_called) callback();
+    should_run_callback = !are_waits_cancelled_;
+    if (should_run_callback) callback();
   }
   callbacks_.wake_storage_thread();
-  return has_called;
+  return should_run_callback;
 }
 
 inline void WriteBehindFlusher::set_flushed_applied_index(StoreGroup& group, Index index) {
@@ -377,10 +379,10 @@ inline void WriteBehindFlusher::set_flushed_applied_index(StoreGroup& group, Ind
 inline rocksdb::Status WriteBehindFlusher::flush_on_this_thread(StoreDatabase& database,
                                                                 StoreGroup& group) {
   const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
-  const auto frozen = generation->write_behind_buffer().freeze_active_rows();
-  if (!frozen) return {};
-  rocksdb::Status status = write_frozen_changes(database, *generation, *frozen);
-  if (status.ok()) set_flushed_applied_index(group, frozen->last_index);
+  const auto frozen_changes = generation->write_behind_buffer().freeze_active_rows();
+  if (!frozen_changes) return {};
+  rocksdb::Status status = write_frozen_changes(database, *generation, *frozen_changes);
+  if (status.ok()) set_flushed_applied_index(group, frozen_changes->last_index);
   return status;
 }
 

@@ -284,14 +284,14 @@ inline void PostgresModel::finish_copy() {
   } else if (source_ == nullptr) {
     source_ = find_primary_();
     if (source_ == nullptr || source_->timeline() != plan_.timeline.number ||
-        source_->files_.is_replica != plan_.from_replica)
+        source_->files_.is_replica != plan_.is_from_replica)
       return fail("no primary");
     const Lsn kept = plan_.method == CopyMethod::kRewind ? divergence_from(source_->files_) : 0;
     next_ = source_->files_;
     next_.tables.replace(0, kept, files_.tables.substr(0, kept));
     next_.is_replica = true;
     source_runs_ = source_->runs_;
-    source_commit_ = plan_.from_replica ? 0 : source_->append('m');
+    source_commit_ = plan_.is_from_replica ? 0 : source_->append('m');
     return;
   } else if (source_->runs_ != source_runs_ || find_primary_() != source_ ||
              log_().current_timeline() != plan_.timeline) {

@@ -115,7 +115,7 @@ class Endpoint {
     port_ = ntohs(address.sin_port);
     HttpEndpoint::Options options;
     options.listener_fd = listener;
-    options.access.host_names = {"localhost"};
+    options.access_rules.host_names = {"localhost"};
     options.max_connection_time = max_connection_time;
     options.request_metrics = [this, loop] {
       ++requests_;

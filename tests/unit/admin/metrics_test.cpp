@@ -83,7 +83,7 @@ TEST_CASE("the remaining lease is 0 if any group that the node leads has none", 
 TEST_CASE("each metric has the labels that dashboards expect", "[admin]") {
   ServerMetrics metrics = one_node();
   metrics.commands = {{"get", {}, 0}};
-  metrics.refused_requests = 5;
+  metrics.refused_request_count = 5;
   const std::string page = render_metrics_page(metrics);
   const std::set<std::string> found = series(page);
   for (const char* name :

@@ -23,10 +23,10 @@ ServerUrl parsed(std::string_view url) {
 TEST_CASE("the URL of a server has an address, and may have TLS, a login and a database", "[cli]") {
   const ServerUrl plain = parsed("redis://db.example:7000");
   CHECK(plain.address == HostPort{"db.example", 7000});
-  CHECK((!plain.has_tls && plain.user.empty() && plain.password.empty() && !plain.database));
+  CHECK((!plain.uses_tls && plain.user.empty() && plain.password.empty() && !plain.database));
   const ServerUrl full = parsed("rediss://reader:secret@[::1]:7000/12");
   CHECK(full.address == HostPort{"::1", 7000});
-  CHECK((full.has_tls && full.user == "reader" && full.password == "secret"));
+  CHECK((full.uses_tls && full.user == "reader" && full.password == "secret"));
   CHECK(full.database == 12);
   CHECK(parsed("redis://reader@h:1").user == "reader");
   CHECK(parsed("redis://:secret@h:1").password == "secret");

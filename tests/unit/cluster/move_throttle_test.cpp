@@ -16,8 +16,8 @@ std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
   for (std::uint64_t now_ms = 1'000'000; now_ms < 1'060'000; ++now_ms) {
     const bool pauses = pace.must_pause(now_ms, mb_per_sec, [&] { return total; });
     const ClientActivity& more = pauses ? in_pause : in_work;
-    total = {total.requests + more.requests + 1, total.replies + more.replies,
-             total.latency_us + more.latency_us};
+    total = {total.request_count + more.request_count + 1, total.reply_count + more.reply_count,
+             total.total_latency_us + more.total_latency_us};
     pace.count_migration_log_entry();
     pace.record_sent_bytes((100 << 20) / 1000);  // in a pause, it copies the changes of clients
     if (!pauses) ++worked_ms;
@@ -42,9 +42,9 @@ TEST_CASE("a move spares clients that stay slow for a while after its work", "[s
   std::uint64_t slow_until_ms = 0;
   for (std::uint64_t now_ms = 1; now_ms <= 60'000; ++now_ms) {
     if (!pace.must_pause(now_ms, 0, [&] { return total; })) slow_until_ms = now_ms + 150;
-    total.requests += now_ms < slow_until_ms ? 50 : 100;
+    total.request_count += now_ms < slow_until_ms ? 50 : 100;
   }
-  CHECK(total.requests / 60'000 >= 75);
+  CHECK(total.request_count / 60'000 >= 75);
 }
 
 TEST_CASE("a move with a fixed rate ignores the clients", "[shards]") {

@@ -31,7 +31,7 @@ TEST_CASE("a status is fresh for five seconds, and remembered for longer", "[pee
   nodes.on_peer_status({2}, {.disk_low = true}, 1000);
   CHECK(nodes.recent_status_of({2}, 6000)->disk_low);
   CHECK_FALSE(nodes.recent_status_of({2}, 6001));
-  CHECK(nodes.last_status_report({2})->at_ms == 1000);
+  CHECK(nodes.last_status_report({2})->received_at_ms == 1000);
   nodes.on_peer_status({5}, {}, 1000);  // is not dialed
   CHECK(nodes.last_status_report({5}) == nullptr);
 }

@@ -72,8 +72,8 @@ void sweep_all(Key& key, std::size_t most) {
     if (garbage.empty()) break;
     collections::GarbageRows found;
     REQUIRE(collections::find_garbage_rows(key.batch, garbage, most, found) == Lookup::kFound);
-    REQUIRE(!found.rows.empty());
-    for (const std::string& row : found.rows) key.batch.erase(row);
+    REQUIRE(!found.row_keys.empty());
+    for (const std::string& row : found.row_keys) key.batch.erase(row);
   }
 }
 

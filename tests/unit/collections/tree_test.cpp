@@ -281,25 +281,25 @@ TEST_CASE("the same operations give the same rows", "[collections][tree]") {
 TEST_CASE("a queue that moves forever needs no new page numbers", "[collections][tree]") {
   Fixture f;
   for (int i = 0; i < 500; ++i) f.tree.insert_at(f.tree.size(), {}, number_text(i, 20));
-  const std::uint64_t next = f.numbers.next;
+  const std::uint64_t next_unused_page = f.numbers.next_unused_page;
   for (int i = 0; i < 5000; ++i) {
     f.tree.insert_at(f.tree.size(), {}, number_text(i, 20));
     f.tree.erase_range(0, 1);
   }
-  CHECK(f.numbers.next <= next + 4);
+  CHECK(f.numbers.next_unused_page <= next_unused_page + 4);
   check_tree(f);
 }
 
 TEST_CASE("a stream that is trimmed for years does not run out of page numbers",
           "[collections][tree]") {
   Fixture f;
-  f.numbers.next = (std::uint64_t{1} << 32) - 20;
+  f.numbers.next_unused_page = (std::uint64_t{1} << 32) - 20;
   for (int i = 0; i < 2000; ++i) {
     f.tree.insert_at(f.tree.size(), {}, number_text(i, i % 10 == 0 ? 600 : 20));
     if (f.tree.size() > 500) f.tree.erase_range(0, 200);
   }
   CHECK_FALSE(f.rows.failed());
-  CHECK(f.numbers.next > std::uint64_t{1} << 32);
+  CHECK(f.numbers.next_unused_page > std::uint64_t{1} << 32);
   check_tree(f);
 }
 

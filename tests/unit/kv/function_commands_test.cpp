@@ -155,7 +155,7 @@ TEST_CASE("FUNCTION LIST and STATS show the libraries until they are deleted", "
   CHECK(r.run({"function", "list"}) == "*1\r\n" + b);
   CHECK(r.run({"function", "flush"}) == "+OK\r\n");
   CHECK(r.run({"function", "list"}) == "*0\r\n");
-  for (const auto& [key, value] : r.map.bytes) CHECK(key[0] != kFunctionPrefix);
+  for (const auto& [key, value] : r.map.bytes) CHECK(key[0] != kFunctionRowPrefix);
 }
 
 TEST_CASE("FUNCTION RESTORE stores what FUNCTION DUMP returned, or nothing", "[functions]") {

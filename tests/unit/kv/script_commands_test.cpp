@@ -204,13 +204,15 @@ TEST_CASE("a script and its arguments may be larger than a value", "[scripts]") 
   const std::string large(100'000, ' ');
   const auto too_large = [](const Words& words) {
     const std::vector<std::string_view> args(words.begin(), words.end());
-    return kv::too_large(*kv::find(args), args, {});
+    return kv::oversized_argument(*kv::find(args), args, {});
   };
-  CHECK(too_large({"set", "k", large}) == kv::TooLarge::kValue);
-  CHECK(too_large({"eval", "return #ARGV[1]" + large, "0", large}) == kv::TooLarge::kNothing);
-  CHECK(too_large({"script", "load", "return 1" + large}) == kv::TooLarge::kNothing);
-  CHECK(too_large({"function", "load", "#!lua name=a\n" + large}) == kv::TooLarge::kNothing);
-  CHECK(too_large({"fcall", "f", "0", large}) == kv::TooLarge::kNothing);
+  CHECK(too_large({"set", "k", large}) == kv::OversizedArgument::kValue);
+  CHECK(too_large({"eval", "return #ARGV[1]" + large, "0", large}) ==
+        kv::OversizedArgument::kNothing);
+  CHECK(too_large({"script", "load", "return 1" + large}) == kv::OversizedArgument::kNothing);
+  CHECK(too_large({"function", "load", "#!lua name=a\n" + large}) ==
+        kv::OversizedArgument::kNothing);
+  CHECK(too_large({"fcall", "f", "0", large}) == kv::OversizedArgument::kNothing);
 }
 
 TEST_CASE("EVAL_RO needs no log entry, even for a script that is not stored", "[scripts]") {

@@ -19,12 +19,12 @@ using Time = BatchingPolicy::Clock::time_point;
 struct Leader {
   explicit Leader(bool short_of_cpu = true) { gathering.set_enabled(short_of_cpu); }
 
-  void propose(std::uint64_t count) { log.last += count; }
-  void commit() { log.committed = log.last_dispatched; }
+  void propose(std::uint64_t count) { log.last_index += count; }
+  void commit() { log.commit_index = log.last_dispatched_index; }
   // The end of a turn. True: the waiting entries keep waiting.
   bool should_wait() {
     const bool should_wait = gathering.should_wait_for_more_writes(log, now);
-    if (!should_wait) log.last_dispatched = log.last;
+    if (!should_wait) log.last_dispatched_index = log.last_index;
     return should_wait;
   }
   // So many clients write, and all are answered after `took`.
@@ -99,7 +99,7 @@ TEST_CASE("two crowds that ask by turns become one", "[batching]") {
   leader.propose(25);
   CHECK(leader.should_wait());
   leader.now += 400us;
-  leader.log.committed = leader.log.last_dispatched;
+  leader.log.commit_index = leader.log.last_dispatched_index;
   CHECK(leader.should_wait());
   leader.now += 50us;
   leader.propose(25);
@@ -160,8 +160,8 @@ TEST_CASE("a later term's first entry leaves at once, behind whatever is not com
   Leader leader;
   leader.rounds(50, 500us);
   leader.gathering.reset();
-  leader.log.last += 30;  // of an earlier term
-  leader.log.last_dispatched = leader.log.last;
+  leader.log.last_index += 30;  // of an earlier term
+  leader.log.last_dispatched_index = leader.log.last_index;
   leader.propose(1);
   CHECK_FALSE(leader.should_wait());
 }

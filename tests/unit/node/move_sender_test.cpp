@@ -41,7 +41,7 @@ struct Moving : MoveHost {
   [[nodiscard]] std::uint64_t now_ms() const override { return store.now_ms(); }
   [[nodiscard]] ClientActivity client_activity() const override { return {}; }
   [[nodiscard]] std::uint64_t rate_limit_mb_per_sec() const override { return 0; }
-  [[nodiscard]] bool has_cluster_leader() const override { return true; }
+  [[nodiscard]] bool has_system_group_leader() const override { return true; }
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId) const override { return room; }
   [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId, const KeySet&) const override {
     return 10'000;

@@ -19,14 +19,14 @@ PeerSecurity with_secret(const std::string& secret) {
 
 // What a call that says `secret` hears.
 std::string refusal(const std::string& secret, const PeerSecurity& of) {
-  const Metadata metadata = {{"user-agent", "grpc"}, {kSecretMetadataKey, secret}};
+  const GrpcMetadata metadata = {{"user-agent", "grpc"}, {kSecretMetadataKey, secret}};
   return authentication_error(metadata, of).value_or("");
 }
 
 TEST_CASE("a call is let in with the same secret as the node's, or without where there is none",
           "[peer]") {
   const std::string secret("a \0secret of any bytes", 22);
-  const Metadata none = {{"user-agent", "grpc"}};
+  const GrpcMetadata none = {{"user-agent", "grpc"}};
   CHECK(!authentication_error(none, with_secret("")));
   CHECK(refusal(secret, with_secret(secret)).empty());
   CHECK_THAT(*authentication_error(none, with_secret(secret)), ContainsSubstring("sent no secret"));

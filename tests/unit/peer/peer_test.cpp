@@ -105,7 +105,7 @@ TEST_CASE("a peer's queue takes nothing before it is up and keeps nothing afterw
   link.on_connected(0);
   std::size_t size_bytes = 0;
   CHECK_FALSE(link.take_next_frame(size_bytes).has_value());
-  CHECK(link.stats().dropped_messages == 2);
+  CHECK(link.stats().dropped_message_count == 2);
 }
 
 TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what is lost") {
@@ -125,8 +125,8 @@ TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what i
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 5)}) == PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 6)}) == PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 7)}) == PeerLink::PushResult::kDropped);
-  CHECK(link.stats().queued_messages == 4);
-  CHECK(link.stats().dropped_messages == 3);
+  CHECK(link.stats().queued_message_count == 4);
+  CHECK(link.stats().dropped_message_count == 3);
 }
 
 TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quarter of a frame") {
@@ -384,7 +384,7 @@ TEST_CASE("nothing is sent before the handshake is accepted, nor kept until then
   REQUIRE(b.events.wait_messages(1));
   CHECK(round_of(b.events.heard().messages.front()) == 11);
   CHECK(b.events.heard().incarnations == std::map<NodeId, std::set<std::uint64_t>>{{{1}, {11}}});
-  CHECK(a.stats(2).dropped_messages == 10);
+  CHECK(a.stats(2).dropped_message_count == 10);
 }
 
 TEST_CASE("a handshake that is not answered in time is tried again", "[waits]") {
@@ -442,7 +442,7 @@ TEST_CASE("20 MB of large entries of two groups arrive complete and in order", "
     const auto& entries = std::get<raft::AppendEntries>(message.message.body).entries;
     REQUIRE(*entries.at(0).data == std::string(65'536, static_cast<char>(i % 251)));
   }
-  CHECK(pair.a->stats(2).dropped_messages == 0);
+  CHECK(pair.a->stats(2).dropped_message_count == 0);
 }
 
 TEST_CASE("small messages that are flushed one by one, and fail to leave, do no harm") {
@@ -457,7 +457,7 @@ TEST_CASE("small messages that are flushed one by one, and fail to leave, do no 
   for (std::uint64_t round = 1; round <= kMessages; ++round) {
     REQUIRE(round_of(messages[round - 1]) == round);
   }
-  CHECK(pair.a->stats(2).dropped_messages == 0);
+  CHECK(pair.a->stats(2).dropped_message_count == 0);
 
   std::thread end([&] { pair.b.reset(); });
   bool down = false;
@@ -514,8 +514,8 @@ TEST_CASE("what gathers between two flushes, or during a write, is one frame") {
 TEST_CASE("messages at the queue's bound are lost and counted") {
   Pair pair({.max_raft_messages = 10});
   for (std::uint64_t i = 1; i <= 25; ++i) pair.a->peers->send({0}, heartbeat(1, 2, i));
-  CHECK(pair.a->stats(2).queued_messages == 10);
-  CHECK(pair.a->stats(2).dropped_messages == 15);
+  CHECK(pair.a->stats(2).queued_message_count == 10);
+  CHECK(pair.a->stats(2).dropped_message_count == 15);
   pair.a->peers->flush();
   CHECK(pair.b->events.wait_messages(10));
 }
@@ -687,7 +687,7 @@ TEST_CASE("send never waits, not even for a peer that takes nothing any more", "
     a.peers->flush();
   }
   CHECK(since(start) < 2s);
-  CHECK(a.stats(2).dropped_messages > 3000);
+  CHECK(a.stats(2).dropped_message_count > 3000);
   CHECK(a.stats(2).queued_size_bytes <= (64u << 20) + 2 * value->size());
   const auto stop = SteadyClock::now();
   a.peers.reset();

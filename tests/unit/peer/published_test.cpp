@@ -85,7 +85,7 @@ TEST_CASE("the queue of published messages is bounded, and empty after a broken 
   CHECK(link.push(message(std::string(2'000, 'x'))) ==
         PeerLink::PushResult::kQueued);  // of any size
   CHECK(link.push(message("a")) == PeerLink::PushResult::kDropped);
-  CHECK(link.stats().dropped_pubsub_messages == 1);
+  CHECK(link.stats().dropped_pubsub_count == 1);
   link.on_disconnected(0);
   link.on_connected(0);
   for (int i = 0; i < 3; ++i) CHECK(link.push(message("a")) == PeerLink::PushResult::kQueued);

@@ -312,7 +312,7 @@ TEST_CASE("a snapshot of 12 MB arrives whole, is installed, and the sender hears
   CHECK((writer->rows() == rows));
   CHECK_FALSE(writer->overlapped);
   CHECK_FALSE(reader->overlapped);
-  CHECK(transfer->progress().connection_attempts == 1);
+  CHECK(transfer->progress().connection_attempt_count == 1);
   CHECK(transfer->progress().sent_bytes > 12'000'000);
   const SnapshotOffer offer = nodes.told().offers.at(0);
   CHECK(offer.metadata == offer_of(2, 1, 42).metadata);
@@ -389,7 +389,7 @@ TEST_CASE("installing may take longer than the liveness timeout", "[waits]") {
                                    {.progress_timeout_ms = 1000});
   REQUIRE(nodes.to.events.wait_told([](const auto& told) { return told.held.size() == 1; }));
   CHECK_FALSE(nodes.ends.wait(1, 2500ms));
-  CHECK(transfer->progress().connection_attempts == 1);
+  CHECK(transfer->progress().connection_attempt_count == 1);
   nodes.told().held[0]({Status::kInstalled, "", "", Index{5}, 0});
   REQUIRE(nodes.ends.wait());
   CHECK(nodes.ends.error() == "none");
@@ -426,7 +426,7 @@ TEST_CASE("after a lost connection, a new one continues after the last key", "[w
   CHECK_FALSE(writer->twice);
   CHECK_FALSE(writer->overlapped);
   CHECK_FALSE(reader->overlapped);
-  CHECK(transfer->progress().connection_attempts >= 2);
+  CHECK(transfer->progress().connection_attempt_count >= 2);
   CHECK(reader->bytes < 18'000'000);  // the whole is 12 MB, and a window of it was lost
 }
 
@@ -450,7 +450,7 @@ TEST_CASE("a receiver that restarts gets the rest with the same writer", "[waits
   REQUIRE(nodes.ends.error() == "none");
   CHECK((writer->rows() == rows));
   CHECK_FALSE(writer->twice);
-  CHECK(transfer->progress().connection_attempts >= 2);
+  CHECK(transfer->progress().connection_attempt_count >= 2);
 }
 
 TEST_CASE("a connection that falls silent is noticed and followed by another", "[waits]") {
@@ -464,7 +464,7 @@ TEST_CASE("a connection that falls silent is noticed and followed by another", "
   REQUIRE(nodes.to.events.wait_told([](const auto& told) { return told.offers.size() == 1; }));
   proxy.freeze(true);
   CHECK_FALSE(nodes.ends.wait(1, 1500ms));
-  CHECK(transfer->progress().connection_attempts >= 2);
+  CHECK(transfer->progress().connection_attempt_count >= 2);
   proxy.freeze(false);
   REQUIRE(nodes.ends.wait());
   REQUIRE(nodes.ends.error() == "none");
@@ -501,7 +501,7 @@ TEST_CASE("a slow writer is waited for, and no more than a window is read ahead 
   // Longer than the liveness timeout: the receiver says that it is there.
   CHECK_FALSE(nodes.ends.wait(1, 1500ms));
   CHECK(reader->calls == seshat::peer_detail::kMaxRowBatchesInFlight);
-  CHECK(transfer->progress().connection_attempts == 1);
+  CHECK(transfer->progress().connection_attempt_count == 1);
   writer->gate.open();
   REQUIRE(nodes.ends.wait());
   CHECK(nodes.ends.error() == "none");
@@ -520,7 +520,7 @@ TEST_CASE("a slow reader keeps its connection", "[waits]") {
   const auto transfer = nodes.send(reader);
   REQUIRE(reader->gate.wait_until_blocked());
   CHECK_FALSE(nodes.ends.wait(1, 2500ms));
-  CHECK(transfer->progress().connection_attempts == 1);
+  CHECK(transfer->progress().connection_attempt_count == 1);
   reader->gate.open();
   REQUIRE(nodes.ends.wait());
   CHECK(nodes.ends.error() == "none");

@@ -270,7 +270,7 @@ TEST_CASE("every setting of CONFIG GET can be set, or is refused because it can'
           "[access]") {
   Config config;
   std::set<std::string> told;
-  for (const auto& [name, value] : all_settings(config, config)) {
+  for (const auto& [name, value] : all_setting_values(config, config)) {
     INFO(name);
     CHECK(told.insert(name).second);
     if (find_live_setting(name) != nullptr) continue;
@@ -310,7 +310,7 @@ TEST_CASE("CONFIG GET shows settings of the start, with later changes", "[access
   at_start.node.client_addr = "127.0.0.1:7000";
   Config live = at_start;
   live.client.timeout = 60;
-  const auto settings = all_settings(at_start, live);
+  const auto settings = all_setting_values(at_start, live);
   const auto has = [&](const std::string& name, const std::string& value) {
     return std::ranges::count(settings, std::pair(name, value)) == 1;
   };

@@ -19,7 +19,7 @@ namespace {
 
 using seshat::tests::FixedServer;
 
-MemberStatus member(std::uint64_t id, bool connected, MemberState state = MemberState::kActive) {
+MemberStatus member(std::uint64_t id, bool is_connected, MemberState state = MemberState::kActive) {
   MemberStatus status;
   status.info.id = NodeId{id};
   status.info.incarnation = 0xab00 + id;
@@ -29,7 +29,7 @@ MemberStatus member(std::uint64_t id, bool connected, MemberState state = Member
   status.info.joined_at_ms = 1000 * id;
   status.info.max_record_version = 2;
   status.info.capabilities = 1;
-  status.connected = connected;
+  status.is_connected = is_connected;
   return status;
 }
 
@@ -152,7 +152,7 @@ TEST_CASE("lag is measured against the current leader's commit index, not a form
   CHECK(at(status_of(1), "lag").integer == 2);
   CHECK(at(status_of(4), "lag").integer == 80);
   ClusterStatus cluster = five_nodes();
-  cluster.members[1].connected = false;  // no leader is heard: the highest commit that was
+  cluster.members[1].is_connected = false;  // no leader is heard: the highest commit that was
   CHECK(at(status_of(1, cluster), "lag").integer == 42);
 }
 

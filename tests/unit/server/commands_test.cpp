@@ -135,8 +135,8 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
                               command->name.starts_with("script|") || is_about_functions;
     const bool names_shard_channels = command->keys.access == "not_key";
     const bool touches_keys = command->accesses_keys() || names_shard_channels;
-    const bool has_keys =
-        command->keys.first != 0 || command->keys.numkeys_at != 0 || command->keys.streams_at != 0;
+    const bool has_keys = command->keys.first != 0 || command->keys.numkeys_position != 0 ||
+                          command->keys.streams_position != 0;
     CHECK(has_keys == (touches_keys && !is_about_all));
     if (command->kind == CommandKind::kAdmin) CHECK(command->has_flag(kAdmin));
     CHECK((command->keys.first == 0) == (command->keys.step == 0 || command->name == "msetex"));

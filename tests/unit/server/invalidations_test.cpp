@@ -92,7 +92,7 @@ class Node final : public ConnectionHost, private InvalidationSender::Host {
   tests::FixedServer server;
 
  private:
-  [[nodiscard]] Connection* connection_of(std::uint64_t client) override {
+  [[nodiscard]] Connection* find_connection(std::uint64_t client) override {
     Connection& connection = clients_[client - 1].connection;
     return connection.is_closing() ? nullptr : &connection;
   }

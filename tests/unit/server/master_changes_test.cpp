@@ -36,12 +36,12 @@ TEST_CASE("each known name gets a message with the old and the new address", "[s
   for (const std::string_view name : split("mymaster, orders,", ", "))
     changes.add_master_name(name);
   changes.add_master_name("orders");
-  CHECK(lead(changes, node(1, 0)).plain.empty());  // the first leader replaces none
+  CHECK(lead(changes, node(1, 0)).plain_messages.empty());  // the first leader replaces none
   CHECK(changes.last_known_leader(kFirstDataGroup) == NodeId{1});
   const SwitchMasterAnnouncer::Announcements texts = lead(changes, node(2, 6390));
-  CHECK(texts.plain ==
+  CHECK(texts.plain_messages ==
         Texts{"mymaster 10.0.0.1 6379 10.0.0.2 6379", "orders 10.0.0.1 6379 10.0.0.2 6379"});
-  CHECK(texts.tls ==
+  CHECK(texts.tls_messages ==
         Texts{"mymaster 10.0.0.1 6379 10.0.0.2 6390", "orders 10.0.0.1 6379 10.0.0.2 6390"});
 }
 
@@ -49,12 +49,12 @@ TEST_CASE("clients can't make a node remember any number of names", "[sentinel]"
   SwitchMasterAnnouncer changes;
   changes.add_master_name(std::string(SwitchMasterAnnouncer::kMaxNameSizeBytes + 1, 'n'));
   (void)lead(changes, node(1, 0));
-  CHECK(lead(changes, node(2, 0)).plain.empty());
+  CHECK(lead(changes, node(2, 0)).plain_messages.empty());
   for (std::size_t i = 0; i < 2 * SwitchMasterAnnouncer::kMaxMasterNames; ++i) {
     changes.add_master_name(std::to_string(i));
   }
   (void)lead(changes, node(1, 0));
-  CHECK(lead(changes, node(2, 0)).plain.size() == SwitchMasterAnnouncer::kMaxMasterNames);
+  CHECK(lead(changes, node(2, 0)).plain_messages.size() == SwitchMasterAnnouncer::kMaxMasterNames);
 }
 
 }  // namespace seshat::master_changes_test

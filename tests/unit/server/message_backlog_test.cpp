@@ -70,7 +70,7 @@ TEST_CASE("many messages for many patterns take several turns", "[pubsub]") {
 TEST_CASE("messages beyond the bound of the backlog are lost, and counted", "[pubsub]") {
   Server server(5);
   (void)server.backlog.deliver_or_enqueue({server.slow_channel, "first"});
-  const std::string large(MessageBacklog::kMaxBytes / 2, 'x');
+  const std::string large(MessageBacklog::kMaxQueuedBytes / 2, 'x');
   for (int i = 0; i < 3; ++i) (void)server.backlog.deliver_or_enqueue({"news", large});
   CHECK(server.backlog.take_dropped_message_count() == 1);
   (void)server.finish();

@@ -211,7 +211,7 @@ TEST_CASE("the number of samples in a second is bounded", "[traces]") {
         wanted, {.command = "get", .began_at_us = node.time.us, .ended_at_us = node.time.us},
         node.time.us);
   }
-  node.traces.on_complete = [&](const RequestTrace&) { ++traced; };
+  node.traces.on_trace_complete = [&](const RequestTrace&) { ++traced; };
   node.traces.finish_pending_traces(node.time.us);
   CHECK(traced == RequestTracer::kMaxTracesPerSecond);
   CHECK(node.traces.recent_traces().size() <= RequestTracer::kMaxRecentTraces);

@@ -296,7 +296,7 @@ TEST_CASE("what a start was given is on disk: a power cut right after it takes n
   (*store)->start(listener);
   (*store)->append(kSystemGroup, write(1, entries(1, 1, 10)));
   REQUIRE(eventually(
-      [&] { return (*store)->stats().log_write_batches == 1; }));  // written, and not synced
+      [&] { return (*store)->stats().log_write_batch_count == 1; }));  // written, and not synced
   for (std::uint64_t seed = 0; seed < 8; ++seed) {
     MemoryDisk killed = disk.after_kill();
     const auto next_env = killed.env();

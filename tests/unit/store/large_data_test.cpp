@@ -53,7 +53,7 @@ struct LargeStore {
   void open(StateMachine& machine) {
     StoreOptions options = options_for(dir / "data");
     options.block_cache_size_bytes = 1;
-    options.reader_threads = 8;
+    options.reader_pool_size = 8;
     auto opened = Store::open(options);
     REQUIRE(opened);
     store = std::move(*opened);
@@ -100,14 +100,14 @@ TEST_CASE("the event loop finds keys in the file cache, if the file system allow
     const iovec one{bytes.data(), 1};
     is_allowed = ::preadv2(file, &one, 1, 0, RWF_NOWAIT) == 1;
   });
-  CHECK((count_found(large.store->cached(kData)) == kKeys) == is_allowed);
+  CHECK((count_found(large.store->nonblocking_view(kData)) == kKeys) == is_allowed);
 }
 
 TEST_CASE("keys that only the disk has are never taken for absent", "[store]") {
   KeyValueStateMachine machine;
   const LargeStore large(machine);
   large.for_each_table([](int file) { (void)::posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED); });
-  (void)count_found(large.store->cached(kData));
+  (void)count_found(large.store->nonblocking_view(kData));
   std::uint64_t found = 0;
   read_disk(*large.store, kData, [&](const OrderedMap& map) { found = count_found(map); });
   CHECK(found == kKeys);
@@ -216,7 +216,7 @@ TEST_CASE("when an entry waits for the disk, the rows of the next ones are fetch
   (*store)->start(listener);
   const auto is_cached = [&](std::uint64_t i) {
     std::string value;
-    return (*store)->cached(kData).get(row_of(key(i)), value) == Lookup::kFound;
+    return (*store)->nonblocking_view(kData).get(row_of(key(i)), value) == Lookup::kFound;
   };
   REQUIRE_FALSE((is_cached(1) || is_cached(2) || is_cached(3)));
   (*store)->apply(kData, entries(1, 21, 21), {});
@@ -241,7 +241,7 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   MemoryDisk disk;
   const auto env = disk.env();
   StoreOptions options = options_for("/data", env.get());
-  options.small_data_size_bytes = 0;
+  options.small_data_threshold_bytes = 0;
   StoreDatabase database(options);
   REQUIRE(database.open([](const std::string&) {}));
   StoreGroups groups;

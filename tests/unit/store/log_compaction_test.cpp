@@ -107,7 +107,7 @@ TEST_CASE("a cut takes what is applied, and no more", "[store][compaction]") {
   CHECK(stats.last_index == Index{100});
   CHECK(stats.durable_applied_index == Index{60});
   CHECK(node->log_stats(kSystem).first_index == Index{1});
-  CHECK(node->stats().log_compactions == 3);
+  CHECK(node->stats().log_compaction_count == 3);
 }
 
 TEST_CASE("dead tables of a log are dropped without rewriting live entries",

@@ -176,7 +176,7 @@ TEST_CASE("the first start after an upgrade records the new version on disk", "[
   NodeIdentity identity = examine(disk)->identity;
   CHECK(identity.written_by == kVersion);
   identity.written_by = "1.0.0";
-  tamper(*disk.env(), store_detail::kDefault, "identity", codec::encode(identity));
+  tamper(*disk.env(), store_detail::kDefaultFamily, "identity", codec::encode(identity));
   CHECK(examine(disk)->identity.written_by == "1.0.0");
   {
     const Node upgraded(disk);
@@ -188,7 +188,7 @@ TEST_CASE("data from before 1.0 is refused, with the way to upgrade it", "[store
   MemoryDisk disk = survivor();
   NodeIdentity identity = examine(disk)->identity;
   identity.written_by = GENERATE(as<std::string>{}, "", "0.5.0");
-  tamper(*disk.env(), store_detail::kDefault, "identity", codec::encode(identity));
+  tamper(*disk.env(), store_detail::kDefaultFamily, "identity", codec::encode(identity));
   const auto refused = examine(disk);
   REQUIRE_FALSE(refused);
   CHECK_THAT(refused.error().text, ContainsSubstring("upgrade all nodes to seshat 1.0 first"));
@@ -258,8 +258,8 @@ TEST_CASE("what a learner and a removed node had can be recovered, too", "[store
   MemoryDisk removed = survivor({configuration(2, 4, {kOnlySelf, {}, {}})});
   {
     Node node(removed);
-    node->set_removed();
-    REQUIRE(eventually([&] { return node->stats().wal_syncs != 0; }));
+    node->mark_node_removed();
+    REQUIRE(eventually([&] { return node->stats().wal_sync_count != 0; }));
   }
   CHECK(examine(removed)->identity.removed);
   CHECK_FALSE(recover(removed)->identity.removed);

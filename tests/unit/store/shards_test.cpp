@@ -20,9 +20,9 @@ constexpr GroupId kSecond{3};
 
 // A store with two shards, which it opens while it runs.
 struct TwoShards {
-  explicit TwoShards(const TemporaryDir& dir, std::size_t memory_size_bytes = 0) {
+  explicit TwoShards(const TemporaryDir& dir, std::size_t memory_limit_bytes = 0) {
     StoreOptions options = options_for(dir / "data");
-    options.memory_size_bytes = memory_size_bytes;
+    options.memory_limit_bytes = memory_limit_bytes;
     options.write_behind_ms = 10;
     auto opened = Store::open(options);
     REQUIRE(opened);

@@ -195,7 +195,7 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
   CHECK(built->membership.cluster_id == "0123");
   CHECK(built->row_count == 100);  // 99 values, and where it stands
   CHECK(*node->newest_snapshot(kData) == *built);
-  CHECK(node->stats().snapshots_built == 1);
+  CHECK(node->stats().built_snapshot_count == 1);
   const auto reader = open_reader(*node, Index{100});
   REQUIRE(reader);
 
@@ -407,7 +407,7 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
   gate.open();
   REQUIRE(built.get_future().get());
   REQUIRE(build(*node));  // behind what waited
-  CHECK(node->stats().log_reclaim_passes == 1);
+  CHECK(node->stats().log_reclaim_count == 1);
 }
 
 TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[store][snapshot]") {
@@ -467,7 +467,7 @@ TEST_CASE("serving goes on while a snapshot is built", "[store][snapshot]") {
   const auto more = log_of(11, 20, "w");
   node.append(kData, write(2, more));
   node.apply(kData, more);
-  CHECK(value_in(node->cached(kData), "k20") == "w");
+  CHECK(value_in(node->nonblocking_view(kData), "k20") == "w");
   CHECK(on_disk(*node, "k11") == "w");
   CHECK_FALSE(node->newest_snapshot(kData));
   gate.open();
@@ -496,10 +496,10 @@ TEST_CASE("a snapshot replaces state and log, and applying goes on from it (clas
     CHECK(stats.first_index == Index{51});
     CHECK(stats.last_index == Index{50});
     CHECK(stats.durable_applied_index == Index{50});
-    CHECK(value_in(node->cached(kData), "k10") == "new");
+    CHECK(value_in(node->nonblocking_view(kData), "k10") == "new");
     CHECK(on_disk(*node, "k50") == "new");
-    CHECK(node->stats().snapshots_received == 1);
-    CHECK(node->stats().snapshots_installed == 1);
+    CHECK(node->stats().received_snapshot_count == 1);
+    CHECK(node->stats().installed_snapshot_count == 1);
     const auto next = log_of(51, 60, "next", 7);
     node.append(kData, write(2, next, std::nullopt));
     node.apply(kData, {next.begin(), next.begin() + 5});
@@ -657,7 +657,7 @@ TEST_CASE("readers beside an install see the old state or the new one", "[store]
       while (!done) {
         std::string storage;
         StoredValue value;
-        const Lookup lookup = read_value((*store)->cached(kData), "k10", storage, value);
+        const Lookup lookup = read_value((*store)->nonblocking_view(kData), "k10", storage, value);
         const bool old_or_new = value.data == "old" || value.data == "new";
         if (lookup != Lookup::kNotInMemory && (lookup != Lookup::kFound || !old_or_new)) ++wrong;
         if (lookup == Lookup::kFound && value.data == "new") ++seen_new;
@@ -683,7 +683,7 @@ TEST_CASE("readers beside an install see the old state or the new one", "[store]
   for (std::thread& reader : readers) reader.join();
   CHECK(wrong == 0);
   CHECK(listener.failures().empty());
-  CHECK(eventually([&] { return value_in((*store)->cached(kData), "k60") != "(none)"; }));
+  CHECK(eventually([&] { return value_in((*store)->nonblocking_view(kData), "k60") != "(none)"; }));
 }
 
 // ---- Power cuts ----------------------------------------------------------------------------------------

@@ -56,7 +56,7 @@ TEST_CASE("a new directory gets an incarnation of its own, and keeps it", "[stor
   {
     const auto store = Store::open(options_for(parent / "a/b"));
     REQUIRE(store);
-    CHECK((*store)->is_new());
+    CHECK((*store)->is_new_node());
     CHECK((*store)->identity().id == NodeId{1});
     CHECK((*store)->identity().cluster_id.empty());
     incarnation = (*store)->identity().incarnation;
@@ -75,7 +75,7 @@ TEST_CASE("the cluster id is kept", "[store]") {
     Node node(disk);
     node->set_cluster_id("0123456789abcdef0123456789abcdef");
     CHECK(node->identity().cluster_id == "0123456789abcdef0123456789abcdef");
-    REQUIRE(eventually([&] { return node->stats().wal_syncs == 1; }));
+    REQUIRE(eventually([&] { return node->stats().wal_sync_count == 1; }));
     MemoryDisk cut = disk.after_cut(0);
     CHECK(Node(cut)->identity() == node->identity());
   }
@@ -153,7 +153,7 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
     return restored ? std::string() : restored.error().text;
   };
   SECTION("identity") {
-    tamper(*env, store_detail::kDefault, "identity", newer);
+    tamper(*env, store_detail::kDefaultFamily, "identity", newer);
     CHECK_THAT(reason(options_for("/data", env.get())),
                ContainsSubstring("NodeIdentity" + version +
                                  ", but this version of seshat supports only up to " +
@@ -184,13 +184,13 @@ TEST_CASE("what was appended is restored, each group by itself", "[store]") {
     Node node(disk);
     CHECK(node.data.entries.empty());
     CHECK(node.data.hard_state == raft::HardState{});
-    CHECK(node->is_new());
+    CHECK(node->is_new_node());
     node.append(kData, write(1, log, raft::HardState{Term{2}, NodeId{3}, Index{1}}));
     node.append(kSystem, write(1, {}, raft::HardState{Term{7}, NodeId{1}, {}}));
-    CHECK_FALSE(node->is_new());
+    CHECK_FALSE(node->is_new_node());
   }
   Node node(disk);
-  CHECK_FALSE(node->is_new());
+  CHECK_FALSE(node->is_new_node());
   CHECK(same(node.data.entries, log));
   CHECK(node.data.hard_state == raft::HardState{Term{2}, NodeId{3}, Index{1}});
   CHECK(node.system.entries.empty());
@@ -370,7 +370,7 @@ TEST_CASE("writes that gather during a sync share the next one, and nobody waits
     (void)node->stats();
     (void)node->disk_low();
     std::string value;
-    CHECK(node->cached(kData).get("nothing", value) == Lookup::kAbsent);
+    CHECK(node->nonblocking_view(kData).get("nothing", value) == Lookup::kAbsent);
     longest = std::max(longest, std::chrono::steady_clock::now() - before);
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
@@ -380,10 +380,10 @@ TEST_CASE("writes that gather during a sync share the next one, and nobody waits
   CHECK(slow.syncs >= 3);
   CHECK(slow.syncs <= 20);  // 500 writes
   const StoreStats stats = node->stats();
-  REQUIRE(stats.wal_syncs > 0);
-  CHECK(stats.wal_syncs <= stats.log_write_batches);
-  CHECK(stats.sync_times.count() >= stats.wal_syncs);
-  CHECK(stats.sync_times.sum_us() >= stats.wal_syncs * 190'000);
+  REQUIRE(stats.wal_sync_count > 0);
+  CHECK(stats.wal_sync_count <= stats.log_write_batch_count);
+  CHECK(stats.sync_durations.count() >= stats.wal_sync_count);
+  CHECK(stats.sync_durations.sum_us() >= stats.wal_sync_count * 190'000);
 }
 
 TEST_CASE("nothing waits for a disk that stands still", "[store]") {
@@ -405,7 +405,7 @@ TEST_CASE("nothing waits for a disk that stands still", "[store]") {
   node->read_from_disk(kData, DiskReadKind::kManyLookups, [](const OrderedMap&) {});
   node->set_cluster_id("0123");
   std::string value;
-  CHECK(node->cached(kData).get("nothing", value) == Lookup::kAbsent);
+  CHECK(node->nonblocking_view(kData).get("nothing", value) == Lookup::kAbsent);
   (void)node->stats();
   CHECK(std::chrono::steady_clock::now() - before < std::chrono::seconds(2));
   CHECK(node.listener.synced(kData) == 1);
@@ -452,7 +452,7 @@ TEST_CASE("the tables of small data are merged before lookups have to ask many",
   REQUIRE(tables_of_level_0() == 4);
   {
     Node node(disk);
-    CHECK(eventually([&] { return node->stats().compactions > 0; }));
+    CHECK(eventually([&] { return node->stats().compaction_count > 0; }));
   }
   CHECK(tables_of_level_0() == 0);
 }
@@ -612,7 +612,7 @@ TEST_CASE("the system group keeps membership and shard map", "[store]") {
     node.append(kSystem, write(1, log));
     node.apply(kSystem, log);
     CHECK(node.listener.outcomes()[0].integer == 1);
-    CHECK(**read_membership(node->cached(kSystem)) == membership);
+    CHECK(**read_membership(node->nonblocking_view(kSystem)) == membership);
   }
   Node node(disk);
   read_disk(*node, kSystem,
@@ -647,7 +647,7 @@ TEST_CASE("values and applied index change together: a kill at any moment never 
     });
   }
   REQUIRE(listener.wait_applied(kSystem, Index{kCount}));
-  CHECK(count_in((*store)->cached(kSystem)) == kCount);
+  CHECK(count_in((*store)->nonblocking_view(kSystem)) == kCount);
 }
 
 TEST_CASE("what is not in memory is said to be so, and found on disk", "[store]") {
@@ -663,17 +663,17 @@ TEST_CASE("what is not in memory is said to be so, and found on disk", "[store]"
     node.apply(kData, log);
     std::string storage;
     StoredValue value;
-    CHECK(read_value(node->cached(kData), "cold", storage, value) == Lookup::kFound);
+    CHECK(read_value(node->nonblocking_view(kData), "cold", storage, value) == Lookup::kFound);
   }
   Node node(disk);
   std::string storage;
   StoredValue value;
-  CHECK(read_value(node->cached(kData), "cold", storage, value) == Lookup::kNotInMemory);
+  CHECK(read_value(node->nonblocking_view(kData), "cold", storage, value) == Lookup::kNotInMemory);
   read_disk(*node, kData, [&](const OrderedMap& map) {
     REQUIRE(read_value(map, "cold", storage, value) == Lookup::kFound);
     CHECK(value.data == large('c'));
   });
-  CHECK(read_value(node->cached(kData), "cold", storage, value) == Lookup::kFound);
+  CHECK(read_value(node->nonblocking_view(kData), "cold", storage, value) == Lookup::kFound);
 }
 
 TEST_CASE("work for the disk that was queued is done before the store is gone", "[store]") {

@@ -66,7 +66,7 @@ std::string after_kill(MemoryDisk& disk, const std::string& key) {
   KeyValueStateMachine machine;
   const auto restored = (*store)->restore(kData, machine);
   REQUIRE(restored);
-  return value_of((*store)->cached(kData), key) + " at " +
+  return value_of((*store)->nonblocking_view(kData), key) + " at " +
          std::to_string(restored->applied_index.value) + " of " +
          std::to_string(restored->base_index.value + restored->entries.size());
 }
@@ -168,17 +168,17 @@ TEST_CASE("what is applied is read at once, and reaches the disk with the index 
   Node node(disk, {.write_behind_ms = kHourMs});
   node.append(kData, write(1, {set(1, "a", "1"), set(2, "a", "2"), set(3, "a", "3")}));
   node.apply(kData, {set(1, "a", "1"), set(2, "a", "2")});
-  CHECK(value_of(node->cached(kData), "a") == "2");
+  CHECK(value_of(node->nonblocking_view(kData), "a") == "2");
   read_disk(*node, kData, [](const OrderedMap& map) { CHECK(value_of(map, "a") == "2"); });
   CHECK(node->log_stats(kData).durable_applied_index == Index{0});
   CHECK(after_kill(disk, "a") == "(none) at 0 of 3");  // the log has it all
 
   node->compact_log(kData, Index{1});
-  CHECK(node->stats().log_compactions == 0);  // it waits until what it cuts off is written
+  CHECK(node->stats().log_compaction_count == 0);  // it waits until what it cuts off is written
   REQUIRE(write_out(node));
   REQUIRE(node.listener.wait_cuts(kData, 1));
   CHECK(after_kill(disk, "a") == "2 at 2 of 3");
-  CHECK(value_of(node->cached(kData), "a") == "2");
+  CHECK(value_of(node->nonblocking_view(kData), "a") == "2");
 }
 
 TEST_CASE("a key that changes again and again is written once", "[store][buffer]") {
@@ -187,10 +187,11 @@ TEST_CASE("a key that changes again and again is written once", "[store][buffer]
   std::vector<raft::Entry> log;
   for (std::uint64_t i = 1; i <= 500; ++i) log.push_back(set(i, "a", std::string(1000, 'v')));
   node.append(kData, write(1, log));
-  const std::uint64_t before = node->stats().written_rows;
+  const std::uint64_t before = node->stats().written_row_count;
   for (const raft::Entry& one : log) node.apply(kData, {one});
   REQUIRE(write_out(node));
-  CHECK(node->stats().written_rows == before + 2);  // the key, and where the state machine stands
+  CHECK(node->stats().written_row_count ==
+        before + 2);  // the key, and where the state machine stands
 }
 
 TEST_CASE("so much that is not written does not wait for its time", "[store][buffer]") {
@@ -202,7 +203,7 @@ TEST_CASE("so much that is not written does not wait for its time", "[store][buf
   }
   node.append(kData, write(1, log));
   for (const raft::Entry& one : log) node.apply(kData, {one});
-  CHECK(eventually([&] { return node->stats().written_rows >= 150; }));
+  CHECK(eventually([&] { return node->stats().written_row_count >= 150; }));
 }
 
 TEST_CASE("what waits is written after its time, without a further write", "[store][buffer]") {
@@ -230,12 +231,12 @@ TEST_CASE("entries whose keys are in memory are applied at once, others not at a
   const std::vector<raft::Entry> log = {set(101, "key77", "2"), set(102, "key77", "3")};
   node.append(kData, write(1, log));
   CHECK_FALSE(node->apply_now(kData, {log[0]}, {}));  // only the disk can tell whether it is there
-  CHECK(node->stats().apply_times.count() == 0);
+  CHECK(node->stats().apply_durations.count() == 0);
   node.apply(kData, {log[0]});
   const auto outcomes = node->apply_now(kData, {log[1]}, {});
   REQUIRE(outcomes);
   CHECK(outcomes->size() == 1);
-  CHECK(value_of(node->cached(kData), "key77") == "3");
+  CHECK(value_of(node->nonblocking_view(kData), "key77") == "3");
 }
 
 TEST_CASE("entries that are applied at once follow those of the applier in their own batch",
@@ -248,8 +249,8 @@ TEST_CASE("entries that are applied at once follow those of the applier in their
     const std::string value = std::to_string(round);
     node.apply(kData, {set(index, "first", value)});
     REQUIRE(node->apply_now(kData, {set(index + 1, "second", value)}, {}));
-    REQUIRE(value_of(node->cached(kData), "first") == value);
-    REQUIRE(value_of(node->cached(kData), "second") == value);
+    REQUIRE(value_of(node->nonblocking_view(kData), "first") == value);
+    REQUIRE(value_of(node->nonblocking_view(kData), "second") == value);
   }
 }
 

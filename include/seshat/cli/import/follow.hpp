@@ -51,19 +51,19 @@ class ContinuousImport {
   // Copies all keys and then applies the source's writes until the import ends. Returns kDone if
   // `seshat import --finish` ended the import.
   [[nodiscard]] CommandOutcome run() {
-    CommandOutcome next = start_or_take_over_import();
-    while (next.exit_code != kRefused) {
-      if (next.exit_code == kNotReachable) {
-        report_progress("waiting", next.error_message);
+    CommandOutcome outcome = start_or_take_over_import();
+    while (outcome.exit_code != kRefused) {
+      if (outcome.exit_code == kNotReachable) {
+        report_progress("waiting", outcome.error_message);
         std::this_thread::sleep_for(kMaxRetryDelay);
       }
-      if (next.exit_code == kInProgress && !next.error_message.empty())
-        err_ << "seshat: " << next.error_message << "; copying all keys again\n";
-      next = next.exit_code == kDone ? apply_replication_streams() : copy_all_keys();
+      if (outcome.exit_code == kInProgress && !outcome.error_message.empty())
+        err_ << "seshat: " << outcome.error_message << "; copying all keys again\n";
+      outcome = outcome.exit_code == kDone ? apply_replication_streams() : copy_all_keys();
     }
-    if (!target_.take_progress_conflict_flag() && !was_import_taken_over_) return next;
-    if (const auto read = target_.reload_progress_records(); !read)
-      return make_refusal_outcome(read.error().text);
+    if (!target_.take_progress_conflict_flag() && !was_import_taken_over_) return outcome;
+    if (const auto reloaded = target_.reload_progress_records(); !reloaded)
+      return make_refusal_outcome(reloaded.error().text);
     if (target_.importing_shard_count() < target_.shards().size()) return {kDone};
     if (std::ranges::any_of(target_.shards(), [](const auto& shard) {
           return shard.serialized_progress.starts_with("failed");
@@ -98,22 +98,23 @@ class ContinuousImport {
   // Retries the takeover if it conflicts with a late write from the previous import process.
   [[nodiscard]] CommandOutcome start_or_take_over_import() {
     if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
-    if (Result<void> empty = are_all_shards_importing() ? Result<void>() : check_target_is_empty();
-        !empty)
-      return to_outcome(empty);
-    if (are_all_shards_importing() && !options_.force)
+    if (Result<void> empty_check =
+            are_all_shards_importing() ? Result<void>() : check_target_is_empty();
+        !empty_check)
+      return to_outcome(empty_check);
+    if (are_all_shards_importing() && !options_.is_forced)
       replication_positions_ = target_.shards().front().progress.positions;
     if (const auto masters = discover_masters(); !masters)
       return make_refusal_outcome(masters.error().text);
     if (!are_all_shards_importing()) return {kInProgress};
     for (Result<void> taken_over; !(taken_over = target_.write_progress_records(std::nullopt));) {
       if (!target_.take_progress_conflict_flag()) return to_outcome(taken_over);
-      if (const auto read = target_.reload_progress_records(); !read)
-        return make_refusal_outcome(read.error().text);
+      if (const auto reloaded = target_.reload_progress_records(); !reloaded)
+        return make_refusal_outcome(reloaded.error().text);
       if (!are_all_shards_importing())
         return make_refusal_outcome("the import has just been finished");
     }
-    if (options_.force) return {kInProgress};
+    if (options_.is_forced) return {kInProgress};
     replication_positions_ = target_.shards().front().progress.positions;
     for (const ImportTarget::Shard& shard : target_.shards()) {
       if (!shard.progress.is_copy_complete ||
@@ -132,13 +133,15 @@ class ContinuousImport {
 
   [[nodiscard]] CommandOutcome copy_all_keys() {
     replica_links_.clear();
-    if (CommandOutcome ownership = check_import_not_taken_over(); ownership.exit_code != kDone)
-      return ownership;
+    if (CommandOutcome takeover_check = check_import_not_taken_over();
+        takeover_check.exit_code != kDone)
+      return takeover_check;
     Result<std::vector<MasterConnection>> masters = discover_masters();
     if (!masters) return {kNotReachable, masters.error().text};
-    std::string slots;
-    for (const MasterConnection& master : *masters) slots += master.keyspace_fingerprint;
-    if (std::exchange(slot_map_fingerprint_, slots) != slots &&
+    std::string current_fingerprint;
+    for (const MasterConnection& master : *masters)
+      current_fingerprint += master.keyspace_fingerprint;
+    if (std::exchange(slot_map_fingerprint_, current_fingerprint) != current_fingerprint &&
         earliest_full_copy_at_ != Deadline{})
       (void)schedule_delayed_full_copy();
     if (SteadyClock::now() < earliest_full_copy_at_)
@@ -146,38 +149,38 @@ class ContinuousImport {
     has_skipped_keys_ = false;
     for (MasterConnection& master : *masters) {
       warn_if_backlog_is_small(master);
-      const ReplicationPosition from{master.keyspace_fingerprint};
-      replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
+      const ReplicationPosition start_position{master.keyspace_fingerprint};
+      replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), start_position));
     }
     ImportProgress progress;
     if (CommandOutcome received = wait_for_rdb_files(progress.positions);
         received.exit_code != kDone)
       return received;
-    backup::RecordStats contents;
-    Result<void> done = for_each_rdb_record("checking", [&](const backup::Record& record) {
-      add_to_record_stats(record, contents);
+    backup::RecordStats record_stats;
+    Result<void> result = for_each_rdb_record("checking", [&](const backup::Record& record) {
+      add_to_record_stats(record, record_stats);
       return Result<void>();
     });
-    if (done) done = target_.cluster_writer().check_can_restore(contents);
-    if (done && !are_all_shards_importing()) done = check_target_is_empty();
-    if (!done) return make_refusal_outcome(done.error().text + "; nothing was written");
+    if (result) result = target_.cluster_writer().check_can_restore(record_stats);
+    if (result && !are_all_shards_importing()) result = check_target_is_empty();
+    if (!result) return make_refusal_outcome(result.error().text + "; nothing was written");
     const bool is_recopy = are_all_shards_importing();
-    done = target_.write_progress_records(progress);
-    if (done && !is_recopy) done = target_.abort_if_shard_map_changed();
-    if (done && is_recopy) done = run_function_command({"FUNCTION", "FLUSH"});
-    if (done) done = write_to_target({"FLUSHALL"}, 0);
-    if (done)
-      done = for_each_rdb_record(
+    result = target_.write_progress_records(progress);
+    if (result && !is_recopy) result = target_.abort_if_shard_map_changed();
+    if (result && is_recopy) result = run_function_command({"FUNCTION", "FLUSH"});
+    if (result) result = write_to_target({"FLUSHALL"}, 0);
+    if (result)
+      result = for_each_rdb_record(
           "copying", [this](const backup::Record& record) { return write_to_target(record); });
-    if (done) done = target_.flush();
+    if (result) result = target_.flush();
     progress.is_copy_complete = true;
     progress.has_skipped_data = has_skipped_keys_;
-    if (done) done = target_.write_progress_records(progress);
+    if (result) result = target_.write_progress_records(progress);
     for (const auto& link : replica_links_) link->rdb_file() = {};
     replication_positions_ = progress.positions;
     master_offsets_.clear();
-    if (done) report_progress("copied", format_with_commas(contents.key_count) + " keys");
-    return to_outcome(done);
+    if (result) report_progress("copied", format_with_commas(record_stats.key_count) + " keys");
+    return to_outcome(result);
   }
 
   // Schedules a new copy of all keys after slots have moved in the source cluster. The copy starts
@@ -189,9 +192,9 @@ class ContinuousImport {
   }
 
   void warn_if_backlog_is_small(const MasterConnection& master) {
-    const std::uint64_t size_bytes = master.info_field_as_number("repl_backlog_size");
-    if (size_bytes >= 64 << 20) return;
-    warn_once(master.address_text() + " keeps only " + format_byte_size(size_bytes) +
+    const std::uint64_t backlog_bytes = master.info_field_as_number("repl_backlog_size");
+    if (backlog_bytes >= 64 << 20) return;
+    warn_once(master.address_text() + " keeps only " + format_byte_size(backlog_bytes) +
               " of writes, so an interruption may need a new copy. To avoid that: CONFIG SET "
               "repl-backlog-size 256mb");
   }
@@ -203,15 +206,15 @@ class ContinuousImport {
     for (; start_positions.size() < replica_links_.size();
          std::this_thread::sleep_for(kPollInterval)) {
       start_positions.clear();
-      std::uint64_t size_bytes = 0;
+      std::uint64_t received_bytes = 0;
       for (const auto& link : replica_links_) {
         const ReplicaLink::Status status = link->status();
         if (status.end_reason && !status.start_position) return *status.end_reason;
         if (status.start_position) start_positions.push_back(*status.start_position);
-        size_bytes += status.rdb_bytes;
+        received_bytes += status.received_rdb_bytes;
       }
-      report_progress("receiving", size_bytes == 0 ? "the server prepares its dump"
-                                                   : format_byte_size(size_bytes));
+      report_progress("receiving", received_bytes == 0 ? "the server prepares its dump"
+                                                       : format_byte_size(received_bytes));
     }
     return {kDone};
   }
@@ -223,27 +226,28 @@ class ContinuousImport {
     for (const auto& link : replica_links_) link->rdb_file().rewind();
     std::uint64_t key_count = 0;
     for (const auto& link : replica_links_) {
-      const std::string name =
+      const std::string error_prefix =
           "the dump of " +
           join_host_port(link->master_address().host, link->master_address().port) + ": ";
       auto reader = backup::RdbReader::open(
-          [&](char* into, std::size_t size) { return link->rdb_file().read(into, size); });
-      if (!reader) return Error{name + reader.error().text};
+          [&](char* buffer, std::size_t size) { return link->rdb_file().read(buffer, size); });
+      if (!reader) return Error{error_prefix + reader.error().text};
       if (options_.should_skip_unsupported) (*reader)->skip_unsupported_types();
       for (backup::Record record;;) {
-        const Result<bool> more = (*reader)->next(record);
-        if (!more) return Error{name + more.error().text};
-        if (!*more) break;
+        const Result<bool> has_record = (*reader)->next(record);
+        if (!has_record) return Error{error_prefix + has_record.error().text};
+        if (!*has_record) break;
         if (record.type != backup::RecordType::kLibrary && !should_import_database(record.database))
           continue;
         if (is_progress_report_due(state))
           report_progress(state, (key_count == 0 ? "0%" : rdb_progress_text()) + ", " +
                                      format_with_commas(key_count) + " keys");
-        if (Result<void> done = visit(record); !done) return done;
+        if (Result<void> result = visit(record); !result) return result;
         key_count += record.is_first_record_of_key() ? 1 : 0;
       }
-      if (const std::string skipped = (*reader)->describe_unsupported_keys(); !skipped.empty()) {
-        warn_once("left out: " + skipped);
+      if (const std::string skipped_keys_text = (*reader)->describe_unsupported_keys();
+          !skipped_keys_text.empty()) {
+        warn_once("left out: " + skipped_keys_text);
         has_skipped_keys_ = true;
       }
     }
@@ -251,24 +255,24 @@ class ContinuousImport {
   }
 
   [[nodiscard]] std::string rdb_progress_text() const {
-    std::uint64_t all_bytes = 1;
+    std::uint64_t total_bytes = 1;
     std::uint64_t unread_bytes = 1;
     for (const auto& link : replica_links_) {
-      all_bytes += link->rdb_file().size_bytes();
+      total_bytes += link->rdb_file().size_bytes();
       unread_bytes += link->rdb_file().unread_bytes();
     }
-    return std::to_string((all_bytes - unread_bytes) * 100 / all_bytes) + "%";
+    return std::to_string((total_bytes - unread_bytes) * 100 / total_bytes) + "%";
   }
 
   // Converts a backup record to commands, and writes them to the target.
   [[nodiscard]] Result<void> write_to_target(const backup::Record& record) {
-    Result<void> done;
+    Result<void> result;
     emit_record_commands(record, [&](const Words& words) {
-      if (!done || words[0] == "MULTI" || words[0] == "EXEC") return;
-      done = words[0] == "FUNCTION" ? run_function_command(words)
-                                    : write_to_target(words, record.database);
+      if (!result || words[0] == "MULTI" || words[0] == "EXEC") return;
+      result = words[0] == "FUNCTION" ? run_function_command(words)
+                                      : write_to_target(words, record.database);
     });
-    return done;
+    return result;
   }
   [[nodiscard]] Result<void> write_to_target(const Words& words, std::uint32_t database) {
     const Result<void> added =
@@ -293,19 +297,21 @@ class ContinuousImport {
   [[nodiscard]] CommandOutcome apply_replication_streams() {
     for (next_master_check_at_ = {};;) {
       if (SteadyClock::now() >= next_master_check_at_) {
-        if (CommandOutcome ownership = check_import_not_taken_over(); ownership.exit_code != kDone)
-          return ownership;
-        if (CommandOutcome checked = reconnect_and_report_lag(); checked.exit_code != kDone)
-          return checked;
+        if (CommandOutcome takeover_check = check_import_not_taken_over();
+            takeover_check.exit_code != kDone)
+          return takeover_check;
+        if (CommandOutcome reconnect_outcome = reconnect_and_report_lag();
+            reconnect_outcome.exit_code != kDone)
+          return reconnect_outcome;
       }
-      const std::vector<ReplicationPosition> before = replication_positions_;
+      const std::vector<ReplicationPosition> previous_positions = replication_positions_;
       for (std::size_t i = 0; i < replica_links_.size(); ++i) {
         if (CommandOutcome applied =
                 replica_links_[i] ? apply_write_batch(i) : CommandOutcome{kDone};
             applied.exit_code != kDone)
           return applied;
       }
-      if (replication_positions_ == before) std::this_thread::sleep_for(kPollInterval);
+      if (replication_positions_ == previous_positions) std::this_thread::sleep_for(kPollInterval);
     }
   }
 
@@ -356,44 +362,45 @@ class ContinuousImport {
       replica_links_[i] =
           std::make_unique<ReplicaLink>(std::move(master), replication_positions_[i]);
     }
-    const std::string lag = "lag " + format_byte_size(lag_bytes);
+    const std::string lag_text = "lag " + format_byte_size(lag_bytes);
     if (!is_in_sync || lag_bytes >= kMaxInSyncLagBytes) {
-      report_progress("catching up", lag, lag_bytes);
+      report_progress("catching up", lag_text, lag_bytes);
     } else if (is_progress_report_due("in sync")) {
       const std::string unsafe_reason = source_.unsafe_to_pause_reason(masters->front());
       report_progress(
           "in sync",
-          lag + (unsafe_reason.empty() ? "; safe to switch: pause the writes, and run --finish"
-                                       : "; do not switch yet: " + unsafe_reason),
+          lag_text + (unsafe_reason.empty() ? "; safe to switch: pause the writes, and run --finish"
+                                            : "; do not switch yet: " + unsafe_reason),
           lag_bytes);
     }
     return {kDone};
   }
 
-  // Applies one batch of the writes that were received from master `i`.
-  [[nodiscard]] CommandOutcome apply_write_batch(std::size_t i) {
-    const ReplicaLink::Status status = replica_links_[i]->status();
-    ReplicationPosition& position = replication_positions_[i];
+  // Applies one batch of the writes that were received from master `master_index`.
+  [[nodiscard]] CommandOutcome apply_write_batch(std::size_t master_index) {
+    const ReplicaLink::Status status = replica_links_[master_index]->status();
+    ReplicationPosition& position = replication_positions_[master_index];
     if (status.start_position) position.replication_id = status.start_position->replication_id;
     bool is_drained = !status.start_position;
-    for (const Deadline end = deadline_after_ms(100);
-         !is_drained && !target_.is_batch_full() && SteadyClock::now() < end;) {
+    for (const Deadline batch_deadline = deadline_after_ms(100);
+         !is_drained && !target_.is_batch_full() && SteadyClock::now() < batch_deadline;) {
       std::uint64_t offset = position.offset;
-      const Result<Args> args = replica_links_[i]->next_command(offset);
+      const Result<Args> args = replica_links_[master_index]->next_command(offset);
       if (!args) return make_refusal_outcome(args.error().text);
       is_drained = args->empty();
-      if (CommandOutcome replayed = is_drained
-                                        ? CommandOutcome{kDone}
-                                        : replay_command(*args, {i, offset, position.database});
+      if (CommandOutcome replayed =
+              is_drained ? CommandOutcome{kDone}
+                         : replay_command(*args, {master_index, offset, position.database});
           replayed.exit_code != kDone)
         return replayed;
       position.offset = offset;
     }
-    if (Result<void> flushed = target_.flush(i, &position); !flushed) return to_outcome(flushed);
+    if (Result<void> flushed = target_.flush(master_index, &position); !flushed)
+      return to_outcome(flushed);
     if (!is_drained || !status.end_reason) return {kDone};
     if (status.end_reason->exit_code != kNotReachable) return *status.end_reason;
     report_progress("waiting", status.end_reason->error_message);
-    replica_links_[i].reset();
+    replica_links_[master_index].reset();
     if (status.start_position) next_master_check_at_ = {};
     return {kDone};
   }
@@ -401,17 +408,17 @@ class ContinuousImport {
   [[nodiscard]] CommandOutcome replay_command(Args args, ImportTarget::WriteOrigin origin) {
     using Kind = ReplayAction::Kind;
     ReplicationPosition& position = replication_positions_[origin.master_index];
-    const ReplayAction replay = choose_replay_action(args, target_.limits(), origin.database);
-    if (replay.kind == Kind::kSelect)
+    const ReplayAction action = choose_replay_action(args, target_.limits(), origin.database);
+    if (action.kind == Kind::kSelect)
       position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
-    if (replay.kind == Kind::kIgnore || replay.kind == Kind::kSelect) return {kDone};
-    if (replay.kind == Kind::kSlotMigration) return schedule_delayed_full_copy();
-    if (replay.kind == Kind::kFunctionCommand) {
+    if (action.kind == Kind::kIgnore || action.kind == Kind::kSelect) return {kDone};
+    if (action.kind == Kind::kSlotMigration) return schedule_delayed_full_copy();
+    if (action.kind == Kind::kFunctionCommand) {
       const Result<void> flushed = target_.flush(origin.master_index, &position);
-      return to_outcome(flushed ? run_function_command(replay.words) : flushed);
+      return to_outcome(flushed ? run_function_command(action.words) : flushed);
     }
     const AccessScope access_scope =
-        replay.kind == Kind::kWrite ? replay.command->access_scope : AccessScope::kKeys;
+        action.kind == Kind::kWrite ? action.command->access_scope : AccessScope::kKeys;
     if (replica_links_.size() > 1 &&
         (access_scope == AccessScope::kDatabase || access_scope == AccessScope::kEverything))
       return {kInProgress, "one master has deleted its keys"};
@@ -422,8 +429,8 @@ class ContinuousImport {
       return {kInProgress, describe_write(args) + " uses another database"};
     if (!should_import_database(origin.database) && access_scope != AccessScope::kEverything)
       return {kDone};
-    if (replay.kind == Kind::kWrite) {
-      const Result<void> added = target_.queue_command(*replay.command, replay.words, origin);
+    if (action.kind == Kind::kWrite) {
+      const Result<void> added = target_.queue_command(*action.command, action.words, origin);
       return added ? CommandOutcome{kDone}
                    : make_refusal_outcome(describe_write(args) + " can't be applied: " +
                                           added.error().text + std::string(kFailedWriteAdvice));
@@ -457,12 +464,13 @@ class ContinuousImport {
     if (!is_progress_report_due(state)) return;
     last_reported_state_ = state;
     next_report_at_ = deadline_after_ms(5000);
-    const resp::Value unknown;
-    out_ << (options_.json ? format_json_line({{"state", last_reported_state_},
-                                               {"lag_bytes", lag_bytes ? JsonValue(*lag_bytes)
-                                                                       : JsonValue(&unknown)},
-                                               {"message", text}})
-                           : last_reported_state_ + ": " + text + "\n")
+    const resp::Value null_value;
+    out_ << (options_.prints_json
+                 ? format_json_line(
+                       {{"state", last_reported_state_},
+                        {"lag_bytes", lag_bytes ? JsonValue(*lag_bytes) : JsonValue(&null_value)},
+                        {"message", text}})
+                 : last_reported_state_ + ": " + text + "\n")
          << std::flush;
   }
 
@@ -523,9 +531,10 @@ inline Result<void> check_masters_paused(const std::vector<MasterConnection>& ma
 // the target has all writes.
 inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<MasterConnection>& masters) {
-  const auto is_caught_up = [](const ReplicationPosition& at, const MasterConnection& master) {
-    return at.keyspace_fingerprint == master.keyspace_fingerprint &&
-           at.offset == master.replication_offset() && at.can_resume_from(master);
+  const auto is_caught_up = [](const ReplicationPosition& position,
+                               const MasterConnection& master) {
+    return position.keyspace_fingerprint == master.keyspace_fingerprint &&
+           position.offset == master.replication_offset() && position.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
     // Skip a shard without a progress record. An interrupted --finish may have deleted it.
@@ -541,8 +550,8 @@ inline constexpr std::string_view kNotFinishedErrorPrefix = "the import is not f
 
 // Checks that the source masters are paused, and waits until the target has all their writes.
 inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& target) {
-  const auto refuse = [](const std::string& why) {
-    return Error{std::string(kNotFinishedErrorPrefix) + why};
+  const auto make_not_finished_error = [](const std::string& reason) {
+    return Error{std::string(kNotFinishedErrorPrefix) + reason};
   };
   ImportSource source(options);
   Result<std::vector<MasterConnection>> masters =
@@ -550,20 +559,21 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
   if (const std::string unsafe_reason =
           masters ? source.unsafe_to_pause_reason(masters->front()) : "";
       !unsafe_reason.empty())
-    return refuse(unsafe_reason);
+    return make_not_finished_error(unsafe_reason);
   if (const Result<void> paused = masters ? check_masters_paused(*masters) : masters.error();
       !paused)
-    return refuse(paused.error().text);
+    return make_not_finished_error(paused.error().text);
   for (const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);;
        std::this_thread::sleep_for(kMinRetryDelay)) {
-    if (const auto read = target.reload_progress_records(); !read) return refuse(read.error().text);
+    if (const auto reloaded = target.reload_progress_records(); !reloaded)
+      return make_not_finished_error(reloaded.error().text);
     masters = source.connect_to_masters();
     std::string problem = masters ? missing_writes_reason(target, *masters) : masters.error().text;
     // Check again that no Redis Sentinel monitors the source. The first check may have missed a
     // Sentinel that was reconnecting.
     if (problem.empty()) problem = source.unsafe_to_pause_reason(masters->front());
     if (problem.empty()) return {};
-    if (SteadyClock::now() > deadline) return refuse(problem);
+    if (SteadyClock::now() > deadline) return make_not_finished_error(problem);
   }
 }
 
@@ -579,18 +589,19 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     return make_refusal_outcome(
         "no import is under way: it was finished, or --follow has not copied anything yet");
   const auto wait_unless_forced = [&] {
-    return options.force ? Result<void>() : wait_until_caught_up(options, target);
+    return options.is_forced ? Result<void>() : wait_until_caught_up(options, target);
   };
   if (Result<void> caught_up = wait_unless_forced(); !caught_up)
     return make_refusal_outcome(caught_up.error().text);
   if (options.verify) {
-    if (CommandOutcome checked = verify(); checked.exit_code != kDone)
-      return make_refusal_outcome(std::string(kNotFinishedErrorPrefix) + checked.error_message);
+    if (CommandOutcome verify_outcome = verify(); verify_outcome.exit_code != kDone)
+      return make_refusal_outcome(std::string(kNotFinishedErrorPrefix) +
+                                  verify_outcome.error_message);
     if (Result<void> caught_up = wait_unless_forced(); !caught_up)
       return make_refusal_outcome(caught_up.error().text);
   }
   std::string text =
-      options.force ? "the last writes may be missing" : "the cluster has all writes";
+      options.is_forced ? "the last writes may be missing" : "the cluster has all writes";
   bool is_copy_complete = true;
   bool has_skipped_data = false;
   for (const ImportTarget::Shard& shard : target.shards()) {
@@ -602,9 +613,10 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
   // Delete the shards' import progress records, and retry if that conflicts with an update by
   // `seshat import --follow`. Such updates happen even while the masters are paused, because the
   // masters' PINGs still advance the replication offsets.
-  for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
+  for (Result<void> records_deleted;
+       !(records_deleted = target.write_progress_records(ImportProgress{}));) {
     if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
-      return {kInProgress, ended.error().text + "; repeat the command"};
+      return {kInProgress, records_deleted.error().text + "; repeat the command"};
     if (target.importing_shard_count() < target.shards().size()) continue;
     if (Result<void> caught_up = wait_unless_forced(); !caught_up)
       return make_refusal_outcome(caught_up.error().text);
@@ -612,7 +624,7 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
   if (!is_copy_complete)
     return make_refusal_outcome(
         "the import has ended, but its copy was not complete: keys are missing");
-  return {kDone, {}, {.text = text + (options.force ? "" : "; switch the clients now")}};
+  return {kDone, {}, {.text = text + (options.is_forced ? "" : "; switch the clients now")}};
 }
 
 }  // namespace seshat::cli::detail

@@ -42,19 +42,20 @@ struct ReplayAction {
 namespace detail {
 
 // Removes the option `name` and its `value_count` arguments from `words`, searching from index
-// `from`. The search skips the argument of each option in `skipped_options`, because that argument
+// `start_index`. The search skips the argument of each option in `skipped_options`, because that argument
 // could happen to equal `name`.
-inline void remove_option(Words& words, std::size_t from, std::string_view name,
+inline void remove_option(Words& words, std::size_t start_index, std::string_view name,
                           std::size_t value_count, const Words& skipped_options) {
-  for (std::size_t i = from; i + value_count < words.size(); ++i) {
-    const auto is_option = [&](std::string_view option) {
+  for (std::size_t i = start_index; i + value_count < words.size(); ++i) {
+    const auto matches_option = [&](std::string_view option) {
       return equals_ignoring_case(words[i], option);
     };
-    if (is_option(name)) {
-      const auto at = words.begin() + static_cast<std::ptrdiff_t>(i);
-      return (void)words.erase(at, at + static_cast<std::ptrdiff_t>(value_count + 1));
+    if (matches_option(name)) {
+      const auto option_begin = words.begin() + static_cast<std::ptrdiff_t>(i);
+      return (void)words.erase(option_begin,
+                               option_begin + static_cast<std::ptrdiff_t>(value_count + 1));
     }
-    if (std::ranges::any_of(skipped_options, is_option)) {
+    if (std::ranges::any_of(skipped_options, matches_option)) {
       i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
     } else if (!words[i].empty() && words[i].front() <= '9') {
       return;  // reached XADD's entry id, after which there are no more options
@@ -65,17 +66,17 @@ inline void remove_option(Words& words, std::size_t from, std::string_view name,
 // Rewrites `XNACK key group mode IDS count id ...` as an XCLAIM for a consumer with an empty name.
 // Returns `words` unchanged if they are malformed.
 inline Words rewrite_xnack_as_xclaim(const Words& words) {
-  const std::size_t count = words.size() > 6 && equals_ignoring_case(words[4], "ids")
-                                ? parse_number<std::size_t>(words[5]).value_or(0)
-                                : 0;
-  if (count == 0 || count > words.size() - 6) return words;
+  const std::size_t id_count = words.size() > 6 && equals_ignoring_case(words[4], "ids")
+                                   ? parse_number<std::size_t>(words[5]).value_or(0)
+                                   : 0;
+  if (id_count == 0 || id_count > words.size() - 6) return words;
   Words xclaim_words = {"XCLAIM", words[1], words[2], "", "0"};
-  const auto options = words.begin() + static_cast<std::ptrdiff_t>(6 + count);
-  xclaim_words.insert(xclaim_words.end(), words.begin() + 6, options);
+  const auto options_begin = words.begin() + static_cast<std::ptrdiff_t>(6 + id_count);
+  xclaim_words.insert(xclaim_words.end(), words.begin() + 6, options_begin);
   xclaim_words.insert(xclaim_words.end(), {"TIME", "0", "JUSTID"});
   if (equals_ignoring_case(words[3], "fatal"))
     xclaim_words.insert(xclaim_words.end(), {"RETRYCOUNT", "9223372036854775807"});
-  xclaim_words.insert(xclaim_words.end(), options,
+  xclaim_words.insert(xclaim_words.end(), options_begin,
                       words.end());  // RETRYCOUNT and FORCE, if any
   return xclaim_words;
 }
@@ -84,14 +85,14 @@ inline Words rewrite_xnack_as_xclaim(const Words& words) {
 // servers accept the arguments in any order, and Valkey accepts later times than Seshat.
 inline void normalize_hpexpireat(Words& words) {
   static const std::string kMaxExpiryText = std::to_string(collections::kLatestFieldExpiryTimeMs);
-  const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
-    return equals_ignoring_case(word, "fields");
-  });
-  const std::ptrdiff_t words_left = words.end() - fields - 2;
-  const std::ptrdiff_t count =
-      words_left > 0 ? parse_number<std::ptrdiff_t>(fields[1]).value_or(0) : 0;
-  if (count < 1 || count > words_left) return;
-  const auto end = std::rotate(fields, fields + 2 + count, words.end());
+  const auto fields_keyword =
+      std::find_if(words.begin() + 2, words.end() - 1,
+                   [](std::string_view word) { return equals_ignoring_case(word, "fields"); });
+  const std::ptrdiff_t remaining_word_count = words.end() - fields_keyword - 2;
+  const std::ptrdiff_t field_count =
+      remaining_word_count > 0 ? parse_number<std::ptrdiff_t>(fields_keyword[1]).value_or(0) : 0;
+  if (field_count < 1 || field_count > remaining_word_count) return;
+  const auto end = std::rotate(fields_keyword, fields_keyword + 2 + field_count, words.end());
   std::partition(words.begin() + 2, end,
                  [](std::string_view word) { return equals_ignoring_case(word, "xx"); });
   std::stable_partition(words.begin() + 2, end, [](std::string_view word) {
@@ -108,8 +109,8 @@ inline void rewrite_as_supported_command(const std::string& name, Words& words) 
   if (name == "hpexpireat" && words.size() > 5) normalize_hpexpireat(words);
   if (name == "xnack") words = rewrite_xnack_as_xclaim(words);
   if (name == "set" && words.size() > 4) {
-    for (const char* digest : {"ifdeq", "ifdne"})
-      remove_option(words, 3, digest, 1, {"ifeq", "ifne", "pxat", "exat"});
+    for (const char* digest_option : {"ifdeq", "ifdne"})
+      remove_option(words, 3, digest_option, 1, {"ifeq", "ifne", "pxat", "exat"});
   }
   if (name != "xadd" && name != "xtrim") return;
   const Words options_with_value = {"maxlen", "minid", "limit", "idmpauto"};

@@ -40,15 +40,15 @@ class ReplicaLink {
   // The progress of the replication from the source server.
   struct Status {
     std::optional<ReplicationPosition> start_position;  // nullopt until the write stream begins
-    std::uint64_t rdb_bytes = 0;
+    std::uint64_t received_rdb_bytes = 0;
     // Why the replication link has ended; nullopt while it runs. The exit code kNotReachable means
     // that reconnecting may help. kInProgress means that all keys must be copied again.
     std::optional<detail::CommandOutcome> end_reason;
   };
 
-  ReplicaLink(MasterConnection master, const ReplicationPosition& from)
-      : master_(std::move(master)), receiver_thread_([this, from] {
-          detail::CommandOutcome end_reason = run_replication(from);
+  ReplicaLink(MasterConnection master, const ReplicationPosition& position)
+      : master_(std::move(master)), receiver_thread_([this, position] {
+          detail::CommandOutcome end_reason = run_replication(position);
           const std::lock_guard lock(mutex_);
           status_.end_reason = std::move(end_reason);
         }) {}
@@ -73,12 +73,12 @@ class ReplicaLink {
   // again.
   [[nodiscard]] Result<std::span<const std::string_view>> next_command(std::uint64_t& offset) {
     for (;;) {
-      const resp::Status parsed =
+      const resp::Status parse_status =
           parser_.parse(std::string_view(command_parse_buffer_).substr(parsed_bytes_));
       parsed_bytes_ += parser_.consumed();
       offset += parser_.consumed();
-      if (parsed == resp::Status::kComplete) return parser_.args();
-      if (parsed == resp::Status::kError)
+      if (parse_status == resp::Status::kComplete) return parser_.args();
+      if (parse_status == resp::Status::kError)
         return Error{master_.address_text() + " has sent a damaged write"};
       const std::lock_guard lock(mutex_);
       if (spool_files_.size() > 1 && spool_files_.front().unread_bytes() == 0)
@@ -89,10 +89,10 @@ class ReplicaLink {
               : std::min<std::uint64_t>(spool_files_.front().unread_bytes(), 1 << 20);
       if (size == 0) return std::span<const std::string_view>();
       command_parse_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(size, '\0');
-      if (const auto got = spool_files_.front().read(
+      if (const auto read_result = spool_files_.front().read(
               &command_parse_buffer_[command_parse_buffer_.size() - size], size);
-          !got)
-        return got.error();
+          !read_result)
+        return read_result.error();
     }
   }
 
@@ -103,8 +103,8 @@ class ReplicaLink {
 
   // ---- The receiver thread. A function that returns false stores the error in `link_error_`.
 
-  [[nodiscard]] detail::CommandOutcome run_replication(ReplicationPosition from) {
-    const bool needs_full_sync = from.replication_id.empty();
+  [[nodiscard]] detail::CommandOutcome run_replication(ReplicationPosition position) {
+    const bool needs_full_sync = position.replication_id.empty();
     // Announce version 9 to Valkey. Otherwise Valkey would not send hash fields that have an expiry
     // time. The reply is ignored, because Valkey 7 rejects this command.
     if (!master_.info_field("valkey_version").empty())
@@ -112,23 +112,23 @@ class ReplicaLink {
     std::string line;
     if (!send_command({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line))
       return link_error_;
-    if (!send_command({"PSYNC", needs_full_sync ? "?" : from.replication_id,
-                       needs_full_sync ? "-1" : std::to_string(from.offset + 1)}) ||
+    if (!send_command({"PSYNC", needs_full_sync ? "?" : position.replication_id,
+                       needs_full_sync ? "-1" : std::to_string(position.offset + 1)}) ||
         !read_line(line))
       return link_error_;
     const std::vector<std::string_view> words = split(line, " ");
     if (!needs_full_sync && !line.starts_with("+CONTINUE"))
       return {kInProgress, master_.address_text() + " no longer has all writes"};
-    if (words.size() > 1) from.replication_id = words[1];
+    if (words.size() > 1) position.replication_id = words[1];
     if (needs_full_sync) {
       const auto offset = words.size() == 3 ? parse_number<std::uint64_t>(words[2]) : std::nullopt;
       if (!offset) return {kRefused, master_.address_text() + " has answered PSYNC with " + line};
-      from.offset = *offset;
+      position.offset = *offset;
       if (!read_line(line) || !receive_rdb_file(line)) return link_error_;
     }
     {
       const std::lock_guard lock(mutex_);
-      status_.start_position = std::move(from);
+      status_.start_position = std::move(position);
     }
     for (detail::Deadline next_ack_at; spool_input_to_disk() && receive_more_input();) {
       if (detail::SteadyClock::now() < next_ack_at) continue;
@@ -148,19 +148,19 @@ class ReplicaLink {
     const std::uint64_t size =
         parse_number<std::uint64_t>(std::string_view(header_line).substr(1)).value_or(0);
     for (;;) {
-      const std::size_t count =
+      const std::size_t chunk_bytes =
           eof_delimiter.empty()
               ? std::min<std::uint64_t>(receive_buffer_.size(), size - rdb_file_.size_bytes())
               : receive_buffer_.size() - std::min(receive_buffer_.size(), eof_delimiter.size());
       if (!check_and_record_error(
-              rdb_file_.append(std::string_view(receive_buffer_).substr(0, count)), kRefused))
+              rdb_file_.append(std::string_view(receive_buffer_).substr(0, chunk_bytes)), kRefused))
         return false;
-      receive_buffer_.erase(0, count);
+      receive_buffer_.erase(0, chunk_bytes);
       if (eof_delimiter.empty() ? rdb_file_.size_bytes() == size : receive_buffer_ == eof_delimiter)
         break;
       if (!receive_more_input()) return false;
       const std::lock_guard lock(mutex_);
-      status_.rdb_bytes = rdb_file_.size_bytes();
+      status_.received_rdb_bytes = rdb_file_.size_bytes();
     }
     receive_buffer_.erase(0, eof_delimiter.size());
     return true;
@@ -195,11 +195,12 @@ class ReplicaLink {
   // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false
   // if the link is stopping, has failed, or has been silent for too long.
   [[nodiscard]] bool receive_more_input() {
-    const std::size_t before = receive_buffer_.size();
+    const std::size_t previous_size_bytes = receive_buffer_.size();
     if (is_stopping_ ||
         !check_and_record_error(master_.client->receive_raw_bytes(receive_buffer_, kAckIntervalMs)))
       return false;
-    if (receive_buffer_.size() > before) idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
+    if (receive_buffer_.size() > previous_size_bytes)
+      idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
     return detail::SteadyClock::now() < idle_deadline_ ||
            check_and_record_error(Error{"it has sent nothing for a minute"});
   }
@@ -212,13 +213,13 @@ class ReplicaLink {
     return sent || check_and_record_error(sent.error());
   }
 
-  // Returns whether `result` is a success. On failure, stores the error and `code` in
+  // Returns whether `result` is a success. On failure, stores the error and `exit_code` in
   // `link_error_`.
   [[nodiscard]] bool check_and_record_error(const Result<void>& result,
-                                            ExitCode code = kNotReachable) {
+                                            ExitCode exit_code = kNotReachable) {
     if (!result)
-      link_error_ = {code, "the replication from " + master_.address_text() +
-                               " has ended: " + result.error().text};
+      link_error_ = {exit_code, "the replication from " + master_.address_text() +
+                                    " has ended: " + result.error().text};
     return static_cast<bool>(result);
   }
 

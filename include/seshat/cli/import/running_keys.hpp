@@ -46,9 +46,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     if (!masters) return masters.error();
     masters_ = *std::move(masters);
     for (std::size_t i = 0; i < masters_.size(); ++i) {
-      current_database_index_ = databases_.size();
-      databases_.push_back({i, options_.source.database.value_or(0)});
-      if (Result<void> begun = read_server_metadata(); !begun) return begun;
+      current_database_index_ = source_databases_.size();
+      source_databases_.push_back({i, options_.source.database.value_or(0)});
+      if (Result<void> metadata_read = read_server_metadata(); !metadata_read) return metadata_read;
     }
     current_database_index_ = 0;
     return {};
@@ -64,38 +64,39 @@ class ServerKeyScanner final : public backup::RecordSource {
   // types. String values are not downloaded. Afterwards, next() starts at the first key again.
   [[nodiscard]] Result<backup::RecordStats> collect_key_stats(ProgressLine& progress,
                                                               std::ostream& err) {
-    backup::RecordStats contents;
-    for (const std::string& code : function_libraries_) {
-      add_to_record_stats({0, backup::RecordType::kLibrary, {}, code}, contents);
+    backup::RecordStats record_stats;
+    for (const std::string& library_code : function_libraries_) {
+      add_to_record_stats({0, backup::RecordType::kLibrary, {}, library_code}, record_stats);
     }
     for (;;) {
-      const Result<bool> more = read_scan_page();
-      if (!more) return more.error();
-      if (!*more) break;
+      const Result<bool> has_page = read_scan_page();
+      if (!has_page) return has_page.error();
+      if (!*has_page) break;
       if (!unfetched_keys_.empty())
-        contents.highest_database = std::max(contents.highest_database, current_database());
+        record_stats.highest_database = std::max(record_stats.highest_database, current_database());
       std::erase_if(unfetched_keys_, [&](const ScannedKey& key) {
         if (key.is_collection) return false;
-        contents.longest_key_bytes = std::max(contents.longest_key_bytes, key.name.size());
-        contents.longest_value_bytes = std::max(contents.longest_value_bytes, key.size_bytes);
-        ++contents.key_count;
+        record_stats.longest_key_bytes = std::max(record_stats.longest_key_bytes, key.name.size());
+        record_stats.longest_value_bytes =
+            std::max(record_stats.longest_value_bytes, key.size_bytes);
+        ++record_stats.key_count;
         return true;
       });
       for (backup::Record record;;) {
-        const Result<bool> found = next_record_in_scan_page(record);
-        if (!found) return found.error();
-        if (!*found) break;
-        add_to_record_stats(record, contents);
+        const Result<bool> has_record = next_record_in_scan_page(record);
+        if (!has_record) return has_record.error();
+        if (!*has_record) break;
+        add_to_record_stats(record, record_stats);
       }
-      if (progress.is_redraw_due()) progress.redraw(0, 0, contents.key_count, 0);
+      if (progress.is_redraw_due()) progress.redraw(0, 0, record_stats.key_count, 0);
     }
     has_scan_begun_ = false;
     current_database_index_ = 0;
-    if (const Result<bool> ended = end_of_input_result(); !ended)
-      return Error{ended.error().text + "; nothing was written"};
+    if (const Result<bool> end_result = end_of_input_result(); !end_result)
+      return Error{end_result.error().text + "; nothing was written"};
     report_skipped_keys(err);
     unsupported_key_counts_ = {};
-    return contents;
+    return record_stats;
   }
 
   void report_skipped_keys(std::ostream& err) {
@@ -118,19 +119,20 @@ class ServerKeyScanner final : public backup::RecordSource {
       return true;
     }
     for (;;) {
-      Result<bool> found = next_record_in_scan_page(record);
-      if (!found || *found) return found;
-      Result<bool> more = read_scan_page();
-      if (!more) return more;
-      if (!*more) return finish_scan();
+      Result<bool> has_record = next_record_in_scan_page(record);
+      if (!has_record || *has_record) return has_record;
+      Result<bool> has_page = read_scan_page();
+      if (!has_page) return has_page;
+      if (!*has_page) return finish_scan();
     }
   }
 
   // Returns the scan position from which resume_scan_at() can resume. Call this function only after
   // all keys of the last SCAN reply were read. The result is empty at the end of a database.
   [[nodiscard]] std::string scan_position() const {
-    return scan_cursor_ == "0" ? ""
-                               : databases_[current_database_index_].name() + ":" + scan_cursor_;
+    return scan_cursor_ == "0"
+               ? ""
+               : source_databases_[current_database_index_].name() + ":" + scan_cursor_;
   }
   // Returns whether all keys of the last SCAN reply were read.
   [[nodiscard]] bool is_scan_page_exhausted() const {
@@ -140,15 +142,15 @@ class ServerKeyScanner final : public backup::RecordSource {
   void resume_scan_at(const std::string& position) {
     const std::size_t colon = position.find(':');
     const auto found =
-        std::ranges::find(databases_, position.substr(0, colon), &SourceDatabase::name);
+        std::ranges::find(source_databases_, position.substr(0, colon), &SourceDatabase::name);
     // If the position is not recognized, the scan starts from the beginning.
-    if (colon == std::string::npos || found == databases_.end()) return;
-    current_database_index_ = static_cast<std::size_t>(found - databases_.begin());
+    if (colon == std::string::npos || found == source_databases_.end()) return;
+    current_database_index_ = static_cast<std::size_t>(found - source_databases_.begin());
     scan_cursor_ = position.substr(colon + 1);
   }
 
   [[nodiscard]] std::uint32_t highest_database() const {
-    return std::ranges::max(databases_, {}, &SourceDatabase::database).database;
+    return std::ranges::max(source_databases_, {}, &SourceDatabase::database).database;
   }
 
  private:
@@ -172,15 +174,15 @@ class ServerKeyScanner final : public backup::RecordSource {
   struct DumpParser {
     explicit DumpParser(std::string_view value)
         : input(backup::RdbInput::make_memory_reader(value)),
-          elements(input, input.read_byte(), backup::dump_payload_version(value)) {}
+          element_reader(input, input.read_byte(), backup::dump_payload_version(value)) {}
     backup::RdbInput input;
-    backup::RdbElementReader elements;
+    backup::RdbElementReader element_reader;
   };
   static constexpr std::size_t kMaxFetchBytes = 16 << 20;
   static constexpr std::int64_t kTtlOfMissingKey = -2;  // as returned by PTTL
 
-  [[nodiscard]] Error make_read_error(const std::string& why) const {
-    return Error{current_master().address_text() + " can't be read: " + why};
+  [[nodiscard]] Error make_read_error(const std::string& reason) const {
+    return Error{current_master().address_text() + " can't be read: " + reason};
   }
 
   [[nodiscard]] Result<resp::Value> call_current_master(const std::vector<std::string>& words) {
@@ -197,14 +199,15 @@ class ServerKeyScanner final : public backup::RecordSource {
     }
     const Result<resp::Value> keyspace = call_current_master({"INFO", "keyspace"});
     if (!keyspace) return keyspace.error();
-    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(keyspace->text)) {
-      if (options_.source.database && found.database != current_database()) continue;
-      if (found.database != current_database())
-        databases_.push_back({databases_[current_database_index_].master_index, found.database});
-      info_.key_count += found.key_count;
+    for (const detail::DatabaseSize& database_size : detail::parse_keyspace_info(keyspace->text)) {
+      if (options_.source.database && database_size.database != current_database()) continue;
+      if (database_size.database != current_database())
+        source_databases_.push_back(
+            {source_databases_[current_database_index_].master_index, database_size.database});
+      info_.key_count += database_size.key_count;
     }
-    if (const std::string id = current_master().info_field("run_id"); !id.empty())
-      source_run_id_ += id + current_master().keyspace_fingerprint;
+    if (const std::string run_id = current_master().info_field("run_id"); !run_id.empty())
+      source_run_id_ += run_id + current_master().keyspace_fingerprint;
     return read_function_libraries();
   }
 
@@ -256,67 +259,67 @@ class ServerKeyScanner final : public backup::RecordSource {
       base_time_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
     }
     if (!replies) return replies.error();
-    std::vector<std::int64_t> expiry_times;
+    std::vector<std::int64_t> expiry_times_ms;
     for (const resp::Value& reply : *replies) {
       if (reply.kind == resp::Kind::kError) return make_read_error("PTTL: " + reply.text);
-      expiry_times.push_back(reply.integer < 0 ? reply.integer : reply.integer + base_time_ms);
+      expiry_times_ms.push_back(reply.integer < 0 ? reply.integer : reply.integer + base_time_ms);
     }
-    return expiry_times;
+    return expiry_times_ms;
   }
 
   // Returns the number of the source database that is being read.
   [[nodiscard]] std::uint32_t current_database() const {
-    return databases_[current_database_index_].database;
+    return source_databases_[current_database_index_].database;
   }
   [[nodiscard]] const MasterConnection& current_master() const {
-    return masters_[databases_[current_database_index_].master_index];
+    return masters_[source_databases_[current_database_index_].master_index];
   }
 
   // Sends the next SCAN, and appends the keys that it returns to `unfetched_keys_`. Returns false
   // when all databases have been scanned.
   [[nodiscard]] Result<bool> read_scan_page() {
     if (std::exchange(has_scan_begun_, true) && scan_cursor_ == "0" &&
-        ++current_database_index_ == databases_.size()) {
+        ++current_database_index_ == source_databases_.size()) {
       --current_database_index_;
       return false;
     }
-    if (selected_database_by_master_[databases_[current_database_index_].master_index] !=
+    if (selected_database_by_master_[source_databases_[current_database_index_].master_index] !=
         current_database()) {
       const Result<resp::Value> selected =
           call_current_master({"SELECT", std::to_string(current_database())});
       if (!selected) return selected.error();
-      selected_database_by_master_[databases_[current_database_index_].master_index] =
+      selected_database_by_master_[source_databases_[current_database_index_].master_index] =
           current_database();
     }
     const Result<resp::Value> page = call_current_master({"SCAN", scan_cursor_, "COUNT", "1000"});
     if (!page) return page.error();
     if (page->elements.size() != 2) return make_read_error("the reply to SCAN is invalid");
-    std::vector<std::string> names;
-    for (const resp::Value& name : page->elements[1].elements) names.push_back(name.text);
-    const auto sizes = request_for_each_key(names, "STRLEN");
-    if (!sizes) return sizes.error();
-    const auto types = request_for_each_key(names, "TYPE");
-    if (!types) return types.error();
-    const auto expiry_times = fetch_expiry_times(names);
-    if (!expiry_times) return expiry_times.error();
-    for (std::size_t i = 0; i < names.size(); ++i) {
-      const resp::Value& size = (*sizes)[i];
-      const std::int64_t expires_at_ms = (*expiry_times)[i];
+    std::vector<std::string> key_names;
+    for (const resp::Value& name : page->elements[1].elements) key_names.push_back(name.text);
+    const auto strlen_replies = request_for_each_key(key_names, "STRLEN");
+    if (!strlen_replies) return strlen_replies.error();
+    const auto type_replies = request_for_each_key(key_names, "TYPE");
+    if (!type_replies) return type_replies.error();
+    const auto expiry_times_ms = fetch_expiry_times(key_names);
+    if (!expiry_times_ms) return expiry_times_ms.error();
+    for (std::size_t i = 0; i < key_names.size(); ++i) {
+      const resp::Value& size = (*strlen_replies)[i];
+      const std::int64_t expires_at_ms = (*expiry_times_ms)[i];
       const bool is_string = size.kind != resp::Kind::kError;
       if (!is_string) {
         if (!size.text.starts_with("WRONGTYPE")) return make_read_error("STRLEN: " + size.text);
-        const resp::Value* type = &(*types)[i];
+        const resp::Value* type = &(*type_replies)[i];
         if (type->kind == resp::Kind::kError) return make_read_error("TYPE: " + type->text);
         constexpr std::array<std::string_view, 5> kCollectionTypes = {"hash", "list", "set", "zset",
                                                                       "stream"};
         if (std::ranges::find(kCollectionTypes, type->text) == kCollectionTypes.end()) {
-          if (type->text != "none") unsupported_key_counts_.add(type->text, names[i]);
+          if (type->text != "none") unsupported_key_counts_.add(type->text, key_names[i]);
           continue;
         }
       }
       if (expires_at_ms != kTtlOfMissingKey) {
         const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
-        unfetched_keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
+        unfetched_keys_.push_back({std::move(key_names[i]), size_bytes, {}, !is_string, {}});
         if (expires_at_ms >= 0) {
           unfetched_keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
         }
@@ -361,23 +364,23 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<bool> next_record_in_scan_page(backup::Record& record) {
     for (;;) {
       if (dump_parser_ != nullptr) {
-        Result<bool> found = next_collection_record(record);
-        if (!found || *found) return found;
+        Result<bool> has_record = next_collection_record(record);
+        if (!has_record || *has_record) return has_record;
         continue;
       }
       if (fetched_keys_.empty()) {
         if (unfetched_keys_.empty()) return false;
-        if (Result<void> done = fetch_value_batch(); !done) return done.error();
+        if (Result<void> fetched = fetch_value_batch(); !fetched) return fetched.error();
         continue;
       }
       current_key_ = std::move(fetched_keys_.back());
       fetched_keys_.pop_back();
       if (!current_key_.is_collection) break;
-      const auto type =
+      const auto rdb_type =
           static_cast<std::uint8_t>(current_key_.value.empty() ? 0 : current_key_.value[0]);
       if (!backup::RdbElementReader::collection_type_of(
-              type, backup::dump_payload_version(current_key_.value))) {
-        unsupported_key_counts_.add("encoding " + std::to_string(type), current_key_.name);
+              rdb_type, backup::dump_payload_version(current_key_.value))) {
+        unsupported_key_counts_.add("encoding " + std::to_string(rdb_type), current_key_.name);
         continue;
       }
       dump_parser_ = std::make_unique<DumpParser>(current_key_.value);
@@ -390,13 +393,13 @@ class ServerKeyScanner final : public backup::RecordSource {
   // Fills `record` with the next elements of the current collection. Returns false if none are
   // left.
   [[nodiscard]] Result<bool> next_collection_record(backup::Record& record) {
-    backup::RdbElementReader& elements = dump_parser_->elements;
-    const std::uint64_t before = elements.elements_read();
-    const bool has_more = elements.encode_next_batch(elements_buffer_);
+    backup::RdbElementReader& element_reader = dump_parser_->element_reader;
+    const std::uint64_t previous_element_count = element_reader.elements_read();
+    const bool has_more = element_reader.encode_next_batch(encoded_elements_);
     if (!dump_parser_->input.is_valid())
       return make_read_error("DUMP " + current_key_.name + ": it is damaged");
-    const bool has_read_elements = elements.elements_read() != before;
-    record = {current_database(), elements.type(), current_key_.name, elements_buffer_,
+    const bool has_read_elements = element_reader.elements_read() != previous_element_count;
+    record = {current_database(), element_reader.type(), current_key_.name, encoded_elements_,
               current_key_.expires_at_ms};
     if (!has_more) dump_parser_.reset();
     return has_read_elements;
@@ -410,8 +413,8 @@ class ServerKeyScanner final : public backup::RecordSource {
   std::string source_run_id_;
   std::vector<std::string> function_libraries_;  // libraries that next() has yet to return
   std::string function_list_error_;
-  std::vector<SourceDatabase> databases_;  // the databases to scan; at least one
-  // Index into `databases_`.
+  std::vector<SourceDatabase> source_databases_;  // the databases to scan; at least one
+  // Index into `source_databases_`.
   std::size_t current_database_index_ = 0;
   std::map<std::size_t, std::uint32_t> selected_database_by_master_;  // keyed by master index
   std::string scan_cursor_ = "0";
@@ -424,7 +427,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   ScannedKey current_key_;
   // The parser for the current key's collection; null if no elements remain.
   std::unique_ptr<DumpParser> dump_parser_;
-  std::string elements_buffer_;  // buffer for the elements of the last record returned
+  std::string encoded_elements_;  // buffer for the elements of the last record returned
   backup::UnsupportedKeyCounts unsupported_key_counts_;
   // The last printed description of skipped keys, kept to avoid printing it twice.
   std::string last_skipped_keys_message_;

@@ -33,10 +33,11 @@ namespace detail {
 // Returns the value of the line "name:value" in a reply of INFO, or an empty string if the line is
 // missing.
 inline std::string parse_info_field(const std::string& info, const std::string& name) {
-  const std::size_t found = info.find("\n" + name + ":");
-  if (found == std::string::npos) return {};
-  const std::size_t begin = found + name.size() + 2;
-  return info.substr(begin, std::min(info.find_first_of("\r\n", begin), info.size()) - begin);
+  const std::size_t field_at = info.find("\n" + name + ":");
+  if (field_at == std::string::npos) return {};
+  const std::size_t value_begin = field_at + name.size() + 2;
+  return info.substr(value_begin,
+                     std::min(info.find_first_of("\r\n", value_begin), info.size()) - value_begin);
 }
 
 }  // namespace detail
@@ -92,10 +93,11 @@ struct ReplicationPosition {
   // same replication history up to this offset, and its backlog must still contain all later
   // writes.
   [[nodiscard]] bool can_resume_from(const MasterConnection& master) const {
-    const std::uint64_t end = replication_id == master.info_field("master_replid")
-                                  ? master.replication_offset() + 1
-                                  : master.info_field_as_number("second_repl_offset");
-    return master.has_replication_id(replication_id) && offset < end &&
+    const std::uint64_t history_end_offset =
+        replication_id == master.info_field("master_replid")
+            ? master.replication_offset() + 1
+            : master.info_field_as_number("second_repl_offset");
+    return master.has_replication_id(replication_id) && offset < history_end_offset &&
            offset + 1 >= master.info_field_as_number("repl_backlog_first_byte_offset");
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. It is
@@ -103,10 +105,10 @@ struct ReplicationPosition {
   // an older RDB file, because a new copy would then lose data. The master's replication backlog
   // tells the two cases apart: a restart empties it, but a failover does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
-    const std::uint64_t end = master.info_field_as_number("second_repl_offset");
+    const std::uint64_t previous_history_end = master.info_field_as_number("second_repl_offset");
     const bool has_lost_writes =
-        replication_id == master.info_field("master_replid2") && offset >= end &&
-        master.info_field_as_number("repl_backlog_first_byte_offset") >= end;
+        replication_id == master.info_field("master_replid2") && offset >= previous_history_end &&
+        master.info_field_as_number("repl_backlog_first_byte_offset") >= previous_history_end;
     return master.has_replication_id(replication_id) && !has_lost_writes;
   }
   friend bool operator==(const ReplicationPosition&, const ReplicationPosition&) = default;
@@ -126,10 +128,10 @@ class ImportSource {
       const HostPort& address) const {
     const ServerUrl& url = options_.source;
     MasterConnection server{address, std::make_unique<Client>()};
-    if (url.has_tls) {
-      const Result<void> ready = server.client->enable_tls(
+    if (url.uses_tls) {
+      const Result<void> tls_enabled = server.client->enable_tls(
           options_.source_tls, detail::expected_certificate_host(address));
-      if (!ready) return detail::CommandOutcome{kBadUsage, ready.error().text};
+      if (!tls_enabled) return detail::CommandOutcome{kBadUsage, tls_enabled.error().text};
     }
     const LoginOptions login{.password = url.password,
                              .user = url.user.empty() ? "default" : url.user,
@@ -155,12 +157,13 @@ class ImportSource {
                                         ", which replicates relative expiry times. Upgrade it to "
                                         "7, or import without --follow"};
     }
-    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(server.info_reply)) {
-      if (!options_.expects_only_database_0 || found.database == 0) continue;
+    for (const detail::DatabaseSize& database_size :
+         detail::parse_keyspace_info(server.info_reply)) {
+      if (!options_.expects_only_database_0 || database_size.database == 0) continue;
       return detail::CommandOutcome{
           kRefused, server.address_text() + " also has keys in database " +
-                        std::to_string(found.database) + ": name the one to copy, as in redis://" +
-                        server.address_text() + "/0"};
+                        std::to_string(database_size.database) +
+                        ": name the one to copy, as in redis://" + server.address_text() + "/0"};
     }
     server.keyspace_fingerprint = url.database ? "db" + std::to_string(*url.database) : "all";
     return server;
@@ -175,22 +178,22 @@ class ImportSource {
     std::string problem;
     for (std::size_t i = 0; i < known_addresses_.size(); ++i) {  // the loop may add addresses
       auto server = connect(known_addresses_[i]);
-      Result<std::vector<MasterConnection>> found =
+      Result<std::vector<MasterConnection>> masters =
           server ? discover_masters_via(*std::move(server)) : Error{server.error().error_message};
-      const auto has_matching_master = [&](const ReplicationPosition& at) {
-        return std::ranges::any_of(*found, [&](const MasterConnection& master) {
-          return at.is_safe_to_recopy_from(master);
+      const auto has_matching_master = [&](const ReplicationPosition& position) {
+        return std::ranges::any_of(*masters, [&](const MasterConnection& master) {
+          return position.is_safe_to_recopy_from(master);
         });
       };
-      if (found && std::ranges::all_of(applied_positions, has_matching_master)) {
+      if (masters && std::ranges::all_of(applied_positions, has_matching_master)) {
         std::swap(known_addresses_.front(), known_addresses_[i]);
-        return found;
+        return masters;
       }
-      if (found)
+      if (masters)
         problem =
             "the server has restarted, or is not the one that was copied. To replace the copy by "
             "its keys, run --follow --force";
-      if (problem.empty()) problem = found.error().text;
+      if (problem.empty()) problem = masters.error().text;
     }
     return Error{problem};
   }
@@ -206,17 +209,18 @@ class ImportSource {
       return "can't tell whether Sentinel watches it: " + subscriber_counts.error().text;
     if (subscriber_counts->elements.size() < 2 || subscriber_counts->elements[1].integer == 0)
       return {};
-    const std::string watched = "Sentinel watches " + master.address_text();
+    const std::string sentinel_message = "Sentinel watches " + master.address_text();
     const std::vector<HostPort> replicas = replica_addresses(master);
     if (replicas.empty())
-      return watched +
+      return sentinel_message +
              ", which has no replica, so one may have taken over. Name the current master, or stop "
              "the Sentinels";
     for (const HostPort& address : replicas) {
       if (const auto replica = connect(address);
           replica && replica->info_field("slave_priority") == "0")
         continue;
-      return watched + ", and would promote " + join_host_port(address.host, address.port) +
+      return sentinel_message + ", and would promote " +
+             join_host_port(address.host, address.port) +
              " during the pause. Before it, run CONFIG SET replica-priority 0 on each replica";
     }
     return {};
@@ -229,7 +233,7 @@ class ImportSource {
       return "; see --tls-ca-file and --tls-cert-file";
     if (problem.ends_with("in time") && options_.should_finish_import)
       return "; CLIENT PAUSE needs the word WRITE";
-    return problem.ends_with("reset by peer") && !options_.source.has_tls
+    return problem.ends_with("reset by peer") && !options_.source.uses_tls
                ? "; for TLS, use rediss://"
                : "";
   }
@@ -264,11 +268,11 @@ class ImportSource {
   [[nodiscard]] static std::vector<HostPort> replica_addresses(const MasterConnection& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
-      const std::string replica = server.info_field("slave" + std::to_string(i));
-      const std::vector<std::string_view> words = split(replica, "=,");
-      if (words.size() < 4) return replicas;
-      const std::uint16_t port = parse_number<std::uint16_t>(words[3]).value_or(0);
-      if (port != 0) replicas.push_back({std::string(words[1]), port});
+      const std::string replica_line = server.info_field("slave" + std::to_string(i));
+      const std::vector<std::string_view> fields = split(replica_line, "=,");
+      if (fields.size() < 4) return replicas;
+      const std::uint16_t port = parse_number<std::uint16_t>(fields[3]).value_or(0);
+      if (port != 0) replicas.push_back({std::string(fields[1]), port});
     }
   }
   void remember_master_and_replicas(const MasterConnection& server) {
@@ -281,20 +285,22 @@ class ImportSource {
       const MasterConnection& node) {
     const Result<resp::Value> slots = node.call({"CLUSTER", "SLOTS"}, request_timeout_ms_);
     if (!slots) return slots.error();
-    std::map<std::pair<std::int64_t, std::int64_t>, HostPort> ranges;
+    std::map<std::pair<std::int64_t, std::int64_t>, HostPort> master_by_slot_range;
     for (const resp::Value& range : slots->elements) {
       for (std::size_t i = 2; i < range.elements.size() && range.elements[i].elements.size() >= 2;
            ++i) {
-        const std::vector<resp::Value>& owner = range.elements[i].elements;
-        const HostPort address{owner[0].text.empty() ? node.address.host : owner[0].text,
-                               static_cast<std::uint16_t>(owner[1].integer)};
+        const std::vector<resp::Value>& node_fields = range.elements[i].elements;
+        const HostPort address{
+            node_fields[0].text.empty() ? node.address.host : node_fields[0].text,
+            static_cast<std::uint16_t>(node_fields[1].integer)};
         remember_address(address);
-        ranges.try_emplace({range.elements[0].integer, range.elements[1].integer}, address);
+        master_by_slot_range.try_emplace({range.elements[0].integer, range.elements[1].integer},
+                                         address);
       }
     }
     std::vector<MasterConnection> masters;
     std::int64_t last_slot = -1;
-    for (const auto& [range, address] : ranges) {
+    for (const auto& [range, address] : master_by_slot_range) {
       if (last_slot >= kSlotCount || range.first != last_slot + 1) break;
       last_slot = range.second;
       auto master = std::ranges::find(masters, address, &MasterConnection::address);

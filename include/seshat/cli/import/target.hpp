@@ -63,11 +63,14 @@ struct ImportProgress {
     ImportProgress progress{text.starts_with("following "), {}};
     std::istringstream in(text);
     std::string word;
-    for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
+    for (int prefix_word_count = text.starts_with("failed ") ? 3 : 2; prefix_word_count > 0;
+         --prefix_word_count)
+      in >> word;
     progress.has_skipped_data = word.ends_with("+gaps");
-    for (ReplicationPosition at;
-         in >> at.keyspace_fingerprint >> at.replication_id >> at.offset >> at.database;)
-      progress.positions.push_back(at);
+    for (ReplicationPosition position; in >> position.keyspace_fingerprint >>
+                                       position.replication_id >> position.offset >>
+                                       position.database;)
+      progress.positions.push_back(position);
     return progress;
   }
 };
@@ -129,14 +132,14 @@ class ImportTarget {
       return Error{"the cluster does not know its shards yet; try again"};
     const Result<resp::Value> limits = cluster_writer_.call({"CONFIG", "GET", "limits.max_*"});
     if (!limits) return limits.error();
-    const auto limit = [&](const std::string& name) {
+    const auto parse_limit_bytes = [&](const std::string& name) {
       return parse_number<std::size_t>(
                  detail::field_as_text(*limits, "limits.max_" + name + "_size_bytes"))
           .value_or(0);
     };
-    limits_ = {limit("key"), limit("value"), limit("request")};
-    const Result<bool> read = reload_progress_records();
-    return read ? check_no_other_import() : read.error();
+    limits_ = {parse_limit_bytes("key"), parse_limit_bytes("value"), parse_limit_bytes("request")};
+    const Result<bool> reloaded = reload_progress_records();
+    return reloaded ? check_no_other_import() : reloaded.error();
   }
 
   // Fails if an import into a different database is in progress. To find out, sends an empty
@@ -214,13 +217,13 @@ class ImportTarget {
   // Queues an imported command for the shards that must execute it.
   [[nodiscard]] Result<void> queue_command(const Command& command, Args args,
                                            const WriteOrigin& origin) {
-    if (const auto excess = kv::too_large(command, args, limits_);
-        excess != kv::TooLarge::kNothing) {
-      return Error{kv::too_large_text(excess, limits_).substr(4)};
+    if (const auto exceeded_limit = kv::oversized_argument(command, args, limits_);
+        exceeded_limit != kv::OversizedArgument::kNothing) {
+      return Error{kv::too_large_error_text(exceeded_limit, limits_).substr(4)};
     }
     if (target_database_ && command.access_scope == AccessScope::kEverything) {
-      const Words flush = {"FLUSHDB"};
-      return queue_command(*kv::find(flush), flush, origin);
+      const Words flushdb_words = {"FLUSHDB"};
+      return queue_command(*kv::find(flushdb_words), flushdb_words, origin);
     }
     const std::uint32_t database = target_database_.value_or(origin.database);
     const auto database_shard = shard_by_database_.find(database);
@@ -273,8 +276,9 @@ class ImportTarget {
     for (const resp::Value& shard : shards.elements) {
       for (const char* name : {"slots", "databases"}) {
         flattened.push_back(-1);
-        if (const resp::Value* list = detail::find_field(shard, name)) {
-          for (const resp::Value& each : list->elements) flattened.push_back(each.integer);
+        if (const resp::Value* slots_or_databases = detail::find_field(shard, name)) {
+          for (const resp::Value& element : slots_or_databases->elements)
+            flattened.push_back(element.integer);
         }
       }
     }
@@ -296,7 +300,7 @@ class ImportTarget {
   // retried for a day, so that the import survives an outage of the cluster.
   [[nodiscard]] static Options make_cluster_writer_options(Options options) {
     if (options.should_follow_source) options.retry_timeout_ms = 86'400'000;
-    options.force = true;
+    options.is_forced = true;
     return options;
   }
 
@@ -306,38 +310,42 @@ class ImportTarget {
                                                      const WriteOrigin& origin) {
     const bool has_numkeys_pairs = command.keys.key_step_after_numkeys() == 2;  // true for MSETEX
     const bool is_splittable = command.access_scope == AccessScope::kEachKey || has_numkeys_pairs;
-    std::map<std::size_t, Words> parts;
-    for_each_key_position(command, args, [&](std::size_t at) {
-      Words& part =
-          parts.try_emplace(shard_by_last_slot_.lower_bound(slot_of(args[at]))->second, 1, args[0])
+    std::map<std::size_t, Words> words_by_shard;
+    for_each_key_position(command, args, [&](std::size_t key_index) {
+      Words& shard_words =
+          words_by_shard
+              .try_emplace(shard_by_last_slot_.lower_bound(slot_of(args[key_index]))->second, 1,
+                           args[0])
               .first->second;
       if (!is_splittable) return;
       for (const std::string_view word :
-           args.subspan(at, static_cast<std::size_t>(command.keys.step)))
-        part.push_back(word);
+           args.subspan(key_index, static_cast<std::size_t>(command.keys.step)))
+        shard_words.push_back(word);
     });
-    if (parts.size() == 1) return queue_for_shard(parts.begin()->first, args, origin);
+    if (words_by_shard.size() == 1)
+      return queue_for_shard(words_by_shard.begin()->first, args, origin);
     if (!is_splittable)
       return Error{
           "its keys belong to different shards: give them one hash tag, or use a cluster with one "
           "shard"};
-    for (auto& [shard, part] : parts) {
-      const std::string count = std::to_string(part.size() / 2);
+    for (auto& [shard_index, shard_words] : words_by_shard) {
+      const std::string key_count_text = std::to_string(shard_words.size() / 2);
       if (has_numkeys_pairs) {
         const Args options = args.subspan(movable_key_positions(command.keys, args).second);
-        part.insert(part.begin() + 1, count);
-        part.insert(part.end(), options.begin(), options.end());
+        shard_words.insert(shard_words.begin() + 1, key_count_text);
+        shard_words.insert(shard_words.end(), options.begin(), options.end());
       }
-      if (Result<void> queued = queue_for_shard(shard, part, origin); !queued) return queued;
+      if (Result<void> queued = queue_for_shard(shard_index, shard_words, origin); !queued)
+        return queued;
     }
     return {};
   }
 
-  // Queues the command `args` for the shard at `index`. Skips the command if the shard is already
+  // Queues the command `args` for the shard at `shard_index`. Skips the command if the shard is already
   // at or past the command's replication offset.
-  [[nodiscard]] Result<void> queue_for_shard(std::size_t index, Args args,
+  [[nodiscard]] Result<void> queue_for_shard(std::size_t shard_index, Args args,
                                              const WriteOrigin& origin) {
-    Shard& shard = shards_[index];
+    Shard& shard = shards_[shard_index];
     if (origin.replication_offset != 0 &&
         origin.replication_offset <= shard.progress.positions[origin.master_index].offset)
       return {};
@@ -368,18 +376,18 @@ class ImportTarget {
     Batch batch{&shard, shard.progress};
     const std::size_t max_bytes =
         std::min(2 * kPreferredBatchBytes, limits_.max_request_size_bytes / 2);
-    for (std::size_t bytes = 0;
+    for (std::size_t batch_bytes = 0;
          batch.command_count < std::min(shard.max_batch_commands, shard.queue.size());
          ++batch.command_count) {
-      bytes += shard.queue[batch.command_count].encoded_arguments.size();
-      if (bytes > max_bytes && batch.command_count != 0) break;
+      batch_bytes += shard.queue[batch.command_count].encoded_arguments.size();
+      if (batch_bytes > max_bytes && batch.command_count != 0) break;
     }
     if (reached_position == nullptr) return batch;
     ReplicationPosition& position = batch.progress.positions[master_index];
     if (batch.command_count < shard.queue.size()) {
-      const QueuedCommand& last = shard.queue[batch.command_count - 1];
+      const QueuedCommand& last_command = shard.queue[batch.command_count - 1];
       position = {reached_position->keyspace_fingerprint, reached_position->replication_id,
-                  last.replication_offset, last.database};
+                  last_command.replication_offset, last_command.database};
     } else if (position.offset <= reached_position->offset) {
       position = *reached_position;
     }
@@ -432,10 +440,11 @@ class ImportTarget {
     const Shard& shard = *batch.shard;
     if (!batch.progress.positions.empty())
       batch.serialized_progress = batch.progress.serialize(to_padded_hex(++last_batch_id_));
-    std::size_t count = kBatchHeaderArgumentCount - (target_database_ ? 0 : 1);
-    for (std::size_t i = 0; i < batch.command_count; ++i) count += shard.queue[i].argument_count;
+    std::size_t request_argument_count = kBatchHeaderArgumentCount - (target_database_ ? 0 : 1);
+    for (std::size_t i = 0; i < batch.command_count; ++i)
+      request_argument_count += shard.queue[i].argument_count;
     resp::Writer out(requests, resp::Protocol::kResp2);
-    out.array(count);
+    out.array(request_argument_count);
     for (const std::string_view word :
          Words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.routing_slot,
                shard.serialized_progress, batch.serialized_progress})

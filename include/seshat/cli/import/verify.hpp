@@ -50,19 +50,20 @@ class KeyspaceComparison {
                                                       ProgressLine& progress) {
     current_side_ = side;
     if (side == kSource) source_database_ = database;
-    std::uint64_t count = 0;
+    std::uint64_t key_count = 0;
     for (backup::Record record; temp_file_write_result_;) {
-      const Result<bool> more = source.next(record);
-      if (!more) return more.error();
-      if (current_digest_ && (!*more || !record.is_continuation()))
+      const Result<bool> has_record = source.next(record);
+      if (!has_record) return has_record.error();
+      if (current_digest_ && (!*has_record || !record.is_continuation()))
         store_digest(*std::exchange(current_digest_, std::nullopt));
-      if (!*more) return count;
+      if (!*has_record) return key_count;
       if (record.type == backup::RecordType::kLibrary || (database && record.database != *database))
         continue;
-      count += record.is_first_record_of_key() ? 1 : 0;
+      key_count += record.is_first_record_of_key() ? 1 : 0;
       if (source_database_) record.database = *source_database_;
       add_record_to_digest(record);
-      if (progress.is_redraw_due()) progress.redraw(count, source.info().key_count, count, 0);
+      if (progress.is_redraw_due())
+        progress.redraw(key_count, source.info().key_count, key_count, 0);
     }
     return temp_file_write_result_.error();
   }
@@ -72,31 +73,33 @@ class KeyspaceComparison {
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
     constexpr std::size_t kMaxExamples = 10;
     if (!temp_file_write_result_) return temp_file_write_result_.error();
-    Differences found;
-    for (auto& [spool, buffered] : digest_buckets_) {
-      std::string bytes(spool.size_bytes(), '\0');
-      if (const auto got = spool.read(bytes.data(), bytes.size()); !got) return got.error();
-      bytes += buffered;
-      std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>> items;
+    Differences differences;
+    for (auto& [temp_file, write_buffer] : digest_buckets_) {
+      std::string bytes(temp_file.size_bytes(), '\0');
+      if (const auto read_result = temp_file.read(bytes.data(), bytes.size()); !read_result)
+        return read_result.error();
+      bytes += write_buffer;
+      std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>>
+          digests_by_name;
       for (backup::Unpacker in(bytes); !in.is_at_end() && !in.is_damaged();) {
-        auto& sides = items[in.read_bytes(in.read_varint())];
+        auto& sides = digests_by_name[in.read_bytes(in.read_varint())];
         auto& [expires_at_ms, digest] = sides.at(in.read_varint());
         expires_at_ms = in.read_varint();
         digest = in.read_varint();
       }
-      for (const auto& [name, sides] : items) {
+      for (const auto& [name, sides] : digests_by_name) {
         const auto& [source, target] = sides;
         if (source == target || std::max(source.first, target.first) <= now_ms ||
-            ++found.count > kMaxExamples)
+            ++differences.count > kMaxExamples)
           continue;
-        const char* what = target.first == 0                ? " is missing in the cluster"
-                           : source.first == 0              ? " is only in the cluster"
-                           : source.second != target.second ? " has another value"
-                                                            : " has another expiry time";
-        found.examples.push_back(std::string(name) + what);
+        const char* difference_text = target.first == 0   ? " is missing in the cluster"
+                                      : source.first == 0 ? " is only in the cluster"
+                                      : source.second != target.second ? " has another value"
+                                                                       : " has another expiry time";
+        differences.examples.push_back(std::string(name) + difference_text);
       }
     }
-    return found;
+    return differences;
   }
 
  private:
@@ -111,10 +114,10 @@ class KeyspaceComparison {
   };
 
   [[nodiscard]] static KeyDigest make_empty_digest(const backup::Record& record) {
-    KeyDigest item{"database " + std::to_string(record.database) + ": ",
-                   record.expires_at_ms.value_or(kNeverExpires)};
-    append_quoted_string(item.name, record.key);
-    return item;
+    KeyDigest key_digest{"database " + std::to_string(record.database) + ": ",
+                         record.expires_at_ms.value_or(kNeverExpires)};
+    append_quoted_string(key_digest.name, record.key);
+    return key_digest;
   }
 
   // Adds a record to the digest of its key. The element hashes are summed, so that their order does
@@ -123,8 +126,8 @@ class KeyspaceComparison {
     const backup::RecordType type = is_hash(record.type) ? backup::RecordType::kHash : record.type;
     const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
       if (!current_digest_) current_digest_ = make_empty_digest(record);
-      std::uint64_t state = fnv1a(bytes) ^ (position << 8 | static_cast<std::uint64_t>(type));
-      current_digest_->digest += splitmix64(state);
+      std::uint64_t hash_state = fnv1a(bytes) ^ (position << 8 | static_cast<std::uint64_t>(type));
+      current_digest_->digest += splitmix64(hash_state);
     };
     if (type == backup::RecordType::kString) {
       const bool is_hyperloglog = record.value.starts_with("HYLL") && record.value.size() > 16;
@@ -134,10 +137,11 @@ class KeyspaceComparison {
     std::uint64_t position = elements.first_element_index();
     for (backup::Element element; elements.next(element); ++position) {
       if (element.expires_at_ms != 0) {
-        KeyDigest field = make_empty_digest(record);
-        append_quoted_string(field.name += " field ", element.name);
-        store_digest({field.name, std::min(field.expires_at_ms, element.expires_at_ms),
-                      fnv1a(element.value) ^ field.expires_at_ms ^ element.expires_at_ms});
+        KeyDigest field_digest = make_empty_digest(record);
+        append_quoted_string(field_digest.name += " field ", element.name);
+        store_digest({field_digest.name,
+                      std::min(field_digest.expires_at_ms, element.expires_at_ms),
+                      fnv1a(element.value) ^ field_digest.expires_at_ms ^ element.expires_at_ms});
       } else if (const std::string bytes = encode_for_comparison(type, element); !bytes.empty()) {
         add_bytes(bytes, type == backup::RecordType::kList ? position : 0);
       }
@@ -149,26 +153,29 @@ class KeyspaceComparison {
                                                          backup::Element element) {
     std::string bytes;
     element.score += 0.0;  // normalizes a score of -0 to 0
-    auto part = element.is_stream_part ? backup::parse_stream_part(element.name) : std::nullopt;
-    if (!part) {
+    auto stream_part =
+        element.is_stream_part ? backup::parse_stream_part(element.name) : std::nullopt;
+    if (!stream_part) {
       append_element(type, element, bytes);
       return bytes;
     }
-    if (part->front() == "XGROUP" && (*part)[1] == "CREATECONSUMER") return {};
+    if (stream_part->front() == "XGROUP" && (*stream_part)[1] == "CREATECONSUMER") return {};
     // Ignore the arguments after the stream entry id: Redis does not always replicate them.
-    if (part->front() == "XGROUP" || part->front() == "XCLAIM") part->resize(5);
-    return backup::serialize_stream_part(*part);
+    if (stream_part->front() == "XGROUP" || stream_part->front() == "XCLAIM")
+      stream_part->resize(5);
+    return backup::serialize_stream_part(*stream_part);
   }
 
   // Appends a key's name, expiry time and digest to the bucket that the name's hash selects.
-  void store_digest(const KeyDigest& item) {
-    auto& [spool, bytes] = digest_buckets_[(fnv1a(item.name) >> 32) % digest_buckets_.size()];
-    backup::append_length_prefixed(item.name, bytes);
+  void store_digest(const KeyDigest& key_digest) {
+    auto& [temp_file, write_buffer] =
+        digest_buckets_[(fnv1a(key_digest.name) >> 32) % digest_buckets_.size()];
+    backup::append_length_prefixed(key_digest.name, write_buffer);
     for (const std::uint64_t number :
-         {std::uint64_t{current_side_}, item.expires_at_ms, item.digest})
-      backup::append_varint(number, bytes);
-    if (bytes.size() >= 64 << 10 && temp_file_write_result_)
-      temp_file_write_result_ = spool.append(std::exchange(bytes, {}));
+         {std::uint64_t{current_side_}, key_digest.expires_at_ms, key_digest.digest})
+      backup::append_varint(number, write_buffer);
+    if (write_buffer.size() >= 64 << 10 && temp_file_write_result_)
+      temp_file_write_result_ = temp_file.append(std::exchange(write_buffer, {}));
   }
 
   Side current_side_ = kSource;

@@ -35,15 +35,15 @@ using arguments::reply_error_if_not_string;
 
 // ---- Bits of a string
 
-inline bool bit_at(std::string_view data, std::uint64_t bit) {
-  return bit / 8 < data.size() &&
-         (static_cast<unsigned char>(data[bit / 8]) >> (7 - bit % 8) & 1) != 0;
+inline bool bit_at(std::string_view data, std::uint64_t bit_offset) {
+  return bit_offset / 8 < data.size() &&
+         (static_cast<unsigned char>(data[bit_offset / 8]) >> (7 - bit_offset % 8) & 1) != 0;
 }
 
-inline void set_bit(std::string& data, std::uint64_t bit, bool value) {
-  const unsigned mask = 1U << (7 - bit % 8);
-  const unsigned other_bits = static_cast<unsigned char>(data[bit / 8]) & ~mask;
-  data[bit / 8] = static_cast<char>(value ? other_bits | mask : other_bits);
+inline void set_bit(std::string& data, std::uint64_t bit_offset, bool value) {
+  const unsigned mask = 1U << (7 - bit_offset % 8);
+  const unsigned other_bits = static_cast<unsigned char>(data[bit_offset / 8]) & ~mask;
+  data[bit_offset / 8] = static_cast<char>(value ? other_bits | mask : other_bits);
 }
 
 // The half-open range of bit positions [first, end).
@@ -52,11 +52,11 @@ struct BitRange {
   std::uint64_t end = 0;
 };
 
-// Returns the 64 bits of `data` that start at `bit`. `bit` must be a multiple of 8. The byte order
+// Returns the 64 bits of `data` that start at `bit_offset`. `bit_offset` must be a multiple of 8. The byte order
 // depends on the machine, so callers must not rely on bit positions in the result.
-inline std::uint64_t word_at(std::string_view data, std::uint64_t bit) {
+inline std::uint64_t word_at(std::string_view data, std::uint64_t bit_offset) {
   std::uint64_t word = 0;
-  std::memcpy(&word, data.data() + bit / 8, sizeof(word));
+  std::memcpy(&word, data.data() + bit_offset / 8, sizeof(word));
   return word;
 }
 
@@ -87,17 +87,17 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
   return std::nullopt;
 }
 
-// Calls visit(data, bits, base) for each chunk of `range`. Stops if `visit` returns false. `base`
+// Calls visit(data, bits, base) for each chunk of `range`. Stops if `visit` returns false. `base_bit`
 // is the chunk's bit offset in the string, and `bits` is the range to examine within `data`.
 template <class Visit>
 void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
   for (std::uint64_t first = range.first; first < range.end;) {
-    const std::uint64_t base = first / 8 * 8;
+    const std::uint64_t base_bit = first / 8 * 8;
     const std::uint64_t end = std::min(range.end, (first / kChunkBits + 1) * kChunkBits);
-    const std::string_view data = text.read(base / 8, (end - base + 7) / 8);
+    const std::string_view data = text.read(base_bit / 8, (end - base_bit + 7) / 8);
     if (text.read_status() != Lookup::kFound ||
-        !visit(data, BitRange{first - base, end - base}, base))
+        !visit(data, BitRange{first - base_bit, end - base_bit}, base_bit))
       return;
     first = end;
   }
@@ -126,19 +126,19 @@ inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp
 struct RangeArguments {
   std::optional<std::int64_t> start = {};
   std::optional<std::int64_t> end = {};
-  bool in_bits = false;
+  bool is_in_bits = false;
 
   // Resolves the range arguments to a range of bits in `text`. Negative positions count from the
   // end.
   [[nodiscard]] BitRange to_bit_range(const String& text) const {
-    const auto size = static_cast<std::int64_t>(in_bits ? 8 * text.size() : text.size());
-    const auto position = [&](std::int64_t given) {
-      return given < 0 ? std::max<std::int64_t>(0, given + size) : given;
+    const auto size = static_cast<std::int64_t>(is_in_bits ? 8 * text.size() : text.size());
+    const auto resolve_position = [&](std::int64_t position) {
+      return position < 0 ? std::max<std::int64_t>(0, position + size) : position;
     };
-    const std::int64_t first = position(start.value_or(0));
-    const std::int64_t last = std::min(position(end.value_or(size - 1)), size - 1);
+    const std::int64_t first = resolve_position(start.value_or(0));
+    const std::int64_t last = std::min(resolve_position(end.value_or(size - 1)), size - 1);
     if (first > last) return {};
-    const std::uint64_t bits_per_unit = in_bits ? 1 : 8;
+    const std::uint64_t bits_per_unit = is_in_bits ? 1 : 8;
     return {static_cast<std::uint64_t>(first) * bits_per_unit,
             static_cast<std::uint64_t>(last + 1) * bits_per_unit};
   }
@@ -150,8 +150,9 @@ inline std::optional<RangeArguments> parse_range_arguments(Args args, resp::Writ
   if (!args.empty()) range.start = arguments::parse_integer_or_reply(reply, args[0]);
   if (!args.empty() && !range.start) return std::nullopt;
   const bool has_unit = args.size() == 3;
-  range.in_bits = has_unit && equals_ignoring_case(args[2], "bit");
-  if (args.size() > 3 || (has_unit && !range.in_bits && !equals_ignoring_case(args[2], "byte"))) {
+  range.is_in_bits = has_unit && equals_ignoring_case(args[2], "bit");
+  if (args.size() > 3 ||
+      (has_unit && !range.is_in_bits && !equals_ignoring_case(args[2], "byte"))) {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   }
@@ -170,14 +171,14 @@ struct BitfieldOperation {
   Kind kind = Kind::kGet;
   OverflowPolicy overflow = OverflowPolicy::kWrap;
   bool is_signed = false;
-  unsigned width = 0;  // 1 to 64 bits
-  std::uint64_t offset = 0;
+  unsigned width_bits = 0;  // 1 to 64 bits
+  std::uint64_t offset_bits = 0;
   std::int64_t value = 0;
 
-  [[nodiscard]] std::uint64_t end_bit() const { return offset + width; }
+  [[nodiscard]] std::uint64_t end_bit() const { return offset_bits + width_bits; }
   // Returns the bytes that contain the field, or fewer if the string ends earlier.
   [[nodiscard]] std::string_view read_bytes_containing_field(String& text) const {
-    return text.read(offset / 8, (offset % 8 + width + 7) / 8);
+    return text.read(offset_bits / 8, (offset_bits % 8 + width_bits + 7) / 8);
   }
 };
 
@@ -187,9 +188,9 @@ inline bool parse_bitfield_type(std::string_view text, BitfieldOperation& operat
                                 resp::Writer& reply) {
   operation.is_signed = text.starts_with('i');
   const bool has_type_prefix = operation.is_signed || text.starts_with('u');
-  const auto width = has_type_prefix ? resp::parse_integer(text.substr(1)) : std::nullopt;
-  if (width && *width >= 1 && *width <= (operation.is_signed ? 64 : 63)) {
-    operation.width = static_cast<unsigned>(*width);
+  const auto width_bits = has_type_prefix ? resp::parse_integer(text.substr(1)) : std::nullopt;
+  if (width_bits && *width_bits >= 1 && *width_bits <= (operation.is_signed ? 64 : 63)) {
+    operation.width_bits = static_cast<unsigned>(*width_bits);
     return true;
   }
   reply.error(
@@ -211,10 +212,10 @@ inline std::optional<OverflowPolicy> parse_overflow_policy(std::string_view name
 // is unknown or has too few arguments.
 inline std::optional<BitfieldOperation::Kind> parse_bitfield_subcommand(Args args) {
   using Kind = BitfieldOperation::Kind;
-  const std::size_t value_count = args.size() - 1;
-  if (equals_ignoring_case(args[0], "get") && value_count >= 2) return Kind::kGet;
-  if (equals_ignoring_case(args[0], "set") && value_count >= 3) return Kind::kSet;
-  if (equals_ignoring_case(args[0], "incrby") && value_count >= 3) return Kind::kIncrement;
+  const std::size_t argument_count = args.size() - 1;
+  if (equals_ignoring_case(args[0], "get") && argument_count >= 2) return Kind::kGet;
+  if (equals_ignoring_case(args[0], "set") && argument_count >= 3) return Kind::kSet;
+  if (equals_ignoring_case(args[0], "incrby") && argument_count >= 3) return Kind::kIncrement;
   return std::nullopt;
 }
 
@@ -238,9 +239,9 @@ inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
     }
     BitfieldOperation operation{*kind, overflow};
     if (!parse_bitfield_type(args[1], operation, reply)) return std::nullopt;
-    const auto offset = parse_bit_offset(args[2], reply, operation.width);
-    if (!offset) return std::nullopt;
-    operation.offset = *offset;
+    const auto offset_bits = parse_bit_offset(args[2], reply, operation.width_bits);
+    if (!offset_bits) return std::nullopt;
+    operation.offset_bits = *offset_bits;
     const bool has_value = *kind != BitfieldOperation::Kind::kGet;
     const auto value = has_value ? arguments::parse_integer_or_reply(reply, args[3])
                                  : std::optional(std::int64_t{0});
@@ -258,27 +259,27 @@ __extension__ using Int128 = __int128;
 inline Int128 read_bitfield(String& text, const BitfieldOperation& field) {
   const std::string_view data = field.read_bytes_containing_field(text);
   std::uint64_t bits = 0;
-  for (unsigned bit = 0; bit < field.width; ++bit) {
-    bits = bits << 1 | (bit_at(data, field.offset % 8 + bit) ? 1U : 0U);
+  for (unsigned bit = 0; bit < field.width_bits; ++bit) {
+    bits = bits << 1 | (bit_at(data, field.offset_bits % 8 + bit) ? 1U : 0U);
   }
-  const bool is_negative = field.is_signed && (bits >> (field.width - 1) & 1U) != 0;
-  return Int128{bits} - (is_negative ? Int128{1} << field.width : 0);
+  const bool is_negative = field.is_signed && (bits >> (field.width_bits - 1) & 1U) != 0;
+  return Int128{bits} - (is_negative ? Int128{1} << field.width_bits : 0);
 }
 
 // Writes `value` to the bit field. The string must already be long enough.
 inline void write_bitfield(String& text, const BitfieldOperation& field, Int128 value) {
   std::string data(field.read_bytes_containing_field(text));
   if (text.read_status() != Lookup::kFound) return;
-  for (unsigned bit = field.width; bit-- > 0; value >>= 1) {
-    set_bit(data, field.offset % 8 + bit, (value & 1) != 0);
+  for (unsigned bit = field.width_bits; bit-- > 0; value >>= 1) {
+    set_bit(data, field.offset_bits % 8 + bit, (value & 1) != 0);
   }
-  text.write(field.offset / 8, data);
+  text.write(field.offset_bits / 8, data);
 }
 
 // Makes `value` fit in the field by wrapping or saturating it. With OVERFLOW FAIL, returns nullopt
 // if it does not fit.
 inline std::optional<Int128> apply_overflow_policy(const BitfieldOperation& field, Int128 value) {
-  const Int128 value_count = Int128{1} << field.width;
+  const Int128 value_count = Int128{1} << field.width_bits;
   const Int128 min_value = field.is_signed ? -value_count / 2 : 0;
   const Int128 max_value = min_value + value_count - 1;
   if (value >= min_value && value <= max_value) return value;
@@ -296,11 +297,11 @@ inline std::optional<Int128> run_bitfield_operation(const BitfieldOperation& fie
   // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
   Int128 new_value =
       field.is_signed ? Int128{field.value} : Int128{static_cast<std::uint64_t>(field.value)};
-  const bool increments = field.kind == BitfieldOperation::Kind::kIncrement;
-  if (increments) new_value = old_value + field.value;
-  const std::optional<Int128> stored = apply_overflow_policy(field, new_value);
-  if (stored && *stored != old_value) write_bitfield(text, field, *stored);
-  return increments || !stored ? stored : old_value;
+  const bool is_increment = field.kind == BitfieldOperation::Kind::kIncrement;
+  if (is_increment) new_value = old_value + field.value;
+  const std::optional<Int128> value_to_store = apply_overflow_policy(field, new_value);
+  if (value_to_store && *value_to_store != old_value) write_bitfield(text, field, *value_to_store);
+  return is_increment || !value_to_store ? value_to_store : old_value;
 }
 
 // Combines `data` into `result`, byte by byte. The shorter string is padded with zeros.
@@ -327,30 +328,32 @@ inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
   return std::nullopt;
 }
 
-// Merges the next BITOP source into `result` or `others`. `result` starts as the first source. For
-// ONE, `others` collects the bits that are set in several sources. For DIFF, DIFF1 and ANDOR,
-// `others` collects the OR of all sources but the first.
+// Merges the next BITOP source into `result` or `accumulator`. `result` starts as the first source. For
+// ONE, `accumulator` collects the bits that are set in several sources. For DIFF, DIFF1 and ANDOR,
+// `accumulator` collects the OR of all sources but the first.
 inline void merge_bitop_source(BitOperation operation, std::string_view data, std::string& result,
-                               std::string& others) {
+                               std::string& accumulator) {
   if (operation == BitOperation::kAnd) return combine_bytewise(result, data, std::bit_and<>());
   if (operation == BitOperation::kXor) return combine_bytewise(result, data, std::bit_xor<>());
   if (operation == BitOperation::kOne) {
-    std::string both = result;
-    combine_bytewise(both, data, std::bit_and<>());
-    combine_bytewise(others, both, std::bit_or<>());
+    std::string common_bits = result;
+    combine_bytewise(common_bits, data, std::bit_and<>());
+    combine_bytewise(accumulator, common_bits, std::bit_or<>());
   }
-  combine_bytewise(operation >= BitOperation::kDiff ? others : result, data, std::bit_or<>());
+  combine_bytewise(operation >= BitOperation::kDiff ? accumulator : result, data, std::bit_or<>());
 }
 
 // Computes the final `result` of BITOP, after merge_bitop_source() has merged all sources.
-inline void finish_bitop(BitOperation operation, std::string& result, std::string& others) {
+inline void finish_bitop(BitOperation operation, std::string& result, std::string& accumulator) {
   if (operation == BitOperation::kNot) {
     for (char& byte : result) byte = static_cast<char>(~byte);
   }
   if (operation < BitOperation::kOne) return;
-  if (operation == BitOperation::kAndOr) return combine_bytewise(result, others, std::bit_and<>());
-  if (operation == BitOperation::kDiff1) result.swap(others);
-  combine_bytewise(result, others, [](auto kept, auto removed) { return kept & ~removed; });
+  if (operation == BitOperation::kAndOr)
+    return combine_bytewise(result, accumulator, std::bit_and<>());
+  if (operation == BitOperation::kDiff1) result.swap(accumulator);
+  combine_bytewise(result, accumulator,
+                   [](auto kept_bits, auto removed_bits) { return kept_bits & ~removed_bits; });
 }
 
 // Returns whether a BITFIELD request has no SET and no INCRBY.
@@ -405,9 +408,9 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
         *wanted_bit == 0 && !range->end && search_range.first < search_range.end;
     std::int64_t position = matches_padding ? static_cast<std::int64_t>(search_range.end) : -1;
     for_each_bit_chunk(*text, search_range,
-                       [&](std::string_view data, BitRange bits, std::uint64_t base) {
+                       [&](std::string_view data, BitRange bits, std::uint64_t base_bit) {
                          const auto found = find_bit(data, bits, *wanted_bit == 1);
-                         if (found) position = static_cast<std::int64_t>(base + *found);
+                         if (found) position = static_cast<std::int64_t>(base_bit + *found);
                          return !found;
                        });
     reply.integer(position);
@@ -433,8 +436,8 @@ inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void setbit(WriteCall& call) {
-  const auto bit = parse_bit_offset(call.args[2], call.reply);
-  if (!bit) return;
+  const auto bit_offset = parse_bit_offset(call.args[2], call.reply);
+  if (!bit_offset) return;
   const bool new_bit = call.args[3] == "1";
   if (!new_bit && call.args[3] != "0") {
     return call.reply.error("ERR bit is not an integer or out of range");
@@ -442,8 +445,8 @@ inline void setbit(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableString text(call);
   if (text.failed_to_open()) return;
-  const BitfieldOperation field{.width = 1, .offset = *bit};
-  const std::uint64_t size_bytes = *bit / 8 + 1;
+  const BitfieldOperation field{.width_bits = 1, .offset_bits = *bit_offset};
+  const std::uint64_t size_bytes = *bit_offset / 8 + 1;
   const bool old_bit = read_bitfield(*text, field) != 0;
   if (text->size() < size_bytes || old_bit != new_bit) {
     if (!check_value_size_or_reply(call, size_bytes)) return;
@@ -490,23 +493,23 @@ inline void bitop(WriteCall& call) {
   std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
   if (*operation <= BitOperation::kOr) sources = arguments::distinct_keys(sources);
   // A second accumulator, for ONE, DIFF, DIFF1 and ANDOR; see merge_bitop_source().
-  std::string others;
+  std::string accumulator;
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {
-    const StoredValue* value = call.keys->get_string(sources[i]);
+    const StoredValue* value = call.keyspace->get_string(sources[i]);
     if (reply_error_if_not_string(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
-    if (!call.keys->rows().try_charge_work(kWorkPerLookup +
-                                           std::max({data.size(), result.size(), others.size()})))
+    if (!call.keyspace->rows().try_charge_work(
+            kWorkPerLookup + std::max({data.size(), result.size(), accumulator.size()})))
       return;
-    i == 0 ? (void)result.assign(data) : merge_bitop_source(*operation, data, result, others);
+    i == 0 ? (void)result.assign(data) : merge_bitop_source(*operation, data, result, accumulator);
   }
-  finish_bitop(*operation, result, others);
+  finish_bitop(*operation, result, accumulator);
   if (!check_value_size_or_reply(call, result.size())) return;
   if (result.empty()) {
-    (void)call.keys->erase(call.args[2]);
+    (void)call.keyspace->erase(call.args[2]);
   } else {
-    call.keys->put(call.args[2], result, std::nullopt);
+    call.keyspace->put(call.args[2], result, std::nullopt);
   }
   call.reply.integer(static_cast<std::int64_t>(result.size()));
 }

@@ -24,29 +24,29 @@
 
 namespace seshat::blocking_commands {
 
-// Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets `problem`
+// Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets `error_text`
 // to the error text and returns nullopt.
 inline std::optional<std::uint64_t> parse_timeout_ms(std::string_view text,
-                                                     std::string_view& problem) {
+                                                     std::string_view& error_text) {
   constexpr double kMaxTimeoutMs = 1e15;  // 30,000 years; Redis' limit is higher
   const std::optional<double> seconds = arguments::parse_double(text);
-  const double ms = seconds ? std::ceil(*seconds * 1000) : 0;
-  problem = {};
+  const double timeout_ms = seconds ? std::ceil(*seconds * 1000) : 0;
+  error_text = {};
   if (!seconds) {
-    problem = "ERR timeout is not a float or out of range";
-  } else if (ms > kMaxTimeoutMs) {
-    problem = "ERR timeout is out of range";
-  } else if (ms < 0) {
-    problem = "ERR timeout is negative";
+    error_text = "ERR timeout is not a float or out of range";
+  } else if (timeout_ms > kMaxTimeoutMs) {
+    error_text = "ERR timeout is out of range";
+  } else if (timeout_ms < 0) {
+    error_text = "ERR timeout is negative";
   }
-  return problem.empty() ? std::optional(static_cast<std::uint64_t>(ms)) : std::nullopt;
+  return error_text.empty() ? std::optional(static_cast<std::uint64_t>(timeout_ms)) : std::nullopt;
 }
 
 // Returns whether `text` is a valid timeout. If not, writes an error reply.
 inline bool check_timeout_or_reply(WriteCall& call, std::string_view text) {
-  std::string_view problem;
-  if (parse_timeout_ms(text, problem)) return true;
-  call.reply.error(problem);
+  std::string_view error_text;
+  if (parse_timeout_ms(text, error_text)) return true;
+  call.reply.error(error_text);
   return false;
 }
 
@@ -90,13 +90,13 @@ inline void pop_from_first_nonempty_zset(WriteCall& call, bool pops_lowest) {
 
 // Returns the timeout of a blocking request in ms, parsed from its last argument.
 [[nodiscard]] inline std::optional<std::uint64_t> timeout_from_last_arg(Args args) {
-  std::string_view ignored;
-  return parse_timeout_ms(args.back(), ignored);
+  std::string_view ignored_error;
+  return parse_timeout_ms(args.back(), ignored_error);
 }
 
 [[nodiscard]] inline std::optional<std::uint64_t> timeout_from_first_arg(Args args) {
-  std::string_view ignored;
-  return parse_timeout_ms(args[1], ignored);
+  std::string_view ignored_error;
+  return parse_timeout_ms(args[1], ignored_error);
 }
 
 inline void blpop(WriteCall& call) {
@@ -109,11 +109,11 @@ inline void bzpopmin(WriteCall& call) { pop_from_first_nonempty_zset(call, true)
 inline void bzpopmax(WriteCall& call) { pop_from_first_nonempty_zset(call, false); }
 
 inline void blmove(WriteCall& call) {
-  const auto from = list_commands::parse_list_end(call.args[3]);
-  const auto to = list_commands::parse_list_end(call.args[4]);
-  if (!from || !to) return call.reply.error(arguments::kSyntaxError);
+  const auto from_end = list_commands::parse_list_end(call.args[3]);
+  const auto to_end = list_commands::parse_list_end(call.args[4]);
+  if (!from_end || !to_end) return call.reply.error(arguments::kSyntaxError);
   if (check_timeout_or_reply(call, call.args[5]))
-    list_commands::move_element_between_lists(call, *from, *to);
+    list_commands::move_element_between_lists(call, *from_end, *to_end);
 }
 
 inline void brpoplpush(WriteCall& call) {

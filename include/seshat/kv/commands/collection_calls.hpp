@@ -171,8 +171,9 @@ class CollectionReader {
   // and then opens the key. If both lookups saw the same state, one check is enough.
   void remember_key(OpenedKey opened) {
     if (cluster_version() >= ClusterVersion::k1_1 && !opened_keys_.empty()) {
-      const OpenedKey& last = opened_keys_.back();
-      if (last.contents == nullptr && last.key == opened.key && last.mod_index == opened.mod_index)
+      const OpenedKey& previous_key = opened_keys_.back();
+      if (previous_key.contents == nullptr && previous_key.key == opened.key &&
+          previous_key.mod_index == opened.mod_index)
         opened_keys_.pop_back();
     }
     opened_keys_.push_back(std::move(opened));
@@ -186,19 +187,20 @@ class CollectionReader {
   // which forces the recheck.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
                                                                      const StoredValue& value) {
-    const ExpiryCheckTimes times = call_.times();
+    const ExpiryCheckTimes expiry_check_times = call_.expiry_check_times();
     // Compare the fields' expiry times with the state machine's clock, or with the time of the
-    // hash's last write if that is later. During an import, both clocks in `times` are 0, and
+    // hash's last write if that is later. During an import, both clocks in `expiry_check_times` are 0, and
     // nothing expires.
-    const std::uint64_t now_ms = times.leader_time_ms == 0 && times.applied_time_ms == 0
-                                     ? 0
-                                     : std::max(times.applied_time_ms, value.written_at_ms);
+    const std::uint64_t now_ms =
+        expiry_check_times.leader_time_ms == 0 && expiry_check_times.applied_time_ms == 0
+            ? 0
+            : std::max(expiry_check_times.applied_time_ms, value.written_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
     if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_jumping_to_live_fields();
     const bool may_have_expired_fields =
-        !times.is_applied_time_fresh &&
-        field_expiry_times(value).first_expiry_ms <= times.leader_time_ms;
-    if (may_have_expired_fields && hash->has_field_expiring_by(times.leader_time_ms))
+        !expiry_check_times.is_applied_time_fresh &&
+        field_expiry_times(value).first_expiry_ms <= expiry_check_times.leader_time_ms;
+    if (may_have_expired_fields && hash->has_field_expiring_by(expiry_check_times.leader_time_ms))
       read_status_ = Lookup::kExpiryPending;
     opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->expiry_collection()});
     return hash;
@@ -284,42 +286,45 @@ class WritableCollection {
   [[nodiscard]] Contents<kType>* operator->() { return contents_.get(); }
   // Sets the key's expiry time; nullopt means that the key never expires. Without this call, the
   // key keeps its expiry time.
-  void set_expiry_time_ms(std::optional<std::uint64_t> ms) { expires_at_ms_ = ms; }
+  void set_expiry_time_ms(std::optional<std::uint64_t> expires_at_ms) {
+    expires_at_ms_ = expires_at_ms;
+  }
   // Stores the changes. Deletes the key if the collection is empty, but keeps an empty stream.
   void save() {
     Collection& collection = collection_calls_detail::underlying_collection(*contents_);
     std::string data;
     if constexpr (kType == ValueType::kStream) {
       data = contents_->encoded();
-      if (!contents_->should_wake_readers()) call_.keys->skip_next_stream_wakeup();
+      if (!contents_->should_wake_readers()) call_.keyspace->skip_next_stream_wakeup();
     } else if constexpr (kType == ValueType::kHash) {
       data = contents_->encoded();
     } else {
       data = collection.encoded();
     }
     if (!check_reads_succeeded()) return;
-    call_.keys->add_copied_bytes(collection.bytes_read() + collection.bytes_written());
+    call_.keyspace->add_copied_bytes(collection.bytes_read() + collection.bytes_written());
     if (collection_calls_detail::should_keep_key(*contents_)) {
-      call_.keys->put(key_, data, expires_at_ms_, kType);
+      call_.keyspace->put(key_, data, expires_at_ms_, kType);
     } else {
-      (void)call_.keys->erase(key_);
+      (void)call_.keyspace->erase(key_);
     }
   }
 
  private:
   void open(std::string_view data) {
-    Batch& rows = call_.keys->rows();
-    auto new_id = [this] { return call_.keys->new_collection_id(key_); };
+    Batch& rows = call_.keyspace->rows();
+    auto allocate_id = [this] { return call_.keyspace->new_collection_id(key_); };
     if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
-      contents_ = std::make_unique<Contents<kType>>(rows, data, new_id);
+      contents_ = std::make_unique<Contents<kType>>(rows, data, allocate_id);
     } else if constexpr (kType == ValueType::kHash) {
-      contents_ = std::make_unique<Hash>(rows, data, call_.keys->expiry_cutoff_ms(), new_id);
-    } else {
       contents_ =
-          std::make_unique<Collection>(rows, data, collections::element_order_of(kType), new_id);
+          std::make_unique<Hash>(rows, data, call_.keyspace->expiry_cutoff_ms(), allocate_id);
+    } else {
+      contents_ = std::make_unique<Collection>(rows, data, collections::element_order_of(kType),
+                                               allocate_id);
     }
     if constexpr (kType == ValueType::kSortedSet) {
-      if (call_.keys->cluster_version() >= ClusterVersion::k1_1)
+      if (call_.keyspace->cluster_version() >= ClusterVersion::k1_1)
         contents_->enable_erase_memory_limit();
     }
   }
@@ -328,7 +333,7 @@ class WritableCollection {
   bool check_reads_succeeded() {
     if (contents_ == nullptr) return true;
     const bool failed = contents_->failed();
-    if (failed) call_.keys->mark_read_failed();
+    if (failed) call_.keyspace->mark_read_failed();
     return !failed;
   }
 
@@ -345,9 +350,9 @@ void erase_elements(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableCollection<kType> contents(call, call.args[1]);
   if (contents.failed_to_open()) return;
-  const std::uint64_t erased = contents->erase_all(call.args.subspan(2));
-  if (erased > 0) contents.save();
-  call.reply.integer(static_cast<std::int64_t>(erased));
+  const std::uint64_t erased_count = contents->erase_all(call.args.subspan(2));
+  if (erased_count > 0) contents.save();
+  call.reply.integer(static_cast<std::int64_t>(erased_count));
 }
 
 // ---- Random choice ------------------------------------------------------------------------------
@@ -365,11 +370,13 @@ class RandomGenerator {
   // Returns up to `count` distinct numbers below `end`, in ascending order. Floyd's algorithm needs
   // only one random number per result, however large `end` is.
   [[nodiscard]] std::vector<std::uint64_t> sample_distinct(std::uint64_t count, std::uint64_t end) {
-    std::set<std::uint64_t> chosen;
-    for (std::uint64_t last = end - std::min(count, end); last < end; ++last) {
-      if (!chosen.insert(next_below(last + 1)).second) chosen.insert(last);
+    std::set<std::uint64_t> chosen_numbers;
+    for (std::uint64_t max_candidate = end - std::min(count, end); max_candidate < end;
+         ++max_candidate) {
+      if (!chosen_numbers.insert(next_below(max_candidate + 1)).second)
+        chosen_numbers.insert(max_candidate);
     }
-    return {chosen.begin(), chosen.end()};
+    return {chosen_numbers.begin(), chosen_numbers.end()};
   }
 
  private:
@@ -382,10 +389,11 @@ struct RandomElementsRequest {
   std::optional<std::int64_t> count = {};
   bool with_values = false;
 
-  // Parses the arguments. `option` is the name of the command's WITHVALUES or WITHSCORES option.
+  // Parses the arguments. `with_values_keyword` is the name of the command's WITHVALUES or WITHSCORES option.
   // Pass "" for a command without such an option. On failure, writes an error reply and returns
   // false.
-  [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply, std::string_view option);
+  [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply,
+                           std::string_view with_values_keyword);
   // Picks random elements of `contents`, and calls visit(element) to write each one to the reply.
   // `contents` may be null.
   template <class Elements, class Visit>
@@ -468,14 +476,14 @@ inline Lookup CollectionReader::finish_and_validate() {
 template <class Answer>
 Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, Answer answer) {
   constexpr int kMaxReadAttempts = 3;
-  const std::size_t begin = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
     CollectionReader in(call, reply);
     answer(in);
     const Lookup lookup = in.finish_and_validate();
     if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.found_wrong_type_key())
       return lookup;
-    reply.cut_back(begin);
+    reply.cut_back(reply_start_offset);
     if (lookup == Lookup::kAbsent) continue;
     if (lookup != Lookup::kFound) return lookup;
     if (in.found_wrong_type_key()) {
@@ -494,25 +502,26 @@ Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, Answer
 template <class Read>
 bool read_collections_during_write(WriteCall& call, Read read) {
   ReadScratch scratch;
-  const ExpiryCheckTimes times{call.keys->expiry_cutoff_ms(), call.keys->expiry_cutoff_ms()};
-  ReadCall read_call{call.keys->read_only_rows(), call.args, 0, scratch, times};
+  const ExpiryCheckTimes expiry_check_times{call.keyspace->expiry_cutoff_ms(),
+                                            call.keyspace->expiry_cutoff_ms()};
+  ReadCall read_call{call.keyspace->read_only_rows(), call.args, 0, scratch, expiry_check_times};
   read_call.first_key_position = kNoKeyPosition;
-  read_call.cluster_version = call.keys->cluster_version();
-  read_call.database = call.keys->selected_database();
-  read_call.database_storage_number = call.keys->database_storage_number();
-  read_call.budget = call.keys->rows().budget();
+  read_call.cluster_version = call.keyspace->cluster_version();
+  read_call.database = call.keyspace->selected_database();
+  read_call.database_storage_number = call.keyspace->database_storage_number();
+  read_call.budget = call.keyspace->rows().budget();
   CollectionReader in(read_call, call.reply);
-  const std::size_t begin = call.reply.size();
+  const std::size_t reply_start_offset = call.reply.size();
   read(in);
   const Lookup lookup = in.finish_and_validate();
-  call.keys->add_copied_bytes(scratch.read_bytes);
-  if (!in.is_within_memory_limit()) call.keys->rows().mark_over_budget();
+  call.keyspace->add_copied_bytes(scratch.read_bytes);
+  if (!in.is_within_memory_limit()) call.keyspace->rows().mark_over_budget();
   if (lookup != Lookup::kFound || !in.is_within_memory_limit()) {
-    call.keys->mark_read_failed();
+    call.keyspace->mark_read_failed();
     return false;
   }
   if (!in.found_wrong_type_key()) return true;
-  call.reply.cut_back(begin);
+  call.reply.cut_back(reply_start_offset);
   call.reply.error(kWrongTypeError);
   return false;
 }
@@ -520,7 +529,7 @@ bool read_collections_during_write(WriteCall& call, Read read) {
 template <ValueType kType>
 WritableCollection<kType>::WritableCollection(WriteCall& call, std::string_view key)
     : call_(call), key_(key) {
-  const StoredValue* value = call.keys->get(key);
+  const StoredValue* value = call.keyspace->get(key);
   key_existed_ = value != nullptr;
   if (key_existed_ && value->type != kType) {
     call.reply.error(kWrongTypeError);
@@ -533,12 +542,12 @@ WritableCollection<kType>::WritableCollection(WriteCall& call, std::string_view 
 // ---- Random choice
 
 inline bool RandomElementsRequest::parse(const ReadCall& call, resp::Writer& reply,
-                                         std::string_view option) {
+                                         std::string_view with_values_keyword) {
   if (call.args.size() < 3) return true;
   count = arguments::parse_signed_count(reply, call.args[2]);
   if (!count) return false;
-  with_values =
-      call.args.size() == 4 && !option.empty() && equals_ignoring_case(call.args[3], option);
+  with_values = call.args.size() == 4 && !with_values_keyword.empty() &&
+                equals_ignoring_case(call.args[3], with_values_keyword);
   if (call.args.size() > (with_values ? 4U : 3U)) {
     reply.error(arguments::kSyntaxError);
     return false;
@@ -558,20 +567,21 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   if (contents == nullptr || contents->empty()) return count ? reply.array(0) : reply.null();
   RandomGenerator random(call);
   const std::uint64_t size = contents->size();
-  const auto reply_range = [&](std::uint64_t first, std::uint64_t elements = 1) {
-    return contents->visit(first, elements, Direction::kForward, [&](const Element& element) {
+  const auto reply_rank_range = [&](std::uint64_t first, std::uint64_t element_count = 1) {
+    return contents->visit(first, element_count, Direction::kForward, [&](const Element& element) {
       if (with_values && reply.protocol() == resp::Protocol::kResp3) reply.array(2);
       visit(element);
       return in.is_within_memory_limit();
     }) && in.is_within_memory_limit();
   };
   if (!count) {
-    (void)reply_range(random.next_below(size));
+    (void)reply_rank_range(random.next_below(size));
     return;
   }
   const bool allows_duplicates = *count < 0;
-  const auto wanted = static_cast<std::uint64_t>(allows_duplicates ? -*count : *count);
-  const std::uint64_t reply_count = allows_duplicates ? wanted : std::min(wanted, size);
+  const auto requested_count = static_cast<std::uint64_t>(allows_duplicates ? -*count : *count);
+  const std::uint64_t reply_count =
+      allows_duplicates ? requested_count : std::min(requested_count, size);
   const bool returns_all = !allows_duplicates && reply_count == size;
   if (!allows_duplicates && !returns_all &&
       !in.charge_buffered_element(reply_count * kElementOverheadBytes))
@@ -579,13 +589,13 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
   if (allows_duplicates) {
-    for (std::uint64_t i = 0; i < reply_count && reply_range(random.next_below(size)); ++i) {
+    for (std::uint64_t i = 0; i < reply_count && reply_rank_range(random.next_below(size)); ++i) {
     }
     return;
   }
-  if (returns_all) return (void)reply_range(0, size);
+  if (returns_all) return (void)reply_rank_range(0, size);
   for (const std::uint64_t rank : random.sample_distinct(reply_count, size)) {
-    if (!reply_range(rank)) return;
+    if (!reply_rank_range(rank)) return;
   }
 }
 
@@ -596,7 +606,7 @@ Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, ScanStep
   if (!cursor) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     auto* contents = in.open<kType>(call.args[1]);
-    std::vector<std::string> found;
+    std::vector<std::string> matches;
     std::uint64_t next_cursor = 0;
     if (contents != nullptr) {
       arguments::ElementScanOptions scan{*cursor};
@@ -605,7 +615,7 @@ Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, ScanStep
         return;
       scan.glob = GlobMatcher((call.budget.must_finish_quickly ? 1 : 64) *
                               GlobMatcher::kMaxStepsOnEventLoop);
-      next_cursor = scan_step(*contents, scan, found);
+      next_cursor = scan_step(*contents, scan, matches);
       if (!in.charge_read_bytes(2 * scan.glob.steps_used())) return;
       if (scan.glob.is_over_step_limit()) {
         if (in.try_begin_long_work()) reply.error(kPatternTooSlowError);
@@ -614,8 +624,8 @@ Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, ScanStep
     }
     reply.array(2);
     reply.bulk(std::to_string(next_cursor));
-    reply.array(found.size());
-    for (const std::string& text : found) reply.bulk(text);
+    reply.array(matches.size());
+    for (const std::string& element : matches) reply.bulk(element);
   });
 }
 

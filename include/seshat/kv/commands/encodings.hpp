@@ -83,7 +83,7 @@ namespace collections {
                      [&](const Element& element) { return all_fit = fits(element); });
     return all_fit;
   };
-  const auto is_short = [](const Element& element) {
+  const auto fits_listpack = [](const Element& element) {
     return element.key.size() <= kMaxListpackElementBytes &&
            element.value.size() <= kMaxListpackElementBytes;
   };
@@ -91,16 +91,16 @@ namespace collections {
     return resp::parse_integer(element.key).has_value();
   };
   std::size_t list_bytes = 0;
-  const auto fits_list = [&](const Element& element) {
+  const auto add_and_check_list_size = [&](const Element& element) {
     return (list_bytes += element.value.size() + 2) <= kMaxListpackBytes;
   };
   switch (type) {
     case ValueType::kHash:
-      if (!all_elements_fit(kMaxListpackHashFields, is_short)) return "hashtable";
+      if (!all_elements_fit(kMaxListpackHashFields, fits_listpack)) return "hashtable";
       return collection.metadata().empty() ? "listpack" : "listpackex";
     case ValueType::kSet:
       if (all_elements_fit(kMaxIntsetMembers, is_integer)) return "intset";
-      return all_elements_fit(kMaxListpackMembers, is_short) ? "listpack" : "hashtable";
+      return all_elements_fit(kMaxListpackMembers, fits_listpack) ? "listpack" : "hashtable";
     case ValueType::kSortedSet:
       return all_elements_fit(kMaxListpackMembers,
                               [](const Element& element) {
@@ -112,7 +112,8 @@ namespace collections {
     case ValueType::kStream:
       return "stream";
     default:
-      return all_elements_fit(kMaxListpackBytes / 2, fits_list) ? "listpack" : "quicklist";
+      return all_elements_fit(kMaxListpackBytes / 2, add_and_check_list_size) ? "listpack"
+                                                                              : "quicklist";
   }
 }
 

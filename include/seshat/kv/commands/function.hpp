@@ -42,7 +42,7 @@ struct LibraryHeader {
   std::string_view source;  // the library's code after the first line, including the line break
   std::string_view name;
   // Why the line is invalid; empty if it is valid.
-  std::string problem = {};
+  std::string error_text = {};
 };
 
 // Removes the first word from `line`, and returns it. Quotes are not interpreted.
@@ -67,30 +67,30 @@ inline LibraryHeader parse_library_header(std::string_view code) {
     return {{}, {}, "ERR the library is larger than 1 MB; load it as several libraries"};
   }
   if (!code.starts_with("#!")) return {{}, {}, "ERR Missing library metadata"};
-  const std::size_t end = code.find('\n');
-  if (end == code.npos) return {{}, {}, "ERR Invalid library metadata"};
-  LibraryHeader header{code.substr(end), {}};
-  std::string_view line = code.substr(0, end);
+  const std::size_t line_end = code.find('\n');
+  if (line_end == code.npos) return {{}, {}, "ERR Invalid library metadata"};
+  LibraryHeader header{code.substr(line_end), {}};
+  std::string_view line = code.substr(0, line_end);
   const std::string_view engine = take_word(line).substr(2);
   bool has_name = false;
   for (std::string_view word = take_word(line); !word.empty(); word = take_word(line)) {
     if (!equals_ignoring_case(word.substr(0, kNameOptionPrefix.size()), kNameOptionPrefix)) {
-      header.problem = "ERR Invalid metadata value given: " + std::string(word);
+      header.error_text = "ERR Invalid metadata value given: " + std::string(word);
       return header;
     }
     if (has_name) {
-      header.problem = "ERR Invalid metadata value, name argument was given multiple times";
+      header.error_text = "ERR Invalid metadata value, name argument was given multiple times";
       return header;
     }
     has_name = true;
     header.name = without_quotes(word.substr(kNameOptionPrefix.size()));
   }
   if (!has_name) {
-    header.problem = "ERR Library name was not given";
+    header.error_text = "ERR Library name was not given";
   } else if (!script::is_valid_function_name(header.name)) {
-    header.problem = script::kInvalidLibraryNameError;
+    header.error_text = script::kInvalidLibraryNameError;
   } else if (!equals_ignoring_case(engine, "lua")) {
-    header.problem = "ERR Engine '" + std::string(engine) + "' not found";
+    header.error_text = "ERR Engine '" + std::string(engine) + "' not found";
   }
   return header;
 }
@@ -109,26 +109,27 @@ struct CompiledLibrary {
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_local_interpreter();
   if (!lua.init_error().empty()) {
-    if (!call.is_validation_only()) call.keys->mark_read_failed();
+    if (!call.is_validation_only()) call.keyspace->mark_read_failed();
     call.reply.error("ERR functions can't run here: " + std::string(lua.init_error()));
     return std::nullopt;
   }
   const LibraryHeader header = parse_library_header(code);
-  if (!header.problem.empty()) {
-    call.reply.error(header.problem);
+  if (!header.error_text.empty()) {
+    call.reply.error(header.error_text);
     return std::nullopt;
   }
-  if (call.is_validation_only() || !script_commands::try_begin_compile(*call.keys))
+  if (call.is_validation_only() || !script_commands::try_begin_compile(*call.keyspace))
     return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
-  lua.set_cluster_version(call.keys->cluster_version());
-  const script::Interpreter::LoadedLibrary* const loaded =
+  lua.set_cluster_version(call.keyspace->cluster_version());
+  const script::Interpreter::LoadedLibrary* const loaded_library =
       lua.load_library(sha1, header.source, call.reply);
-  (void)call.keys->rows().try_charge_work(code.size() * script_commands::kWorkPerHashedByte +
-                                          lua.last_compile_result().steps * kWorkPerLuaInstruction);
-  if (loaded == nullptr) return std::nullopt;
-  if (!loaded->functions.empty()) {
-    return CompiledLibrary{{std::string(header.name), sha1, loaded->functions}, code};
+  (void)call.keyspace->rows().try_charge_work(code.size() * script_commands::kWorkPerHashedByte +
+                                              lua.last_compile_result().steps *
+                                                  kWorkPerLuaInstruction);
+  if (loaded_library == nullptr) return std::nullopt;
+  if (!loaded_library->functions.empty()) {
+    return CompiledLibrary{{std::string(header.name), sha1, loaded_library->functions}, code};
   }
   call.reply.error("ERR No functions registered");
   return std::nullopt;
@@ -137,7 +138,7 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 #else
 
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view /*code*/) {
-  if (!call.is_validation_only()) call.keys->mark_read_failed();
+  if (!call.is_validation_only()) call.keyspace->mark_read_failed();
   call.reply.error(script::kLuaUnavailableError);
   return std::nullopt;
 }
@@ -155,18 +156,18 @@ inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
                                        std::string_view quote) {
   for (const CompiledLibrary& compiled : libraries) {
     const std::string& name = compiled.library.name;
-    const bool is_identical_reload = call.entry->scope.kind != KeyScope::Kind::kAll &&
+    const bool is_identical_reload = call.command_to_apply->scope.kind != KeyScope::Kind::kAll &&
                                      store.has_library_with_sha1(compiled.library.sha1);
     if (store.erase_library(name) && !allows_replace && !is_identical_reload) {
-      const std::string quoted = std::string(quote) + name + std::string(quote);
-      call.reply.error("ERR Library " + quoted + " already exists");
+      const std::string quoted_name = std::string(quote) + name + std::string(quote);
+      call.reply.error("ERR Library " + quoted_name + " already exists");
       return false;
     }
   }
-  HashSet<std::string> names = store.function_names();
+  HashSet<std::string> used_function_names = store.function_names();
   for (CompiledLibrary& compiled : libraries) {
     for (const script::LibraryFunction& function : compiled.library.functions) {
-      if (names.insert(to_upper(function.name)).second) continue;
+      if (used_function_names.insert(to_upper(function.name)).second) continue;
       call.reply.error("ERR Function " + function.name + " already exists");
       return false;
     }
@@ -181,7 +182,7 @@ inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
 // writes an error reply and returns nullopt. Also returns nullopt if the work limit is exceeded.
 inline std::optional<std::vector<std::string>> parse_restore_payload(const WriteCall& call) {
   constexpr std::size_t kMaxPayloadBytes = 16 << 20;  // limit for the decompressed payload
-  std::vector<std::string> codes;
+  std::vector<std::string> library_codes;
   const auto records = dump_payloads::verify_and_strip_footer(call.args[2]);
   if (!records) {
     call.reply.error("ERR DUMP payload version or checksum are wrong");
@@ -190,17 +191,18 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
   const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
   dump_payloads::PayloadReader input(*records, kMaxPayloadBytes);
   input->set_work_limit(max_work_units);
-  bool are_libraries = true;
+  bool has_only_libraries = true;
   for (std::size_t size_bytes = 0; !input->reached_end() && size_bytes <= kMaxPayloadBytes;) {
-    are_libraries = input->read_byte() == backup::kRdbLibraryOpcode;
-    if (!are_libraries) break;
-    input->read_string(codes.emplace_back());
-    size_bytes += sizeof(std::string) + codes.back().size();  // even empty strings take memory
+    has_only_libraries = input->read_byte() == backup::kRdbLibraryOpcode;
+    if (!has_only_libraries) break;
+    input->read_string(library_codes.emplace_back());
+    size_bytes +=
+        sizeof(std::string) + library_codes.back().size();  // even empty strings take memory
   }
   (void)call.try_charge_work_since_version(ClusterVersion::k1_1, input->used_work_units());
   if (input->used_work_units() > max_work_units) return std::nullopt;
-  if (are_libraries && input->is_valid() && input->reached_end()) return codes;
-  call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
+  if (has_only_libraries && input->is_valid() && input->reached_end()) return library_codes;
+  call.reply.error(has_only_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
 }
 
@@ -214,8 +216,8 @@ inline void load(WriteCall& call) {
   auto compiled = compile_library(call, call.args.back());
   if (!compiled) return;
   const std::string name = compiled->library.name;
-  FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->mark_read_failed();
+  FunctionStore store(call.keyspace->rows());
+  if (store.failed()) return call.keyspace->mark_read_failed();
   if (try_add_and_save_libraries(call, store, {*std::move(compiled)}, !options.empty(), "'")) {
     call.reply.bulk(name);
   }
@@ -224,8 +226,8 @@ inline void load(WriteCall& call) {
 // Executes FUNCTION DELETE library.
 inline void delete_library(WriteCall& call) {
   if (call.is_validation_only()) return;
-  FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->mark_read_failed();
+  FunctionStore store(call.keyspace->rows());
+  if (store.failed()) return call.keyspace->mark_read_failed();
   if (!store.erase_library(call.args[2])) return call.reply.error("ERR Library not found");
   (void)store.save();
   call.reply.simple_string("OK");
@@ -237,8 +239,8 @@ inline void flush(WriteCall& call) {
     return call.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
   }
   if (call.is_validation_only()) return;
-  FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->mark_read_failed();
+  FunctionStore store(call.keyspace->rows());
+  if (store.failed()) return call.keyspace->mark_read_failed();
   store.erase_all();
   (void)store.save();
   call.reply.simple_string("OK");
@@ -247,17 +249,17 @@ inline void flush(WriteCall& call) {
 // Executes FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE].
 inline void restore(WriteCall& call) {
   const std::string_view policy = call.args.size() > 3 ? call.args[3] : "append";
-  const bool flushes = equals_ignoring_case(policy, "flush");
+  const bool should_flush = equals_ignoring_case(policy, "flush");
   const bool allows_replace = equals_ignoring_case(policy, "replace");
   if (call.args.size() > 4 ||
-      (!flushes && !allows_replace && !equals_ignoring_case(policy, "append"))) {
+      (!should_flush && !allows_replace && !equals_ignoring_case(policy, "append"))) {
     return call.reply.error(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
   }
-  const auto codes = parse_restore_payload(call);
-  if (!codes) return;
+  const auto library_codes = parse_restore_payload(call);
+  if (!library_codes) return;
   std::vector<CompiledLibrary> libraries;
-  for (const std::string& code : *codes) {
+  for (const std::string& code : *library_codes) {
     auto compiled = compile_library(call, code);
     if (!compiled) return;
     const std::string& name = compiled->library.name;
@@ -268,9 +270,9 @@ inline void restore(WriteCall& call) {
     libraries.push_back(*std::move(compiled));
   }
   if (call.is_validation_only()) return;
-  FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->mark_read_failed();
-  if (flushes) store.erase_all();
+  FunctionStore store(call.keyspace->rows());
+  if (store.failed()) return call.keyspace->mark_read_failed();
+  if (should_flush) store.erase_all();
   if (try_add_and_save_libraries(call, store, std::move(libraries), allows_replace, "")) {
     call.reply.simple_string("OK");
   }
@@ -363,11 +365,11 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     if (glob.is_over_step_limit())
       return script_commands::reply_with_error(reply, kPatternTooSlowError);
   }
-  std::vector<std::string> codes;
+  std::vector<std::string> library_codes;
   std::size_t size_bytes = 0;
   if (options->with_code) {
     lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
-      codes.emplace_back(code);
+      library_codes.emplace_back(code);
       size_bytes += code.size();
       return size_bytes <= call.budget.max_memory_bytes;
     });
@@ -387,7 +389,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     reply.array(libraries[i].functions.size());
     for (const auto& function : libraries[i].functions) reply_function_info(function, reply);
     if (!options->with_code) continue;
-    reply.field("library_code", codes[i]);
+    reply.field("library_code", library_codes[i]);
   }
   return Lookup::kFound;
 }
@@ -443,9 +445,9 @@ inline std::string_view fcall_numkeys_error(Args args) {
 }
 
 // Checks that FCALL_RO calls only read-only functions. Returns an error text, or "".
-inline std::string_view fcall_ro_write_error(std::string_view command,
+inline std::string_view fcall_ro_write_error(std::string_view command_name,
                                              const FoundFunction& function) {
-  return !function.is_read_only() && script_commands::is_read_only_variant(command)
+  return !function.is_read_only() && script_commands::is_read_only_variant(command_name)
              ? "ERR Can not execute a script with write flag using *_ro command."
              : "";
 }
@@ -457,26 +459,26 @@ inline std::string_view fcall_ro_write_error(std::string_view command,
 inline script::ScriptCall make_fcall_script(Args args, const FoundFunction& function,
                                             std::string_view code) {
   script::ScriptCall script =
-      script_commands::make_script(args, function.sha1, parse_library_header(code).source);
+      script_commands::make_script_call(args, function.sha1, parse_library_header(code).source);
   script.function_name = function.name;
   return script;
 }
 
 // Executes FCALL or FCALL_RO as part of a log entry.
 inline void apply_fcall(WriteCall& call) {
-  const Batch& rows = call.keys->read_only_rows();
+  const Batch& rows = call.keyspace->read_only_rows();
   FoundFunction function;
   const Lookup lookup = find_function(rows, call.args[1], function);
   if (lookup == Lookup::kAbsent) return call.reply.error(kFunctionNotFoundError);
   std::string code;
   if (lookup != Lookup::kFound || read_library_code(rows, function.sha1, code) != Lookup::kFound) {
-    return call.keys->mark_read_failed();
+    return call.keyspace->mark_read_failed();
   }
-  std::string_view refusal = fcall_numkeys_error(call.args);
-  if (refusal.empty()) refusal = fcall_ro_write_error(call.name, function);
-  if (!refusal.empty()) return call.reply.error(refusal);
+  std::string_view error_text = fcall_numkeys_error(call.args);
+  if (error_text.empty()) error_text = fcall_ro_write_error(call.name, function);
+  if (!error_text.empty()) return call.reply.error(error_text);
   script_commands::run_script_for_log_entry(
-      *call.entry, make_fcall_script(call.args, function, code), function.flags);
+      *call.command_to_apply, make_fcall_script(call.args, function, code), function.flags);
 }
 
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
@@ -487,9 +489,9 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = find_function(map, call.args[1], function);
   if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
   if (lookup != Lookup::kFound) return lookup;
-  std::string_view refusal = fcall_numkeys_error(call.args);
-  if (refusal.empty()) refusal = fcall_ro_write_error(call.args[0], function);
-  if (!refusal.empty()) return reply_with_error(reply, refusal);
+  std::string_view error_text = fcall_numkeys_error(call.args);
+  if (error_text.empty()) error_text = fcall_ro_write_error(call.args[0], function);
+  if (!error_text.empty()) return reply_with_error(reply, error_text);
   std::string code;
   // Read the library's code. If it is missing, the library was replaced after the lookup above.
   // Returning kNotInMemory then makes the command run again.
@@ -505,7 +507,7 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
 
 // Stubs for builds without Lua. apply_fcall() is never reached, because a cluster runs scripts only
 // if all its members have Lua.
-inline void apply_fcall(WriteCall& call) { call.keys->mark_read_failed(); }
+inline void apply_fcall(WriteCall& call) { call.keyspace->mark_read_failed(); }
 
 inline Lookup try_fcall_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error(script::kLuaUnavailableError);
@@ -516,8 +518,8 @@ inline Lookup try_fcall_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
 
 inline void fcall(WriteCall& call) {
   if (!call.is_validation_only()) return apply_fcall(call);
-  const std::string_view count_error = fcall_numkeys_error(call.args);
-  if (!count_error.empty()) return call.reply.error(count_error);
+  const std::string_view numkeys_error = fcall_numkeys_error(call.args);
+  if (!numkeys_error.empty()) return call.reply.error(numkeys_error);
   if (!script::kIsLuaAvailable) call.reply.error(script::kLuaUnavailableError);
 }
 

@@ -28,11 +28,11 @@
 
 namespace seshat::geo_commands {
 
-inline std::string format_fixed_point(double number, int decimals) {
+inline std::string format_fixed_point(double number, int decimal_places) {
   std::array<char, 400> bytes;  // large enough for any double
   char* const end = bytes.data() + bytes.size();
   return {bytes.data(),
-          std::to_chars(bytes.data(), end, number, std::chars_format::fixed, decimals).ptr};
+          std::to_chars(bytes.data(), end, number, std::chars_format::fixed, decimal_places).ptr};
 }
 
 // Formats a longitude or latitude for a reply: 17 decimals, without trailing zeros.
@@ -56,8 +56,8 @@ struct GeoQuery {
   std::optional<std::string_view> center_member = {};  // if set, `area` is centered on this member
   double meters_per_unit = 1;  // size of the query's distance unit, such as 1000 for km
   DistanceOrder order = DistanceOrder::kNone;
-  std::uint64_t count = 0;   // maximum number of results; 0: no limit
-  bool accepts_any = false;  // ANY: return the first matches found, not the nearest
+  std::uint64_t count = 0;         // maximum number of results; 0: no limit
+  bool accepts_any_match = false;  // ANY: return the first matches found, not the nearest
   bool with_distance = false;
   bool with_hash = false;  // WITHHASH: also return each member's geohash score
   bool with_coordinates = false;
@@ -70,9 +70,9 @@ struct GeoQuery {
 enum class SearchVariant : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
 
 // Parses a longitude and a latitude. On failure, writes an error reply and returns nullopt.
-inline std::optional<GeoPoint> parse_geo_point(Args texts, resp::Writer& reply) {
-  const auto longitude = arguments::parse_double(texts[0]);
-  const auto latitude = longitude ? arguments::parse_double(texts[1]) : std::nullopt;
+inline std::optional<GeoPoint> parse_geo_point(Args args, resp::Writer& reply) {
+  const auto longitude = arguments::parse_double(args[0]);
+  const auto latitude = longitude ? arguments::parse_double(args[1]) : std::nullopt;
   if (!latitude) {
     reply.error(arguments::kNotAFloatError);
     return std::nullopt;
@@ -103,13 +103,13 @@ inline std::optional<double> parse_unit_as_meters(std::string_view name, resp::W
 }
 
 // Parses a radius and its unit into `query`. On failure, writes an error reply and returns false.
-inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
-  const auto radius = arguments::parse_double(texts[0]);
+inline bool parse_radius(Args args, GeoQuery& query, resp::Writer& reply) {
+  const auto radius = arguments::parse_double(args[0]);
   if (!radius || *radius < 0) {
     reply.error(radius ? "ERR radius cannot be negative" : "ERR need numeric radius");
     return false;
   }
-  const auto meters_per_unit = parse_unit_as_meters(texts[1], reply);
+  const auto meters_per_unit = parse_unit_as_meters(args[1], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.radius_m = *radius * *meters_per_unit;
@@ -118,9 +118,9 @@ inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
 
 // Parses a width, a height and their unit into `query`.
 // On failure, writes an error reply and returns false.
-inline bool parse_box_dimensions(Args texts, GeoQuery& query, resp::Writer& reply) {
-  const auto width = arguments::parse_double(texts[0]);
-  const auto height = width ? arguments::parse_double(texts[1]) : std::nullopt;
+inline bool parse_box_dimensions(Args args, GeoQuery& query, resp::Writer& reply) {
+  const auto width = arguments::parse_double(args[0]);
+  const auto height = width ? arguments::parse_double(args[1]) : std::nullopt;
   if (!height) {
     reply.error(width ? "ERR need numeric height" : "ERR need numeric width");
     return false;
@@ -129,7 +129,7 @@ inline bool parse_box_dimensions(Args texts, GeoQuery& query, resp::Writer& repl
     reply.error("ERR height or width cannot be negative");
     return false;
   }
-  const auto meters_per_unit = parse_unit_as_meters(texts[2], reply);
+  const auto meters_per_unit = parse_unit_as_meters(args[2], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.width_m = *width * *meters_per_unit;
@@ -150,24 +150,24 @@ struct SeenSearchOptions {
 inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_options, GeoQuery& query,
                                      resp::Writer& reply) {
   const std::string_view name = options[0];
-  const std::size_t value_count = options.size() - 1;
-  if (equals_ignoring_case(name, "frommember") && value_count >= 1 &&
+  const std::size_t argument_count = options.size() - 1;
+  if (equals_ignoring_case(name, "frommember") && argument_count >= 1 &&
       (!seen_options.has_center || query.center_member)) {
     query.center_member = options[1];
     seen_options.has_center = true;
     return 2;
   }
-  if (equals_ignoring_case(name, "fromlonlat") && value_count >= 2 && !query.center_member) {
+  if (equals_ignoring_case(name, "fromlonlat") && argument_count >= 2 && !query.center_member) {
     const auto point = parse_geo_point(options.subspan(1), reply);
     query.area.center = point.value_or(GeoPoint{});
     seen_options.has_center = true;
     return point ? 3 : 0;
   }
-  if (equals_ignoring_case(name, "byradius") && value_count >= 2 && !seen_options.has_box) {
+  if (equals_ignoring_case(name, "byradius") && argument_count >= 2 && !seen_options.has_box) {
     seen_options.has_radius = true;
     return parse_radius(options.subspan(1), query, reply) ? 3 : 0;
   }
-  if (equals_ignoring_case(name, "bybox") && value_count >= 3 && !seen_options.has_radius) {
+  if (equals_ignoring_case(name, "bybox") && argument_count >= 3 && !seen_options.has_radius) {
     seen_options.has_box = true;
     return parse_box_dimensions(options.subspan(1), query, reply) ? 4 : 0;
   }
@@ -189,7 +189,7 @@ inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQ
   if (is_option("withdist")) return set_flag(query.with_distance);
   if (is_option("withhash")) return set_flag(query.with_hash);
   if (is_option("withcoord")) return set_flag(query.with_coordinates);
-  if (is_option("any")) return set_flag(query.accepts_any);
+  if (is_option("any")) return set_flag(query.accepts_any_match);
   if (is_option("asc") || is_option("desc")) {
     query.order = is_option("asc") ? DistanceOrder::kNearestFirst : DistanceOrder::kFarthestFirst;
     return 1;
@@ -215,49 +215,51 @@ inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQ
 // Returns the error message for conflicting or missing options, or "" if the options are valid.
 inline std::string option_combination_error(const GeoQuery& query, SearchVariant variant,
                                             const SeenSearchOptions& seen_options,
-                                            std::string_view command) {
-  const bool is_search =
+                                            std::string_view command_name) {
+  const bool is_geosearch =
       variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
   if (query.destination_key && (query.with_distance || query.with_hash || query.with_coordinates)) {
-    return std::string("ERR ") + (is_search ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
+    return std::string("ERR ") + (is_geosearch ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
            " is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
   }
-  const std::string message_suffix = " can be specified for " + std::string(command);
-  if (is_search && !seen_options.has_center) {
+  const std::string message_suffix = " can be specified for " + std::string(command_name);
+  if (is_geosearch && !seen_options.has_center) {
     return "ERR exactly one of FROMMEMBER or FROMLONLAT" + message_suffix;
   }
-  if (is_search && !seen_options.has_box && !seen_options.has_radius) {
+  if (is_geosearch && !seen_options.has_box && !seen_options.has_radius) {
     return "ERR exactly one of BYRADIUS and BYBOX" + message_suffix;
   }
-  return query.accepts_any && query.count == 0 ? "ERR the ANY argument requires COUNT argument"
-                                               : "";
+  return query.accepts_any_match && query.count == 0
+             ? "ERR the ANY argument requires COUNT argument"
+             : "";
 }
 
 // Parses all options of a search into `query`. On failure, writes an error reply and returns false.
-inline bool parse_search_options(Args options, SearchVariant variant, std::string_view command,
+inline bool parse_search_options(Args options, SearchVariant variant, std::string_view command_name,
                                  GeoQuery& query, resp::Writer& reply) {
-  const bool is_search =
+  const bool is_geosearch =
       variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
-  const std::size_t begin = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   SeenSearchOptions seen_options;
   while (!options.empty()) {
-    std::size_t consumed_args = parse_result_option(options, variant, query, reply);
-    if (consumed_args == 0 && is_search && reply.size() == begin) {
-      consumed_args = parse_area_option(options, seen_options, query, reply);
+    std::size_t consumed_count = parse_result_option(options, variant, query, reply);
+    if (consumed_count == 0 && is_geosearch && reply.size() == reply_start_offset) {
+      consumed_count = parse_area_option(options, seen_options, query, reply);
     }
-    if (consumed_args == 0) {
-      if (reply.size() == begin) reply.error(arguments::kSyntaxError);
+    if (consumed_count == 0) {
+      if (reply.size() == reply_start_offset) reply.error(arguments::kSyntaxError);
       return false;
     }
-    options = options.subspan(consumed_args);
+    options = options.subspan(consumed_count);
   }
-  const std::string problem = option_combination_error(query, variant, seen_options, command);
-  if (!problem.empty()) reply.error(problem);
+  const std::string error_text =
+      option_combination_error(query, variant, seen_options, command_name);
+  if (!error_text.empty()) reply.error(error_text);
   // COUNT without ANY returns the nearest matches, so they must be sorted.
-  if (query.count > 0 && !query.accepts_any && query.order == DistanceOrder::kNone) {
+  if (query.count > 0 && !query.accepts_any_match && query.order == DistanceOrder::kNone) {
     query.order = DistanceOrder::kNearestFirst;
   }
-  return problem.empty();
+  return error_text.empty();
 }
 
 // Parses `GEORADIUS key longitude latitude radius unit ...`.
@@ -288,14 +290,14 @@ struct GeoMatch {
   double distance_m = 0;
 };
 
-inline void sort_and_limit_matches(std::vector<GeoMatch>& found, const GeoQuery& query) {
+inline void sort_and_limit_matches(std::vector<GeoMatch>& matches, const GeoQuery& query) {
   if (query.order != DistanceOrder::kNone) {
-    const bool nearest_first = query.order == DistanceOrder::kNearestFirst;
-    std::ranges::stable_sort(found, [&](const GeoMatch& a, const GeoMatch& b) {
-      return nearest_first ? a.distance_m < b.distance_m : b.distance_m < a.distance_m;
+    const bool is_nearest_first = query.order == DistanceOrder::kNearestFirst;
+    std::ranges::stable_sort(matches, [&](const GeoMatch& a, const GeoMatch& b) {
+      return is_nearest_first ? a.distance_m < b.distance_m : b.distance_m < a.distance_m;
     });
   }
-  if (query.count > 0 && found.size() > query.count) found.resize(query.count);
+  if (query.count > 0 && matches.size() > query.count) matches.resize(query.count);
 }
 
 // Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
@@ -311,41 +313,41 @@ inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSe
   // Bounds the memory of a search with COUNT. When about 2 * (COUNT + this number) matches have
   // been collected, only the best COUNT are kept.
   constexpr std::size_t kMaxSurplusMatches = 1000;
-  std::vector<GeoMatch> found;
-  std::size_t peak_matches = 0;
-  std::uint64_t candidates = 0;
-  const std::uint64_t max_matches = query.accepts_any ? query.count : arguments::kMaxInteger;
-  for (const geohash::ScoreRange& scores : geohash::covering_score_ranges(query.area)) {
-    if (found.size() >= max_matches) break;
-    const std::uint64_t first = set.count_scores_below(scores.first);
-    const std::uint64_t end = set.count_scores_below(scores.end);
+  std::vector<GeoMatch> matches;
+  std::size_t peak_match_count = 0;
+  std::uint64_t candidate_count = 0;
+  const std::uint64_t max_matches = query.accepts_any_match ? query.count : arguments::kMaxInteger;
+  for (const geohash::ScoreRange& score_range : geohash::covering_score_ranges(query.area)) {
+    if (matches.size() >= max_matches) break;
+    const std::uint64_t first = set.count_scores_below(score_range.first);
+    const std::uint64_t end = set.count_scores_below(score_range.end);
     if (end <= first) continue;
-    candidates += end - first;
+    candidate_count += end - first;
     if (!in.charge_read_bytes((end - first) * kWorkPerCandidate)) break;
-    if (candidates > kMaxCandidatesOnEventLoop && !in.try_begin_long_work()) break;
+    if (candidate_count > kMaxCandidatesOnEventLoop && !in.try_begin_long_work()) break;
     set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
       const GeoPoint point = geohash::score_to_point(score);
       const std::optional<double> distance_m = query.area.distance_if_inside(point);
       if (!distance_m) return true;
-      found.push_back({std::string(member), score, point, *distance_m});
-      if (query.count > 0 && found.size() / 2 > query.count + kMaxSurplusMatches)
-        sort_and_limit_matches(found, query);
-      const bool is_new_peak = found.size() > peak_matches;
-      peak_matches = std::max(peak_matches, found.size());
+      matches.push_back({std::string(member), score, point, *distance_m});
+      if (query.count > 0 && matches.size() / 2 > query.count + kMaxSurplusMatches)
+        sort_and_limit_matches(matches, query);
+      const bool is_new_peak = matches.size() > peak_match_count;
+      peak_match_count = std::max(peak_match_count, matches.size());
       return (!is_new_peak || in.charge_buffered_element(member.size() + sizeof(GeoMatch))) &&
-             found.size() < max_matches;
+             matches.size() < max_matches;
     });
   }
-  return found;
+  return matches;
 }
 
 // Runs `query` on the sorted set at `key` and returns the matches in the requested order.
 // Writes an error reply and returns nullopt if the member at the center does not exist.
 inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std::string_view key,
                                                       GeoQuery query, resp::Writer& reply) {
-  std::vector<GeoMatch> found;
+  std::vector<GeoMatch> matches;
   SortedSet* set = in.open<ValueType::kSortedSet>(key);
-  if (set == nullptr) return found;
+  if (set == nullptr) return matches;
   if (query.center_member) {
     const auto score = set->score(*query.center_member);
     if (!score) {
@@ -354,9 +356,9 @@ inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std:
     }
     query.area.center = geohash::score_to_point(*score);
   }
-  found = find_members_in_area(in, *set, query);
-  sort_and_limit_matches(found, query);
-  return found;
+  matches = find_members_in_area(in, *set, query);
+  sort_and_limit_matches(matches, query);
+  return matches;
 }
 
 // ---- Replies
@@ -406,10 +408,10 @@ inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, Sear
       (void)in.open<ValueType::kSortedSet>(call.args[1]);
       return reply.raw(error_reply);
     }
-    const auto found = run_query(in, call.args[1], query, reply);
-    if (!found) return;
-    reply.array(found->size());
-    for (const GeoMatch& match : *found) {
+    const auto matches = run_query(in, call.args[1], query, reply);
+    if (!matches) return;
+    reply.array(matches->size());
+    for (const GeoMatch& match : *matches) {
       if (!in.is_within_memory_limit()) return;
       reply_geo_match(reply, match, query);
     }
@@ -421,19 +423,19 @@ inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, Sear
 inline void run_search_as_write(WriteCall& call, SearchVariant variant, QueryParser parse) {
   GeoQuery query;
   if (!parse(call.args, variant, query, call.reply) || call.is_validation_only()) return;
-  const std::string_view source = call.args[variant == SearchVariant::kSearchStore ? 2 : 1];
-  std::optional<std::vector<GeoMatch>> found;
+  const std::string_view source_key = call.args[variant == SearchVariant::kSearchStore ? 2 : 1];
+  std::optional<std::vector<GeoMatch>> matches;
   const bool read_ok = read_collections_during_write(
-      call, [&](CollectionReader& in) { found = run_query(in, source, query, call.reply); });
-  if (!read_ok || !found) return;
+      call, [&](CollectionReader& in) { matches = run_query(in, source_key, query, call.reply); });
+  if (!read_ok || !matches) return;
   if (!query.destination_key) {
-    call.reply.array(found->size());
-    for (const GeoMatch& match : *found) reply_geo_match(call.reply, match, query);
+    call.reply.array(matches->size());
+    for (const GeoMatch& match : *matches) reply_geo_match(call.reply, match, query);
     return;
   }
   std::vector<ScoredMember> members;
-  members.reserve(found->size());
-  for (GeoMatch& match : *found) {
+  members.reserve(matches->size());
+  for (GeoMatch& match : *matches) {
     const double score =
         query.stores_distance ? match.distance_m / query.meters_per_unit : match.score;
     members.push_back({std::move(match.member), score});
@@ -475,11 +477,11 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
   if (!meters_per_unit) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    const auto from = set != nullptr ? set->score(call.args[2]) : std::nullopt;
-    const auto to = from ? set->score(call.args[3]) : std::nullopt;
-    if (!to) return reply.null();
-    const double distance_m =
-        geohash::distance_m(geohash::score_to_point(*from), geohash::score_to_point(*to));
+    const auto from_score = set != nullptr ? set->score(call.args[2]) : std::nullopt;
+    const auto to_score = from_score ? set->score(call.args[3]) : std::nullopt;
+    if (!to_score) return reply.null();
+    const double distance_m = geohash::distance_m(geohash::score_to_point(*from_score),
+                                                  geohash::score_to_point(*to_score));
     reply_distance(reply, distance_m / *meters_per_unit);
   });
 }
@@ -508,15 +510,15 @@ inline void geoadd(WriteCall& call) {
   std::vector<double> scores;
   // add_members_and_reply() expects ZADD's arguments: score, member, score, member... It takes the
   // scores from `scores`, so the score positions here hold only placeholders.
-  std::vector<std::string_view> pairs;
+  std::vector<std::string_view> score_member_pairs;
   for (std::size_t i = 0; i < location_args.size(); i += 3) {
     const auto point = parse_geo_point(location_args.subspan(i), call.reply);
     if (!point) return;
     scores.push_back(geohash::point_to_score(*point));
-    pairs.insert(pairs.end(), {location_args[i], location_args[i + 2]});
+    score_member_pairs.insert(score_member_pairs.end(), {location_args[i], location_args[i + 2]});
   }
   if (!call.is_validation_only())
-    sorted_set_commands::add_members_and_reply(call, pairs, scores, options);
+    sorted_set_commands::add_members_and_reply(call, score_member_pairs, scores, options);
 }
 
 // ---- The table ----------------------------------------------------------------------------------

@@ -103,41 +103,43 @@ struct Cell {
   [[nodiscard]] std::uint64_t geohash_bits() const {
     return spread_to_even_bits(column) << 1 | spread_to_even_bits(row);
   }
-  // Returns the cell at an offset from this one: `east` counts columns, and `north` counts rows.
+  // Returns the cell at an offset from this one: `east_offset` counts columns, and `north_offset` counts rows.
   // The grid wraps around at its edges.
-  [[nodiscard]] Cell neighbor(int east, int north) const {
+  [[nodiscard]] Cell neighbor(int east_offset, int north_offset) const {
     const std::uint32_t index_mask = (1U << precision) - 1;
-    Cell next = *this;
-    if (east != 0) next.column = (column + static_cast<std::uint32_t>(east)) & index_mask;
-    if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & index_mask;
-    return next;
+    Cell neighbor_cell = *this;
+    if (east_offset != 0)
+      neighbor_cell.column = (column + static_cast<std::uint32_t>(east_offset)) & index_mask;
+    if (north_offset != 0)
+      neighbor_cell.row = (row + static_cast<std::uint32_t>(north_offset)) & index_mask;
+    return neighbor_cell;
   }
   [[nodiscard]] DegreeRange longitude_range() const { return degree_range(column, kMaxLongitude); }
   [[nodiscard]] DegreeRange latitude_range() const { return degree_range(row, kMaxLatitude); }
   bool operator==(const Cell&) const = default;
 
  private:
-  // Returns the range of degrees for the row or column with the index `number`. The axis runs from
+  // Returns the range of degrees for the row or column with the index `cell_index`. The axis runs from
   // -max_degrees to max_degrees.
-  [[nodiscard]] DegreeRange degree_range(std::uint32_t number, double max_degrees) const {
-    const auto cells = static_cast<double>(1U << precision);
+  [[nodiscard]] DegreeRange degree_range(std::uint32_t cell_index, double max_degrees) const {
+    const auto cells_per_axis = static_cast<double>(1U << precision);
     const auto degrees_at = [&](double edge) {
-      return -max_degrees + edge / cells * (max_degrees + max_degrees);
+      return -max_degrees + edge / cells_per_axis * (max_degrees + max_degrees);
     };
-    return {degrees_at(number), degrees_at(number + 1.0)};
+    return {degrees_at(cell_index), degrees_at(cell_index + 1.0)};
   }
 };
 
 // Returns the geohash grid cell that contains `point`, with `precision` bits per coordinate.
 inline Cell cell_containing(const GeoPoint& point, int precision,
                             double max_latitude = kMaxLatitude) {
-  const auto cells = static_cast<double>(1U << precision);
-  const auto cell_index = [&](double degrees, double max_degrees) {
+  const auto cells_per_axis = static_cast<double>(1U << precision);
+  const auto index_on_axis = [&](double degrees, double max_degrees) {
     return static_cast<std::uint32_t>((degrees + max_degrees) / (max_degrees + max_degrees) *
-                                      cells);
+                                      cells_per_axis);
   };
-  return {cell_index(point.longitude, kMaxLongitude), cell_index(point.latitude, max_latitude),
-          precision};
+  return {index_on_axis(point.longitude, kMaxLongitude),
+          index_on_axis(point.latitude, max_latitude), precision};
 }
 
 // Converts a sorted-set score to its geohash bits. ZADD can store scores that do not fit in a
@@ -152,8 +154,9 @@ inline std::uint64_t score_to_geohash_bits(double score) {
   return std::uint64_t{1} << 63;
 }
 
-inline double latitude_distance_m(double from, double to) {
-  return kEarthRadiusMeters * std::abs(to * kRadiansPerDegree - from * kRadiansPerDegree);
+inline double latitude_distance_m(double from_latitude, double to_latitude) {
+  return kEarthRadiusMeters *
+         std::abs(to_latitude * kRadiansPerDegree - from_latitude * kRadiansPerDegree);
 }
 
 // Returns the precision (Cell::precision) of a grid whose cells are about as large as the search
@@ -181,10 +184,10 @@ inline BoundingBox bounding_box_of(const SearchArea& area) {
   const GeoPoint& center = area.center;
   const double latitude_delta = height_m / kEarthRadiusMeters / kRadiansPerDegree;
   // The area spans the most degrees of longitude at the edge that is nearer to the pole.
-  const double edge =
+  const double poleward_latitude =
       center.latitude < 0 ? center.latitude - latitude_delta : center.latitude + latitude_delta;
   const double longitude_delta = width_m / kEarthRadiusMeters /
-                                 script::elementary::cos(edge * kRadiansPerDegree) /
+                                 script::elementary::cos(poleward_latitude * kRadiansPerDegree) /
                                  kRadiansPerDegree;
   return {{center.longitude - longitude_delta, center.longitude + longitude_delta},
           {center.latitude - latitude_delta, center.latitude + latitude_delta}};
@@ -232,12 +235,12 @@ inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds
   const double sin_half_longitude =
       sin((to.longitude * kRadiansPerDegree - from.longitude * kRadiansPerDegree) / 2);
   if (sin_half_longitude == 0) return latitude_distance_m(from.latitude, to.latitude);
-  const double from_latitude = from.latitude * kRadiansPerDegree;
-  const double to_latitude = to.latitude * kRadiansPerDegree;
-  const double sin_half_latitude = sin((to_latitude - from_latitude) / 2);
-  const double haversine =
-      sin_half_latitude * sin_half_latitude +
-      cos(from_latitude) * cos(to_latitude) * sin_half_longitude * sin_half_longitude;
+  const double from_latitude_radians = from.latitude * kRadiansPerDegree;
+  const double to_latitude_radians = to.latitude * kRadiansPerDegree;
+  const double sin_half_latitude = sin((to_latitude_radians - from_latitude_radians) / 2);
+  const double haversine = sin_half_latitude * sin_half_latitude +
+                           cos(from_latitude_radians) * cos(to_latitude_radians) *
+                               sin_half_longitude * sin_half_longitude;
   return 2.0 * kEarthRadiusMeters * asin(std::sqrt(haversine));
 }
 
@@ -268,7 +271,7 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
     center = cell_containing(area.center, center.precision - 1);
   }
   // Returns whether the search area reaches into the neighboring cell at the given offset.
-  const auto is_needed = [&](int east, int north) {
+  const auto area_reaches_neighbor = [&](int east, int north) {
     if (center.precision < 2) return true;
     const DegreeRange longitudes = center.longitude_range();
     const DegreeRange latitudes = center.latitude_range();
@@ -283,18 +286,18 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
   };
   constexpr std::array<CellOffset, 9> kCellSearchOrder = {
       {{0, 0}, {0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}}};
-  std::vector<ScoreRange> found;
+  std::vector<ScoreRange> ranges;
   // The previous cell, to skip duplicates: in a coarse grid, two neighbors can be the same cell.
   std::optional<Cell> previous_cell;
   for (const auto [east, north] : kCellSearchOrder) {
     const Cell cell = center.neighbor(east, north);
-    if (!is_needed(east, north) || cell == previous_cell) continue;
+    if (!area_reaches_neighbor(east, north) || cell == previous_cell) continue;
     const int shift = 2 * (kMaxBitsPerCoordinate - cell.precision);
-    found.push_back({static_cast<double>(cell.geohash_bits() << shift),
-                     static_cast<double>((cell.geohash_bits() + 1) << shift)});
+    ranges.push_back({static_cast<double>(cell.geohash_bits() << shift),
+                      static_cast<double>((cell.geohash_bits() + 1) << shift)});
     previous_cell = cell;
   }
-  return found;
+  return ranges;
 }
 
 }  // namespace seshat::geohash

@@ -57,9 +57,9 @@ inline std::optional<std::int64_t> try_store_field_value_pairs(WriteCall& call) 
   for (std::size_t i = 2; i < call.args.size(); i += 2) {
     elements.push_back({call.args[i], call.args[i + 1]});
   }
-  const std::uint64_t added = hash->put_all(elements);
+  const std::uint64_t added_count = hash->put_all(elements);
   hash.save();
-  return static_cast<std::int64_t>(added);
+  return static_cast<std::int64_t>(added_count);
 }
 
 inline std::string field_value_or(Hash& hash, std::string_view field,
@@ -110,11 +110,11 @@ inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
   return reply_to_element_scan<ValueType::kHash>(
-      call, reply, [](Hash& hash, auto& scan, std::vector<std::string>& found) {
+      call, reply, [](Hash& hash, auto& scan, std::vector<std::string>& matches) {
         return hash.scan(scan.cursor, scan.count, [&](const Element& element) {
           if (!scan.matches_pattern(element.key)) return;
-          found.emplace_back(element.key);
-          if (scan.with_values) found.emplace_back(element.value);
+          matches.emplace_back(element.key);
+          if (scan.with_values) matches.emplace_back(element.value);
         });
       });
 }
@@ -122,7 +122,7 @@ inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void hset(WriteCall& call) {
-  if (const auto added = try_store_field_value_pairs(call)) call.reply.integer(*added);
+  if (const auto added_count = try_store_field_value_pairs(call)) call.reply.integer(*added_count);
 }
 
 inline void hmset(WriteCall& call) {
@@ -147,13 +147,13 @@ inline void hincrby(WriteCall& call) {
   if (hash.failed_to_open()) return;
   const auto old_value = resp::parse_integer(field_value_or(*hash, call.args[2], "0"));
   if (!old_value) return call.reply.error("ERR hash value is not an integer");
-  std::int64_t total = 0;
-  if (__builtin_add_overflow(*old_value, *increment, &total)) {
+  std::int64_t new_value = 0;
+  if (__builtin_add_overflow(*old_value, *increment, &new_value)) {
     return call.reply.error("ERR increment or decrement would overflow");
   }
-  hash->put(call.args[2], std::to_string(total));
+  hash->put(call.args[2], std::to_string(new_value));
   hash.save();
-  call.reply.integer(total);
+  call.reply.integer(new_value);
 }
 
 inline void hincrbyfloat(WriteCall& call) {
@@ -162,21 +162,21 @@ inline void hincrbyfloat(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
-  const std::string stored = field_value_or(*hash, call.args[2], "0");
+  const std::string stored_text = field_value_or(*hash, call.args[2], "0");
   if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
-                                          Decimal::kWorkPerDigit * stored.size()))
+                                          Decimal::kWorkPerDigit * stored_text.size()))
     return;
-  const auto old_value = Decimal::parse(stored);
+  const auto old_value = Decimal::parse(stored_text);
   if (!old_value) return call.reply.error("ERR hash value is not a float");
-  if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
+  if (call.keyspace->cluster_version() >= ClusterVersion::k1_1 &&
       (old_value->has_exponent_overflow() || increment->has_exponent_overflow()))
     return call.reply.error(arguments::kNotAFloatError);
-  const std::optional<Decimal> total = checked_sum(*old_value, *increment);
-  if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
-  const std::string text = total->to_string();
-  hash->put(call.args[2], text);
+  const std::optional<Decimal> new_value = checked_sum(*old_value, *increment);
+  if (!new_value) return call.reply.error("ERR increment would produce NaN or Infinity");
+  const std::string new_text = new_value->to_string();
+  hash->put(call.args[2], new_text);
   hash.save();
-  call.reply.bulk(text);
+  call.reply.bulk(new_text);
 }
 
 // ---- The table ----------------------------------------------------------------------------------

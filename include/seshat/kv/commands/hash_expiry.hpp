@@ -43,8 +43,9 @@ inline Args parse_fields_clause(
     std::string_view count_error = "ERR Number of fields must be a positive integer") {
   if (!equals_ignoring_case(args[0], "fields")) {
     reply.error(kMissingFieldsKeywordError);
-  } else if (const auto count = arguments::parse_integer_at_least(reply, args[1], 1, count_error)) {
-    if (static_cast<std::size_t>(*count) == args.size() - 2) return args.subspan(2);
+  } else if (const auto field_count =
+                 arguments::parse_integer_at_least(reply, args[1], 1, count_error)) {
+    if (static_cast<std::size_t>(*field_count) == args.size() - 2) return args.subspan(2);
     reply.error("ERR The `numfields` parameter must match the number of arguments");
   }
   return {};
@@ -77,41 +78,43 @@ struct FieldExpiryOptions {
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteCall& call,
                                                                     bool has_values) {
-  const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
+  const std::string keepttl_or_persist = has_values ? "KEEPTTL" : "PERSIST";
   const std::size_t args_per_field = has_values ? 2 : 1;
-  const auto refuse = [&](std::string_view error) {
+  const auto reply_error = [&](std::string_view error) {
     call.reply.error(error);
     return std::nullopt;
   };
   FieldExpiryOptions options;
   for (std::size_t i = 2; i < call.args.size(); ++i) {
-    const std::string name = to_upper(call.args[i].substr(0, 128));
-    const bool has_next = i + 1 < call.args.size();
-    const auto kind = has_next ? parse_expire_option(name) : std::nullopt;
-    if (name == "FIELDS" && has_next && options.fields.empty()) {
-      const auto count = arguments::parse_integer_at_least(call.reply, call.args[++i], 1,
-                                                           "ERR invalid number of fields");
-      if (!count) return std::nullopt;
-      const std::size_t field_arg_count = static_cast<std::size_t>(*count) * args_per_field;
-      if (field_arg_count >= call.args.size() - i) return refuse("ERR wrong number of arguments");
+    const std::string option_name = to_upper(call.args[i].substr(0, 128));
+    const bool has_next_argument = i + 1 < call.args.size();
+    const auto expiry_kind = has_next_argument ? parse_expire_option(option_name) : std::nullopt;
+    if (option_name == "FIELDS" && has_next_argument && options.fields.empty()) {
+      const auto field_count = arguments::parse_integer_at_least(call.reply, call.args[++i], 1,
+                                                                 "ERR invalid number of fields");
+      if (!field_count) return std::nullopt;
+      const std::size_t field_arg_count = static_cast<std::size_t>(*field_count) * args_per_field;
+      if (field_arg_count >= call.args.size() - i)
+        return reply_error("ERR wrong number of arguments");
       options.fields = call.args.subspan(i + 1, field_arg_count);
       i += field_arg_count;
-    } else if (kind || name == keyword) {
+    } else if (expiry_kind || option_name == keepttl_or_persist) {
       if (options.expires_at_ms || options.has_persist_or_keepttl)
-        return refuse("ERR Only one of EX, PX, EXAT, PXAT or " + keyword +
-                      " arguments can be specified");
-      options.has_persist_or_keepttl = !kind;
-      if (kind) options.expires_at_ms = parse_field_expiry_ms(call, {*kind, call.args[++i]});
-      if (kind && !options.expires_at_ms) return std::nullopt;
-    } else if (has_values && (name == "FNX" || name == "FXX")) {
+        return reply_error("ERR Only one of EX, PX, EXAT, PXAT or " + keepttl_or_persist +
+                           " arguments can be specified");
+      options.has_persist_or_keepttl = !expiry_kind;
+      if (expiry_kind)
+        options.expires_at_ms = parse_field_expiry_ms(call, {*expiry_kind, call.args[++i]});
+      if (expiry_kind && !options.expires_at_ms) return std::nullopt;
+    } else if (has_values && (option_name == "FNX" || option_name == "FXX")) {
       if (options.fields_must_exist)
-        return refuse("ERR Only one of FXX or FNX arguments can be specified");
-      options.fields_must_exist = name == "FXX";
+        return reply_error("ERR Only one of FXX or FNX arguments can be specified");
+      options.fields_must_exist = option_name == "FXX";
     } else {
-      return refuse("ERR unknown argument: " + std::string(call.args[i].substr(0, 128)));
+      return reply_error("ERR unknown argument: " + std::string(call.args[i].substr(0, 128)));
     }
   }
-  if (options.fields.empty()) return refuse(kMissingFieldsKeywordError);
+  if (options.fields.empty()) return reply_error(kMissingFieldsKeywordError);
   return options;
 }
 
@@ -119,9 +122,10 @@ inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteC
 
 // Implements HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME. Results in seconds are rounded up, whereas
 // TTL rounds to the nearest second.
-inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
+inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin origin,
                                    TimeUnit unit) {
-  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_time_ms() : 0;
+  const std::uint64_t origin_ms =
+      origin == TimeOrigin::kNow ? call.expiry_check_times().latest_time_ms() : 0;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const Args fields = parse_fields_clause(call.args.subspan(2), reply);
@@ -130,8 +134,10 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
       if (hash == nullptr || !hash->find(field).found) {
         reply.integer(kNoSuchFieldCode);
       } else if (const auto expires_at_ms = hash->field_expires_at_ms(field)) {
-        const std::uint64_t ms = *expires_at_ms - std::min(*expires_at_ms - 1, from_ms);
-        reply.integer(unit == TimeUnit::kSeconds ? (ms + 999) / 1000 : ms);
+        const std::uint64_t since_origin_ms =
+            *expires_at_ms - std::min(*expires_at_ms - 1, origin_ms);
+        reply.integer(unit == TimeUnit::kSeconds ? (since_origin_ms + 999) / 1000
+                                                 : since_origin_ms);
       } else {
         reply.integer(kNoExpiryCode);
       }
@@ -146,7 +152,7 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 class FieldExpiryUpdate {
  public:
   FieldExpiryUpdate(WriteCall& call, WritableHash& hash, std::optional<std::uint64_t> expires_at_ms)
-      : keyspace_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
+      : keyspace_(*call.keyspace), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
   [[nodiscard]] bool is_expiry_in_past() const {
     return expires_at_ms_ && *expires_at_ms_ <= keyspace_.expiry_cutoff_ms();
@@ -182,17 +188,17 @@ inline void update_expiries_and_reply(WriteCall& call, WritableHash& hash, Args 
                                       std::optional<std::uint64_t> expires_at_ms,
                                       const key_commands::ExpireFlags& flags = {}) {
   if (fields.empty()) return;
-  FieldExpiryUpdate change(call, hash, expires_at_ms);
+  FieldExpiryUpdate expiry_update(call, hash, expires_at_ms);
   call.reply.array(fields.size());
   for (const std::string_view field : fields) {
     const bool is_allowed =
         !expires_at_ms || flags_allow_expiry_change(flags, hash->field_expires_at_ms(field),
                                                     static_cast<std::int64_t>(*expires_at_ms));
     call.reply.integer(!hash->find(field).found ? kNoSuchFieldCode
-                       : is_allowed             ? change.apply_to_field(field)
+                       : is_allowed             ? expiry_update.apply_to_field(field)
                                                 : 0);
   }
-  change.save_hash_if_changed();
+  expiry_update.save_hash_if_changed();
 }
 
 // Implements HEXPIRE and its variants.
@@ -203,11 +209,12 @@ inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
   if (hash.failed_to_open()) return;
   const auto expires_at_ms = parse_field_expiry_ms(call, {kind, call.args[2]});
   if (!expires_at_ms) return;
-  Args remaining = call.args.subspan(3);
+  Args remaining_args = call.args.subspan(3);
   const auto consume_option = [&](std::string_view name) {
-    const bool is_next = remaining.size() > 2 && equals_ignoring_case(remaining[0], name);
-    if (is_next) remaining = remaining.subspan(1);
-    return is_next;
+    const bool is_next_option =
+        remaining_args.size() > 2 && equals_ignoring_case(remaining_args[0], name);
+    if (is_next_option) remaining_args = remaining_args.subspan(1);
+    return is_next_option;
   };
   key_commands::ExpireFlags flags{consume_option("nx")};
   // As in Valkey, XX may be combined with GT or LT.
@@ -215,7 +222,7 @@ inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
   flags.lt = !flags.nx && !flags.gt && consume_option("lt");
   update_expiries_and_reply(
       call, hash,
-      parse_fields_clause(remaining, call.reply,
+      parse_fields_clause(remaining_args, call.reply,
                           "ERR Parameter `numFields` should be greater than 0"),
       expires_at_ms, flags);
 }
@@ -234,18 +241,19 @@ inline void get_fields_and_set_expiry(WriteCall& call, const FieldExpiryOptions&
   if (call.is_validation_only() || options.fields.empty()) return;
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
-  FieldExpiryUpdate change(call, hash, options.expires_at_ms);
-  const std::size_t begin = call.reply.size();
+  FieldExpiryUpdate expiry_update(call, hash, options.expires_at_ms);
+  const std::size_t reply_start_offset = call.reply.size();
   call.reply.array(options.fields.size());
   for (const std::string_view field : options.fields) {
     const bool is_found = hash->find(field).found;
     is_found ? call.reply.bulk(hash->last_found_value()) : call.reply.null();
-    if (call.reply.size() - begin > call.keys->rows().budget().max_memory_bytes / 2)
-      return call.keys->rows().mark_over_budget();
+    if (call.reply.size() - reply_start_offset >
+        call.keyspace->rows().budget().max_memory_bytes / 2)
+      return call.keyspace->rows().mark_over_budget();
     if (is_found && (options.expires_at_ms || options.has_persist_or_keepttl))
-      change.apply_to_field(field);
+      expiry_update.apply_to_field(field);
   }
-  change.save_hash_if_changed();
+  expiry_update.save_hash_if_changed();
 }
 
 inline void hgetex(WriteCall& call) {
@@ -265,17 +273,19 @@ inline void hsetex(WriteCall& call) {
   if (!options || call.is_validation_only()) return;
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
-  const Args pairs = options->fields;
-  for (std::size_t i = 0; options->fields_must_exist && i < pairs.size(); i += 2) {
-    if (hash->find(pairs[i]).found != *options->fields_must_exist) return call.reply.integer(0);
+  const Args field_value_pairs = options->fields;
+  for (std::size_t i = 0; options->fields_must_exist && i < field_value_pairs.size(); i += 2) {
+    if (hash->find(field_value_pairs[i]).found != *options->fields_must_exist)
+      return call.reply.integer(0);
   }
-  FieldExpiryUpdate change(call, hash, options->expires_at_ms);
-  for (std::size_t i = 0; i < pairs.size(); i += 2) {
-    if (!change.is_expiry_in_past()) hash->put(pairs[i], pairs[i + 1]);
-    if (!options->has_persist_or_keepttl) change.apply_to_field(pairs[i]);
+  FieldExpiryUpdate expiry_update(call, hash, options->expires_at_ms);
+  for (std::size_t i = 0; i < field_value_pairs.size(); i += 2) {
+    if (!expiry_update.is_expiry_in_past())
+      hash->put(field_value_pairs[i], field_value_pairs[i + 1]);
+    if (!options->has_persist_or_keepttl) expiry_update.apply_to_field(field_value_pairs[i]);
   }
-  call.keys->set_write_event_names("hset",
-                                   options->expires_at_ms ? change.keyspace_event_name() : "");
+  call.keyspace->set_write_event_names(
+      "hset", options->expires_at_ms ? expiry_update.keyspace_event_name() : "");
   hash.save();
   call.reply.integer(1);
 }

@@ -93,9 +93,10 @@ class HyperLogLog {
   // dense encoding first. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool merge_registers(const Registers& registers, bool convert_to_dense) {
     if (convert_to_dense && !make_dense()) return false;
-    SparseRunCursor start;
+    SparseRunCursor search_start;
     for (std::size_t i = 0; i < kRegisterCount; ++i) {
-      if (registers[i] != 0 && raise_register(i, registers[i], start) == UpdateResult::kDamaged)
+      if (registers[i] != 0 &&
+          raise_register(i, registers[i], search_start) == UpdateResult::kDamaged)
         return false;
     }
     invalidate_cached_count();
@@ -129,12 +130,14 @@ class HyperLogLog {
   // Decodes the sparse run at byte offset `offset`. Returns nullopt if a two-byte run is truncated.
   [[nodiscard]] static std::optional<SparseRun> decode_run_at(std::string_view bytes,
                                                               std::size_t offset) {
-    const unsigned first = static_cast<unsigned char>(bytes[offset]);
-    if (first >= 0x80)
-      return SparseRun{static_cast<std::uint8_t>((first >> 2 & 31U) + 1), (first & 3U) + 1};
-    if (first < 0x40) return SparseRun{0, first + 1};
+    const unsigned first_byte = static_cast<unsigned char>(bytes[offset]);
+    if (first_byte >= 0x80)
+      return SparseRun{static_cast<std::uint8_t>((first_byte >> 2 & 31U) + 1),
+                       (first_byte & 3U) + 1};
+    if (first_byte < 0x40) return SparseRun{0, first_byte + 1};
     if (offset + 1 == bytes.size()) return std::nullopt;
-    return SparseRun{0, (first & 63U) * 256 + static_cast<unsigned char>(bytes[offset + 1]) + 1, 2};
+    return SparseRun{
+        0, (first_byte & 63U) * 256 + static_cast<unsigned char>(bytes[offset + 1]) + 1, 2};
   }
   static void append_run(std::uint8_t value, std::size_t length, std::string& out);
 
@@ -146,14 +149,16 @@ class HyperLogLog {
     std::size_t first_register = 0;     // index of the first register in the current run
   };
   // Sets register `index` to `value` if `value` is larger than the register's current value.
-  UpdateResult raise_register(std::size_t index, std::uint8_t value, SparseRunCursor& start) {
-    return is_sparse() ? raise_sparse_register(index, value, start)
+  UpdateResult raise_register(std::size_t index, std::uint8_t value,
+                              SparseRunCursor& search_start) {
+    return is_sparse() ? raise_sparse_register(index, value, search_start)
                        : raise_dense_register(index, value);
   }
-  UpdateResult raise_sparse_register(std::size_t index, std::uint8_t value, SparseRunCursor& start);
+  UpdateResult raise_sparse_register(std::size_t index, std::uint8_t value,
+                                     SparseRunCursor& search_start);
   UpdateResult raise_dense_register(std::size_t index, std::uint8_t value);
   // Merges adjacent runs of equal value in the sparse encoding.
-  void merge_adjacent_runs(std::size_t at);
+  void merge_adjacent_runs(std::size_t offset);
 
   std::string bytes_;
 };
@@ -179,15 +184,15 @@ class HyperLogLogView {
   // Returns false if the encoding is damaged.
   template <class Visit>
   [[nodiscard]] bool for_each_sparse_run(Visit visit) const {
-    std::size_t registers = 0;
-    for (std::size_t at = HyperLogLog::kHeaderBytes; at < bytes_.size();) {
-      const auto run = HyperLogLog::decode_run_at(bytes_, at);
-      if (!run || run->length > HyperLogLog::kRegisterCount - registers) return false;
+    std::size_t register_count = 0;
+    for (std::size_t offset = HyperLogLog::kHeaderBytes; offset < bytes_.size();) {
+      const auto run = HyperLogLog::decode_run_at(bytes_, offset);
+      if (!run || run->length > HyperLogLog::kRegisterCount - register_count) return false;
       visit(run->value, run->length);
-      registers += run->length;
-      at += run->encoded_bytes;
+      register_count += run->length;
+      offset += run->encoded_bytes;
     }
-    return registers == HyperLogLog::kRegisterCount;
+    return register_count == HyperLogLog::kRegisterCount;
   }
 
  private:
@@ -202,13 +207,13 @@ inline std::uint64_t murmur_hash64a(std::string_view bytes) {
   constexpr std::uint64_t kMultiplier = 0xc6a4a7935bd1e995;
   constexpr int kShift = 47;
   std::uint64_t hash = kSeed ^ bytes.size() * kMultiplier;
-  std::size_t at = 0;
-  for (; at + 8 <= bytes.size(); at += 8) {
-    std::uint64_t part = load_little_endian<std::uint64_t>(bytes.data() + at) * kMultiplier;
-    part ^= part >> kShift;
-    hash = (hash ^ part * kMultiplier) * kMultiplier;
+  std::size_t offset = 0;
+  for (; offset + 8 <= bytes.size(); offset += 8) {
+    std::uint64_t block = load_little_endian<std::uint64_t>(bytes.data() + offset) * kMultiplier;
+    block ^= block >> kShift;
+    hash = (hash ^ block * kMultiplier) * kMultiplier;
   }
-  if (at < bytes.size()) hash = (hash ^ read_little_endian(bytes.substr(at))) * kMultiplier;
+  if (offset < bytes.size()) hash = (hash ^ read_little_endian(bytes.substr(offset))) * kMultiplier;
   hash = (hash ^ hash >> kShift) * kMultiplier;
   return hash ^ hash >> kShift;
 }
@@ -229,11 +234,12 @@ inline RegisterUpdate register_update_for(std::string_view element) {
 }
 
 inline std::uint8_t read_dense_register(std::string_view registers, std::size_t index) {
-  const std::size_t bit = index * 6;
-  const std::size_t at = bit / 8;
-  unsigned two_bytes = static_cast<unsigned char>(registers[at]);
-  if (at + 1 < registers.size()) two_bytes |= static_cast<unsigned char>(registers[at + 1]) * 256U;
-  return static_cast<std::uint8_t>(two_bytes >> bit % 8 & 63U);
+  const std::size_t bit_offset = index * 6;
+  const std::size_t byte_offset = bit_offset / 8;
+  unsigned two_bytes = static_cast<unsigned char>(registers[byte_offset]);
+  if (byte_offset + 1 < registers.size())
+    two_bytes |= static_cast<unsigned char>(registers[byte_offset + 1]) * 256U;
+  return static_cast<std::uint8_t>(two_bytes >> bit_offset % 8 & 63U);
 }
 
 // sigma_correction() and tau_correction() compute the correction terms of Ertl's estimator
@@ -242,12 +248,12 @@ inline double sigma_correction(double x) {
   if (x == 1) return std::numeric_limits<double>::infinity();
   double sum = x;
   double previous_sum = 0;
-  double power = 1;
+  double power_of_two = 1;
   do {
     x *= x;
     previous_sum = sum;
-    sum += x * power;
-    power += power;
+    sum += x * power_of_two;
+    power_of_two += power_of_two;
   } while (sum != previous_sum);
   return sum;
 }
@@ -257,12 +263,12 @@ inline double tau_correction(double x) {
   if (x == 0 || x == 1) return 0;
   double sum = 1 - x;
   double previous_sum = 0;
-  double power = 1;
+  double power_of_two = 1;
   do {
     x = std::sqrt(x);
     previous_sum = sum;
-    power /= 2;
-    sum -= (1 - x) * (1 - x) * power;
+    power_of_two /= 2;
+    sum -= (1 - x) * (1 - x) * power_of_two;
   } while (sum != previous_sum);
   return sum / 3;
 }
@@ -300,8 +306,8 @@ inline bool HyperLogLogView::merge_into(Registers& maxima) const {
     });
   }
   // The dense encoding packs four 6-bit registers into three bytes.
-  for (std::size_t at = HyperLogLog::kHeaderBytes; at + 2 < bytes_.size(); at += 3) {
-    std::uint64_t bits = read_little_endian({bytes_.data() + at, 3});
+  for (std::size_t offset = HyperLogLog::kHeaderBytes; offset + 2 < bytes_.size(); offset += 3) {
+    std::uint64_t bits = read_little_endian({bytes_.data() + offset, 3});
     for (const std::size_t end = index + 4; index < end; ++index, bits >>= 6) {
       maxima[index] = std::max(maxima[index], static_cast<std::uint8_t>(bits & 63U));
     }
@@ -334,18 +340,18 @@ inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::strin
   const auto registers = uses_register_copy ? std::make_unique<Registers>() : nullptr;
   if (uses_register_copy && !HyperLogLogView(bytes_).merge_into(*registers))
     return UpdateResult::kDamaged;
-  UpdateResult overall_change = UpdateResult::kUnchanged;
+  UpdateResult overall_result = UpdateResult::kUnchanged;
   for (const std::string_view element : elements) {
     const auto [index, value] = hyperloglog_detail::register_update_for(element);
     if (uses_register_copy && (*registers)[index] >= value) continue;
     if (uses_register_copy) (*registers)[index] = value;
-    SparseRunCursor start;
-    const UpdateResult change = raise_register(index, value, start);
-    if (change == UpdateResult::kDamaged) return change;
-    if (change == UpdateResult::kChanged) overall_change = change;
+    SparseRunCursor search_start;
+    const UpdateResult result = raise_register(index, value, search_start);
+    if (result == UpdateResult::kDamaged) return result;
+    if (result == UpdateResult::kChanged) overall_result = result;
   }
-  if (overall_change == UpdateResult::kChanged) invalidate_cached_count();
-  return overall_change;
+  if (overall_result == UpdateResult::kChanged) invalidate_cached_count();
+  return overall_result;
 }
 
 inline bool HyperLogLog::make_dense() {
@@ -366,16 +372,16 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
   const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
   if (hyperloglog_detail::read_dense_register(registers, index) >= value)
     return UpdateResult::kUnchanged;
-  const std::size_t bit = index * kRegisterBits;
-  const std::size_t at = kHeaderBytes + bit / 8;
-  const unsigned mask = 63U << bit % 8;
-  const unsigned bits = unsigned{value} << bit % 8;
+  const std::size_t bit_offset = index * kRegisterBits;
+  const std::size_t byte_offset = kHeaderBytes + bit_offset / 8;
+  const unsigned mask = 63U << bit_offset % 8;
+  const unsigned bits = unsigned{value} << bit_offset % 8;
   const auto write_bits = [&](char& byte, unsigned shift) {
     const unsigned other_bits = static_cast<unsigned char>(byte) & ~(mask >> shift);
     byte = static_cast<char>(other_bits | (bits >> shift & 255U));
   };
-  write_bits(bytes_[at], 0);
-  if (mask > 255) write_bits(bytes_[at + 1], 8);
+  write_bits(bytes_[byte_offset], 0);
+  if (mask > 255) write_bits(bytes_[byte_offset + 1], 8);
   return UpdateResult::kChanged;
 }
 
@@ -383,52 +389,54 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
 // to three runs. Converts to the dense encoding if the result does not fit.
 inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t index,
                                                                     std::uint8_t value,
-                                                                    SparseRunCursor& start) {
-  SparseRunCursor cursor = start;  // advances to the run that contains register `index`
+                                                                    SparseRunCursor& search_start) {
+  SparseRunCursor cursor = search_start;  // advances to the run that contains register `index`
   std::optional<SparseRun> run;
   for (;;) {
     run = cursor.offset < bytes_.size() ? decode_run_at(bytes_, cursor.offset) : std::nullopt;
     if (!run) return UpdateResult::kDamaged;
     if (index < cursor.first_register + run->length) break;
-    start = cursor;
+    search_start = cursor;
     cursor = {cursor.offset, cursor.offset + run->encoded_bytes,
               cursor.first_register + run->length};
   }
   if (run->value >= value) return UpdateResult::kUnchanged;
-  std::string runs;
-  append_run(run->value, index - cursor.first_register, runs);
-  if (value <= kMaxSparseRegisterValue) append_run(value, 1, runs);
-  append_run(run->value, cursor.first_register + run->length - 1 - index, runs);
-  const bool is_too_long = runs.size() > run->encoded_bytes &&
-                           bytes_.size() + runs.size() - run->encoded_bytes > kMaxSparseBytes;
+  std::string replacement_runs;
+  append_run(run->value, index - cursor.first_register, replacement_runs);
+  if (value <= kMaxSparseRegisterValue) append_run(value, 1, replacement_runs);
+  append_run(run->value, cursor.first_register + run->length - 1 - index, replacement_runs);
+  const bool is_too_long =
+      replacement_runs.size() > run->encoded_bytes &&
+      bytes_.size() + replacement_runs.size() - run->encoded_bytes > kMaxSparseBytes;
   if (value > kMaxSparseRegisterValue || is_too_long) {
     return make_dense() ? raise_dense_register(index, value) : UpdateResult::kDamaged;
   }
-  bytes_.replace(cursor.offset, run->encoded_bytes, runs);
+  bytes_.replace(cursor.offset, run->encoded_bytes, replacement_runs);
   merge_adjacent_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
-  // Reset the cursor `start` if its run may have been merged with another run.
-  if (cursor.offset == start.offset) start = SparseRunCursor{};
+  // Reset the cursor `search_start` if its run may have been merged with another run.
+  if (cursor.offset == search_start.offset) search_start = SparseRunCursor{};
   return UpdateResult::kChanged;
 }
 
-// Merges adjacent sparse runs of equal value, starting at byte offset `at`. As in Redis, at most
+// Merges adjacent sparse runs of equal value, starting at byte offset `offset`. As in Redis, at most
 // five runs are checked, so that Seshat and Redis produce identical bytes.
-inline void HyperLogLog::merge_adjacent_runs(std::size_t at) {
+inline void HyperLogLog::merge_adjacent_runs(std::size_t offset) {
   constexpr int kMaxRunsToCheck = 5;
-  for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
-    const auto run = decode_run_at(bytes_, at);
+  for (int i = 0; i < kMaxRunsToCheck && offset < bytes_.size(); ++i) {
+    const auto run = decode_run_at(bytes_, offset);
     if (!run) return;
-    const std::size_t next_at = at + run->encoded_bytes;
-    const auto next = next_at < bytes_.size() ? decode_run_at(bytes_, next_at) : std::nullopt;
-    const bool can_merge = run->value != 0 && next && next->value == run->value &&
-                           run->length + next->length <= kMaxNonzeroRunLength;
+    const std::size_t next_offset = offset + run->encoded_bytes;
+    const auto next_run =
+        next_offset < bytes_.size() ? decode_run_at(bytes_, next_offset) : std::nullopt;
+    const bool can_merge = run->value != 0 && next_run && next_run->value == run->value &&
+                           run->length + next_run->length <= kMaxNonzeroRunLength;
     if (!can_merge) {
-      at = next_at;
+      offset = next_offset;
       continue;
     }
-    std::string joined;
-    append_run(run->value, run->length + next->length, joined);
-    bytes_.replace(at, 2, joined);
+    std::string merged_run;
+    append_run(run->value, run->length + next_run->length, merged_run);
+    bytes_.replace(offset, 2, merged_run);
   }
 }
 
@@ -448,7 +456,7 @@ inline bool reply_error_if_not_hll(const StoredValue& value, resp::Writer& reply
 
 inline void store_hll(const WriteCall& call, std::string_view key, const HyperLogLog& hll,
                       std::optional<std::uint64_t> expires_at_ms) {
-  call.keys->put(key, hll.bytes(), expires_at_ms);
+  call.keyspace->put(key, hll.bytes(), expires_at_ms);
 }
 
 // Replies to PFDEBUG DECODE with the sparse runs as text, such as "Z:10000 v:3,1 z:20". If the
@@ -458,10 +466,10 @@ inline void reply_sparse_runs(resp::Writer& reply, HyperLogLogView hll) {
   std::string text;
   (void)hll.for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
     if (!text.empty()) text += ' ';
-    const std::string count = std::to_string(length);
-    text += value > 0                      ? "v:" + std::to_string(value) + "," + count
-            : length <= kMaxOneByteZeroRun ? "z:" + count
-                                           : "Z:" + count;
+    const std::string length_text = std::to_string(length);
+    text += value > 0                      ? "v:" + std::to_string(value) + "," + length_text
+            : length <= kMaxOneByteZeroRun ? "z:" + length_text
+                                           : "Z:" + length_text;
   });
   reply.bulk(text);
 }
@@ -469,37 +477,38 @@ inline void reply_sparse_runs(resp::Writer& reply, HyperLogLogView hll) {
 // Implements PFCOUNT. The registers of several keys are merged first, so no element counts twice.
 inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
   const std::vector<std::string_view> keys = arguments::distinct_keys(call.args.subspan(1));
-  const std::size_t begin = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   const auto registers = std::make_unique<HyperLogLog::Registers>();
-  std::optional<std::uint64_t> count;
+  std::optional<std::uint64_t> cached_count;
   const Lookup lookup = visit_string_values(call, keys, [&](const StoredValue* value) {
     if (value == nullptr) return true;
     if (reply_error_if_not_hll(*value, reply)) return false;
     const HyperLogLogView hll(value->data);
-    if (call.args.size() == 2) count = hll.cached_count();
-    const bool is_intact = count || hll.merge_into(*registers);
+    if (call.args.size() == 2) cached_count = hll.cached_count();
+    const bool is_intact = cached_count || hll.merge_into(*registers);
     if (!is_intact) reply.error(kCorruptHllError);
     return is_intact;
   });
   if (lookup != Lookup::kFound) {
-    reply.cut_back(begin);
-  } else if (reply.size() == begin) {
-    reply.integer(static_cast<std::int64_t>(count ? *count : estimate_cardinality(*registers)));
+    reply.cut_back(reply_start_offset);
+  } else if (reply.size() == reply_start_offset) {
+    reply.integer(
+        static_cast<std::int64_t>(cached_count ? *cached_count : estimate_cardinality(*registers)));
   }
   return lookup;
 }
 
 inline void pfadd(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get_string(call.args[1]);
+  const StoredValue* value = call.keyspace->get_string(call.args[1]);
   if (value != nullptr && reply_error_if_not_hll(*value, call.reply)) return;
   HyperLogLog hll = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   bool is_changed = value == nullptr;
   if (is_changed) hll.invalidate_cached_count();
-  const HyperLogLog::UpdateResult change = hll.add_all(call.args.subspan(2));
-  if (change == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kCorruptHllError);
-  is_changed = is_changed || change == HyperLogLog::UpdateResult::kChanged;
+  const HyperLogLog::UpdateResult result = hll.add_all(call.args.subspan(2));
+  if (result == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kCorruptHllError);
+  is_changed = is_changed || result == HyperLogLog::UpdateResult::kChanged;
   if (!arguments::check_value_size_or_reply(call, hll.bytes().size())) return;
   if (is_changed) store_hll(call, call.args[1], hll, expires_at_ms);
   call.reply.integer(is_changed ? 1 : 0);
@@ -513,10 +522,10 @@ inline void pfmerge(WriteCall& call) {
   HyperLogLog merged;
   std::optional<std::uint64_t> expires_at_ms;
   for (const std::string_view key : arguments::distinct_keys(call.args.subspan(1))) {
-    const StoredValue* value = call.keys->get_string(key);
+    const StoredValue* value = call.keyspace->get_string(key);
     if (value == nullptr) continue;
     if (reply_error_if_not_hll(*value, call.reply)) return;
-    if (!call.keys->rows().try_charge_work(kWorkPerLookup + value->data.size())) return;
+    if (!call.keyspace->rows().try_charge_work(kWorkPerLookup + value->data.size())) return;
     const HyperLogLogView hll(value->data);
     is_dense = is_dense || !hll.is_sparse();
     if (!hll.merge_into(*registers)) return call.reply.error(kCorruptHllError);
@@ -534,21 +543,21 @@ inline void pfmerge(WriteCall& call) {
 // As in Redis, GETREG makes the value dense.
 inline void pfdebug(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const std::string_view name = call.args[1];
-  const StoredValue* value = call.keys->get_string(call.args[2]);
+  const std::string_view subcommand = call.args[1];
+  const StoredValue* value = call.keyspace->get_string(call.args[2]);
   if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
   if (reply_error_if_not_hll(*value, call.reply)) return;
   const bool is_sparse = HyperLogLogView(value->data).is_sparse();
-  const bool wants_registers = equals_ignoring_case(name, "getreg");
-  if (equals_ignoring_case(name, "encoding")) {
+  const bool wants_registers = equals_ignoring_case(subcommand, "getreg");
+  if (equals_ignoring_case(subcommand, "encoding")) {
     return call.reply.simple_string(is_sparse ? "sparse" : "dense");
   }
-  if (equals_ignoring_case(name, "decode")) {
+  if (equals_ignoring_case(subcommand, "decode")) {
     if (!is_sparse) return call.reply.error("ERR HLL encoding is not sparse");
     return reply_sparse_runs(call.reply, HyperLogLogView(value->data));
   }
-  if (!wants_registers && !equals_ignoring_case(name, "todense")) {
-    return call.reply.error("ERR Unknown PFDEBUG subcommand '" + std::string(name) + "'");
+  if (!wants_registers && !equals_ignoring_case(subcommand, "todense")) {
+    return call.reply.error("ERR Unknown PFDEBUG subcommand '" + std::string(subcommand) + "'");
   }
   HyperLogLog hll(value->data);
   const auto expires_at_ms = value->expires_at_ms;

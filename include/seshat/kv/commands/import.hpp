@@ -50,7 +50,7 @@ inline std::string validate_or_run_batch(WriteCall& call,
     // Treat a command as unknown if it is newer than the cluster's version. Nodes of an older
     // release do not know it, and all replicas must agree.
     if (command != nullptr && !call.is_validation_only() &&
-        command->min_cluster_version > call.keys->cluster_version())
+        command->min_cluster_version > call.keyspace->cluster_version())
       command = nullptr;
     const bool is_plain_write =
         command != nullptr && command->has_flag(kWrite) && !command->has_flag(kScripting);
@@ -59,14 +59,15 @@ inline std::string validate_or_run_batch(WriteCall& call,
     if (only_database && database != *only_database)
       return "a batch may change only its own database";
     if (call.is_validation_only()) continue;
-    call.keys->select(database);
-    (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
-    if (call.keys->is_over_budget() || call.keys->failed()) break;
+    call.keyspace->select(database);
+    (void)kv::apply_command({*call.keyspace, args, call.max_value_size_bytes, reply});
+    if (call.keyspace->is_over_budget() || call.keyspace->failed()) break;
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
     // collection ids (see Keyspace::new_collection_id()).
     constexpr std::uint64_t kMaxBatchMemoryBytes = 512 << 20;
-    if (call.keys->charged_memory_bytes() > kMaxBatchMemoryBytes + call.max_value_size_bytes / 2)
-      call.keys->rows().mark_over_budget();
+    if (call.keyspace->charged_memory_bytes() >
+        kMaxBatchMemoryBytes + call.max_value_size_bytes / 2)
+      call.keyspace->rows().mark_over_budget();
     if (!reply.starts_with('-')) continue;
     return to_upper(command->name) + " " +
            std::string(args.size() > 1 ? args[1].substr(0, 60) : "") + ": " +
@@ -83,31 +84,34 @@ inline std::string validate_or_run_batch(WriteCall& call,
 // then gets the prefix "failed ", so that the import cannot be resumed.
 inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
   if (call.is_validation_only()) {
-    if (const std::string problem = validate_or_run_batch(call, only_database); !problem.empty())
-      call.reply.error("ERR " + problem);
+    if (const std::string error_text = validate_or_run_batch(call, only_database);
+        !error_text.empty())
+      call.reply.error("ERR " + error_text);
     return;
   }
-  if (const auto importing_database = call.keys->database_being_imported();
+  if (const auto importing_database = call.keyspace->database_being_imported();
       importing_database && importing_database != only_database) {
     return call.reply.error("OTHERIMPORT an import into database " +
                             std::to_string(*importing_database) + " is not finished yet");
   }
-  if (only_database && !call.keys->database_being_imported() && call.keys->is_locked_by_import())
+  if (only_database && !call.keyspace->database_being_imported() &&
+      call.keyspace->is_locked_by_import())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
   std::string stored_mark;
-  const Lookup lookup = call.keys->rows().get(kImportProgressRowKey, stored_mark);
-  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return call.keys->mark_read_failed();
+  const Lookup lookup = call.keyspace->rows().get(kImportProgressRowKey, stored_mark);
+  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent)
+    return call.keyspace->mark_read_failed();
   if (lookup == Lookup::kAbsent) stored_mark.clear();
   std::string next_mark(call.args[4]);
   if (stored_mark == next_mark) return call.reply.simple_string("OK");
   if (stored_mark != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
-  call.keys->begin_import_batch(next_mark.empty(), only_database);
-  const std::string problem = validate_or_run_batch(call, only_database);
-  if (!problem.empty() && !next_mark.empty()) next_mark.insert(0, "failed ");
-  next_mark.empty() ? call.keys->rows().erase(kImportProgressRowKey)
-                    : call.keys->rows().put(kImportProgressRowKey, next_mark);
-  problem.empty() ? call.reply.simple_string("OK")
-                  : call.reply.error("ERR a write has failed: " + problem);
+  call.keyspace->begin_import_batch(next_mark.empty(), only_database);
+  const std::string error_text = validate_or_run_batch(call, only_database);
+  if (!error_text.empty() && !next_mark.empty()) next_mark.insert(0, "failed ");
+  next_mark.empty() ? call.keyspace->rows().erase(kImportProgressRowKey)
+                    : call.keyspace->rows().put(kImportProgressRowKey, next_mark);
+  error_text.empty() ? call.reply.simple_string("OK")
+                     : call.reply.error("ERR a write has failed: " + error_text);
 }
 
 // Implements SESHAT.IMPORT APPLY, whose batch of imported commands may change any database.
@@ -131,13 +135,13 @@ inline constexpr std::uint32_t kImportCommandFlags = kAdmin | kNoScript | kNoMul
 // clang-format off
 inline constexpr auto kImportSubcommands = with_default_docs_group("server", std::to_array<Command>({
     {.name = "seshat.import|apply", .write = &apply_multi_database_batch, .arity = -5,
-     .flags = kImportCommandFlags | kDenyOom | kChecksSizes, .since = "1.0.0",
+     .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .access_scope = AccessScope::kSlot},
     {.name = "seshat.import|applydb", .write = &apply_single_database_batch, .arity = -6,
-     .flags = kImportCommandFlags | kDenyOom | kChecksSizes, .since = "1.1.0",
+     .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",

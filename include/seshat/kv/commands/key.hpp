@@ -33,9 +33,10 @@ enum class TimeOrigin : std::uint8_t { kNow, kUnixEpoch };
 
 // Implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 // Replies with -2 if the key does not exist, and with -1 if it does not expire.
-inline Lookup reply_ttl_or_expiry_time(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
+inline Lookup reply_ttl_or_expiry_time(const ReadCall& call, resp::Writer& reply, TimeOrigin origin,
                                        TimeUnit unit) {
-  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_time_ms() : 0;
+  const std::uint64_t origin_ms =
+      origin == TimeOrigin::kNow ? call.expiry_check_times().latest_time_ms() : 0;
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kAbsent) reply.integer(-2);
@@ -43,8 +44,10 @@ inline Lookup reply_ttl_or_expiry_time(const ReadCall& call, resp::Writer& reply
   if (!value.expires_at_ms) {
     reply.integer(-1);
   } else {
-    const std::uint64_t ms = *value.expires_at_ms - std::min(*value.expires_at_ms, from_ms);
-    reply.integer(static_cast<std::int64_t>(unit == TimeUnit::kSeconds ? (ms + 500) / 1000 : ms));
+    const std::uint64_t since_origin_ms =
+        *value.expires_at_ms - std::min(*value.expires_at_ms, origin_ms);
+    reply.integer(static_cast<std::int64_t>(
+        unit == TimeUnit::kSeconds ? (since_origin_ms + 500) / 1000 : since_origin_ms));
   }
   return Lookup::kFound;
 }
@@ -101,49 +104,52 @@ inline bool flags_allow_expiry_change(const ExpireFlags& flags,
 inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
   ExpireFlags flags;
   if (!parse_expire_flags(call, flags)) return;
-  const auto at_ms = parse_signed_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
-  if (!at_ms || call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
-  if (value == nullptr || !flags_allow_expiry_change(flags, value->expires_at_ms, *at_ms)) {
+  const auto new_expiry_ms = parse_signed_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
+  if (!new_expiry_ms || call.is_validation_only()) return;
+  const StoredValue* value = call.keyspace->get(call.args[1]);
+  if (value == nullptr || !flags_allow_expiry_change(flags, value->expires_at_ms, *new_expiry_ms)) {
     return call.reply.integer(0);
   }
   call.reply.integer(1);
-  if (*at_ms <= 0) {
-    (void)call.keys->erase(call.args[1]);
+  if (*new_expiry_ms <= 0) {
+    (void)call.keyspace->erase(call.args[1]);
     return;
   }
-  call.keys->set_expiry(call.args[1], static_cast<std::uint64_t>(*at_ms));
+  call.keyspace->set_expiry(call.args[1], static_cast<std::uint64_t>(*new_expiry_ms));
 }
 
-// Copies the value and expiry time of key `from` to key `to`. If `target_database` is set, the copy goes to
-// that database, which stays selected afterwards. Returns false if `from` does not exist.
-inline bool copy_key_if_exists(Keyspace& keys, std::string_view from, std::string_view to,
+// Copies the value and expiry time of key `source_key` to key `target_key`. If `target_database` is set, the copy goes to
+// that database, which stays selected afterwards. Returns false if `source_key` does not exist.
+inline bool copy_key_if_exists(Keyspace& keyspace, std::string_view source_key,
+                               std::string_view target_key,
                                std::optional<std::uint32_t> target_database = {}) {
-  const StoredValue* value = keys.get(from);
+  const StoredValue* value = keyspace.get(source_key);
   if (value == nullptr) return false;
   const ValueType type = value->type;
   std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
-  if (target_database) keys.select(*target_database);
-  auto header = type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
+  if (target_database) keyspace.select(*target_database);
+  auto tree_header =
+      type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
   if (type == ValueType::kPagedString) {
-    collections::String text(keys.rows(), data, true);
-    const std::uint64_t min_written_bytes = keys.written_bytes() + text.size();
-    data = text.copy_pages_to(keys.rows(), keys.new_collection_id(to));
-    keys.raise_written_bytes_to(min_written_bytes);  // count the string's full size as written
-    if (text.read_status() != Lookup::kFound) keys.mark_read_failed();
-  } else if (header) {
-    if (copy_pages(keys.rows(), *header, keys.new_collection_id(to)) != Lookup::kFound) {
-      keys.mark_read_failed();
+    collections::String text(keyspace.rows(), data, true);
+    const std::uint64_t min_written_bytes = keyspace.written_bytes() + text.size();
+    data = text.copy_pages_to(keyspace.rows(), keyspace.new_collection_id(target_key));
+    keyspace.raise_written_bytes_to(min_written_bytes);  // count the string's full size as written
+    if (text.read_status() != Lookup::kFound) keyspace.mark_read_failed();
+  } else if (tree_header) {
+    if (copy_pages(keyspace.rows(), *tree_header, keyspace.new_collection_id(target_key)) !=
+        Lookup::kFound) {
+      keyspace.mark_read_failed();
       return true;
     }
-    data = encode_tree_header(*header, collections::element_order_of(type));
+    data = encode_tree_header(*tree_header, collections::element_order_of(type));
   }
-  const auto new_id = [&] { return keys.new_collection_id(to); };
+  const auto allocate_id = [&] { return keyspace.new_collection_id(target_key); };
   if (type == ValueType::kHash &&
-      collections::copy_field_expiry_pages(keys.rows(), data, new_id) != Lookup::kFound)
-    keys.mark_read_failed();
-  keys.put(to, data, expires_at_ms, type);
+      collections::copy_field_expiry_pages(keyspace.rows(), data, allocate_id) != Lookup::kFound)
+    keyspace.mark_read_failed();
+  keyspace.put(target_key, data, expires_at_ms, type);
   return true;
 }
 
@@ -159,12 +165,12 @@ inline bool database_exists(const WriteCall& call, std::int64_t database) {
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
-  std::int64_t count = 0;
+  std::int64_t existing_count = 0;
   const Lookup lookup = call.get_all(call.args.subspan(1), [&](const StoredValue* value) {
-    count += value != nullptr ? 1 : 0;
+    existing_count += value != nullptr ? 1 : 0;
     return true;
   });
-  if (lookup == Lookup::kFound) reply.integer(count);
+  if (lookup == Lookup::kFound) reply.integer(existing_count);
   return lookup;
 }
 
@@ -261,39 +267,40 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Estimates how many bytes the B-tree pages of a large collection occupy. `samples` is the number
+// Estimates how many bytes the B-tree pages of a large collection occupy. `sample_count` is the number
 // of elements to measure; 0 means all.
-inline std::uint64_t estimate_collection_size_bytes(Collection& collection, std::uint64_t samples) {
+inline std::uint64_t estimate_collection_size_bytes(Collection& collection,
+                                                    std::uint64_t sample_count) {
   constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page
   const std::uint64_t size = collection.size();
-  if (samples == 0 || samples > size) samples = size;
+  if (sample_count == 0 || sample_count > size) sample_count = size;
   std::uint64_t sampled_bytes = 0;
-  const auto sample = [&](const Element& element) {
+  const auto measure_element = [&](const Element& element) {
     sampled_bytes += element.key.size() + element.value.size() + kElementHeaderBytes;
     return true;
   };
-  if (samples == size) {
-    (void)collection.visit(0, size, Direction::kForward, sample);
+  if (sample_count == size) {
+    (void)collection.visit(0, size, Direction::kForward, measure_element);
   } else {
-    for (std::uint64_t i = 0; i < samples; ++i) {
-      (void)collection.visit(i * size / samples, 1, Direction::kForward, sample);
+    for (std::uint64_t i = 0; i < sample_count; ++i) {
+      (void)collection.visit(i * size / sample_count, 1, Direction::kForward, measure_element);
     }
   }
   // Extrapolate from the sampled elements to the whole collection. B-tree pages are three quarters
   // full on average, and a sorted set stores its members in two trees.
-  const std::uint64_t trees = collection.member_to_score_tree() != nullptr ? 2 : 1;
-  return sampled_bytes * size / samples * trees * 4 / 3;
+  const std::uint64_t tree_count = collection.member_to_score_tree() != nullptr ? 2 : 1;
+  return sampled_bytes * size / sample_count * tree_count * 4 / 3;
 }
 
 // Implements MEMORY USAGE: replies with the uncompressed size of the key's rows in storage.
 inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   constexpr std::int64_t kDefaultSampleCount = 5;
-  std::optional<std::int64_t> samples = kDefaultSampleCount;
+  std::optional<std::int64_t> sample_count = kDefaultSampleCount;
   if (call.args.size() != 3) {
     const bool has_samples = call.args.size() == 5 && equals_ignoring_case(call.args[3], "samples");
-    samples = has_samples ? resp::parse_integer(call.args[4]) : std::nullopt;
-    if (!samples || *samples < 0) {
-      reply.error(has_samples && !samples ? kNotAnIntegerError : kSyntaxError);
+    sample_count = has_samples ? resp::parse_integer(call.args[4]) : std::nullopt;
+    if (!sample_count || *sample_count < 0) {
+      reply.error(has_samples && !sample_count ? kNotAnIntegerError : kSyntaxError);
       return Lookup::kFound;
     }
   }
@@ -304,17 +311,19 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
     const std::size_t row_key_bytes = call.scratch.row_key.size();
     const std::size_t expiry_index_bytes =
         has_expiry(value) ? row_key_bytes + kExpiryRowKeyHeaderBytes - kValueRowKeyHeaderBytes : 0;
-    std::uint64_t bytes = row_key_bytes + call.scratch.encoded_row.size() + expiry_index_bytes;
+    std::uint64_t total_bytes =
+        row_key_bytes + call.scratch.encoded_row.size() + expiry_index_bytes;
     if (value.type == ValueType::kPagedString) {
-      bytes += collections::decode_element_count(value.data);
+      total_bytes += collections::decode_element_count(value.data);
     } else if (value.type != ValueType::kString && collections::decode_tree_header(value.data)) {
       Collection collection(call.map, value.data, collections::element_order_of(value.type));
-      bytes += estimate_collection_size_bytes(collection, static_cast<std::uint64_t>(*samples));
+      total_bytes +=
+          estimate_collection_size_bytes(collection, static_cast<std::uint64_t>(*sample_count));
       if (collection.failed()) {
         return classify_read_failure(collection, call, call.args[2], value.mod_index);
       }
     }
-    reply.integer(static_cast<std::int64_t>(bytes));
+    reply.integer(static_cast<std::int64_t>(total_bytes));
   }
   return call.treat_absent_as_found(lookup);
 }
@@ -322,13 +331,13 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
 // Implements the read that WATCH needs. For each key, replies with the four integers of its
 // WatchToken. EXEC later uses the token to detect whether the key has changed.
 inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
-  const ExpiryCheckTimes times = call.times();
+  const ExpiryCheckTimes expiry_check_times = call.expiry_check_times();
   const std::size_t begin = reply.size();
   reply.array(4 * (call.args.size() - 1));
   for (const std::string_view key : call.args.subspan(1)) {
     WatchToken token;
     const Lookup lookup =
-        read_watch_token(call.map, key, times, token, call.database_storage_number);
+        read_watch_token(call.map, key, expiry_check_times, token, call.database_storage_number);
     if (lookup != Lookup::kFound) {
       reply.cut_back(begin);
       return lookup;
@@ -345,57 +354,58 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
 
 inline void del(WriteCall& call) {
   if (call.is_validation_only()) return;
-  std::int64_t count = 0;
-  for (const std::string_view key : call.args.subspan(1)) count += call.keys->erase(key) ? 1 : 0;
-  call.reply.integer(count);
+  std::int64_t deleted_count = 0;
+  for (const std::string_view key : call.args.subspan(1))
+    deleted_count += call.keyspace->erase(key) ? 1 : 0;
+  call.reply.integer(deleted_count);
 }
 
 inline void persist(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
+  const StoredValue* value = call.keyspace->get(call.args[1]);
   if (value == nullptr || !value->expires_at_ms) return call.reply.integer(0);
-  call.keys->set_expiry(call.args[1], std::nullopt);
+  call.keyspace->set_expiry(call.args[1], std::nullopt);
   call.reply.integer(1);
 }
 
 inline void rename(WriteCall& call) {
   if (call.is_validation_only()) return;
   const bool is_same_key = call.args[1] == call.args[2];
-  const bool source_exists = is_same_key ? call.keys->get(call.args[1]) != nullptr
-                                         : call.keys->rename(call.args[1], call.args[2]);
+  const bool source_exists = is_same_key ? call.keyspace->get(call.args[1]) != nullptr
+                                         : call.keyspace->rename(call.args[1], call.args[2]);
   if (!source_exists) return call.reply.error("ERR no such key");
   call.reply.simple_string("OK");
 }
 
 inline void renamenx(WriteCall& call) {
   if (call.is_validation_only()) return;
-  if (call.keys->get(call.args[1]) == nullptr) return call.reply.error("ERR no such key");
-  if (call.keys->get(call.args[2]) != nullptr) return call.reply.integer(0);
-  (void)call.keys->rename(call.args[1], call.args[2]);
+  if (call.keyspace->get(call.args[1]) == nullptr) return call.reply.error("ERR no such key");
+  if (call.keyspace->get(call.args[2]) != nullptr) return call.reply.integer(0);
+  (void)call.keyspace->rename(call.args[1], call.args[2]);
   call.reply.integer(1);
 }
 
 struct CopyOptions {
-  bool replace = false;
+  bool allows_replace = false;
   std::optional<std::uint32_t> database;
 };
 
 // Parses the DB and REPLACE options of COPY. On failure, writes an error reply and returns false.
 inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
-  const auto refuse = [&](std::string_view text) {
+  const auto reply_error = [&](std::string_view text) {
     call.reply.error(text);
     return false;
   };
   for (std::size_t i = 3; i < call.args.size(); ++i) {
     if (equals_ignoring_case(call.args[i], "replace")) {
-      options.replace = true;
+      options.allows_replace = true;
     } else if (equals_ignoring_case(call.args[i], "db") && i + 1 < call.args.size()) {
       const auto database = arguments::parse_database_index(call.args[++i]);
-      if (!database) return refuse(arguments::format_database_index_error(call.args[i]));
-      if (!database_exists(call, *database)) return refuse("ERR DB index is out of range");
+      if (!database) return reply_error(arguments::format_database_index_error(call.args[i]));
+      if (!database_exists(call, *database)) return reply_error("ERR DB index is out of range");
       options.database = static_cast<std::uint32_t>(*database);
     } else {
-      return refuse(kSyntaxError);
+      return reply_error(kSyntaxError);
     }
   }
   return true;
@@ -409,15 +419,15 @@ inline void copy(WriteCall& call) {
     return call.reply.error(kSourceIsDestinationError);
   }
   if (call.is_validation_only()) return;
-  Keyspace& keys = *call.keys;
-  if (keys.get(call.args[1]) == nullptr) return call.reply.integer(0);
-  keys.select(target_database);
-  const bool can_write_target = options.replace || keys.get(call.args[2]) == nullptr;
-  keys.select(call.database);
-  const bool copied =
-      can_write_target && copy_key_if_exists(keys, call.args[1], call.args[2], target_database);
-  keys.select(call.database);
-  call.reply.integer(copied ? 1 : 0);
+  Keyspace& keyspace = *call.keyspace;
+  if (keyspace.get(call.args[1]) == nullptr) return call.reply.integer(0);
+  keyspace.select(target_database);
+  const bool can_write_target = options.allows_replace || keyspace.get(call.args[2]) == nullptr;
+  keyspace.select(call.database);
+  const bool was_copied =
+      can_write_target && copy_key_if_exists(keyspace, call.args[1], call.args[2], target_database);
+  keyspace.select(call.database);
+  call.reply.integer(was_copied ? 1 : 0);
 }
 
 // ---- Databases ----------------------------------------------------------------------------------
@@ -433,28 +443,28 @@ inline void move(WriteCall& call) {
   const auto target_database = static_cast<std::uint32_t>(*database);
   if (target_database == call.database) return call.reply.error(kSourceIsDestinationError);
   if (call.is_validation_only()) return;
-  Keyspace& keys = *call.keys;
-  keys.select(target_database);
-  const bool can_write_target = keys.get(call.args[1]) == nullptr;
-  keys.select(call.database);
-  const bool moved =
-      can_write_target && copy_key_if_exists(keys, call.args[1], call.args[1], target_database);
-  keys.select(call.database);
-  if (moved) (void)keys.erase(call.args[1]);
-  call.reply.integer(moved ? 1 : 0);
+  Keyspace& keyspace = *call.keyspace;
+  keyspace.select(target_database);
+  const bool can_write_target = keyspace.get(call.args[1]) == nullptr;
+  keyspace.select(call.database);
+  const bool was_moved =
+      can_write_target && copy_key_if_exists(keyspace, call.args[1], call.args[1], target_database);
+  keyspace.select(call.database);
+  if (was_moved) (void)keyspace.erase(call.args[1]);
+  call.reply.integer(was_moved ? 1 : 0);
 }
 
 inline void swapdb(WriteCall& call) {
-  const auto first = arguments::parse_database_index(call.args[1]);
-  if (!first) return call.reply.error("ERR invalid first DB index");
-  const auto second = arguments::parse_database_index(call.args[2]);
-  if (!second) return call.reply.error("ERR invalid second DB index");
-  if (!database_exists(call, *first) || !database_exists(call, *second)) {
+  const auto first_database = arguments::parse_database_index(call.args[1]);
+  if (!first_database) return call.reply.error("ERR invalid first DB index");
+  const auto second_database = arguments::parse_database_index(call.args[2]);
+  if (!second_database) return call.reply.error("ERR invalid second DB index");
+  if (!database_exists(call, *first_database) || !database_exists(call, *second_database)) {
     return call.reply.error("ERR DB index is out of range");
   }
   if (call.is_validation_only()) return;
-  call.keys->swap_databases(static_cast<std::uint32_t>(*first),
-                            static_cast<std::uint32_t>(*second));
+  call.keyspace->swap_databases(static_cast<std::uint32_t>(*first_database),
+                                static_cast<std::uint32_t>(*second_database));
   call.reply.simple_string("OK");
 }
 
@@ -473,13 +483,13 @@ inline bool check_flush_can_run(const WriteCall& call) {
 
 inline void flushdb(WriteCall& call) {
   if (!check_flush_can_run(call)) return;
-  call.keys->flush();
+  call.keyspace->flush();
   call.reply.simple_string("OK");
 }
 
 inline void flushall(WriteCall& call) {
   if (!check_flush_can_run(call)) return;
-  call.keys->flush_all();
+  call.keyspace->flush_all();
   call.reply.simple_string("OK");
 }
 

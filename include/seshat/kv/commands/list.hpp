@@ -43,11 +43,12 @@ inline std::vector<std::string> pop_elements(const WriteCall& call, Collection& 
   count = std::min(count, list.size());
   const bool is_left = end == ListEnd::kLeft;
   const std::uint64_t first = is_left ? 0 : list.size() - count;
-  list.visit(first, count, is_left ? Direction::kForward : Direction::kBackward,
-             [&](const Element& element) {
-               popped.emplace_back(element.value);
-               return call.keys->rows().charge_memory(element.value.size() + kElementOverheadBytes);
-             });
+  list.visit(
+      first, count, is_left ? Direction::kForward : Direction::kBackward,
+      [&](const Element& element) {
+        popped.emplace_back(element.value);
+        return call.keyspace->rows().charge_memory(element.value.size() + kElementOverheadBytes);
+      });
   list.erase_range(first, count);
   return popped;
 }
@@ -60,11 +61,12 @@ inline void reply_elements(resp::Writer& reply, const std::vector<std::string>& 
 enum class MissingKeyPolicy : std::uint8_t { kCreate, kIgnore };
 
 // Implements LPUSH, RPUSH, LPUSHX and RPUSHX.
-inline void push_and_reply(WriteCall& call, ListEnd end, MissingKeyPolicy if_absent) {
+inline void push_and_reply(WriteCall& call, ListEnd end, MissingKeyPolicy missing_key_policy) {
   if (call.is_validation_only()) return;
   WritableList list(call, call.args[1]);
   if (list.failed_to_open()) return;
-  if (!list.key_existed() && if_absent == MissingKeyPolicy::kIgnore) return call.reply.integer(0);
+  if (!list.key_existed() && missing_key_policy == MissingKeyPolicy::kIgnore)
+    return call.reply.integer(0);
   std::vector<std::string_view> values(call.args.begin() + 2, call.args.end());
   if (end == ListEnd::kLeft) std::ranges::reverse(values);
   list->insert_all_at(end == ListEnd::kLeft ? 0 : list->size(), values);
@@ -94,27 +96,27 @@ inline void pop_and_reply(WriteCall& call, ListEnd end) {
 inline void move_element_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end) {
   if (call.is_validation_only()) return;
   if (call.should_skip_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
-  WritableList from(call, call.args[1]);
-  if (from.failed_to_open()) return;
-  if (!from.key_existed()) return call.reply.null();
+  WritableList source_list(call, call.args[1]);
+  if (source_list.failed_to_open()) return;
+  if (!source_list.key_existed()) return call.reply.null();
   const bool is_same_list = call.args[1] == call.args[2];
-  std::string moved;
+  std::string moved_element;
   const auto pop_from_source = [&] {
-    const auto popped = pop_elements(call, *from, from_end, 1);
-    if (!popped.empty()) moved = popped.front();
+    const auto popped = pop_elements(call, *source_list, from_end, 1);
+    if (!popped.empty()) moved_element = popped.front();
   };
   if (is_same_list) {
     pop_from_source();
-    push_element(*from, to_end, moved);
+    push_element(*source_list, to_end, moved_element);
   } else {
-    WritableList to(call, call.args[2]);
-    if (to.failed_to_open()) return;
+    WritableList target_list(call, call.args[2]);
+    if (target_list.failed_to_open()) return;
     pop_from_source();
-    push_element(*to, to_end, moved);
-    to.save();
+    push_element(*target_list, to_end, moved_element);
+    target_list.save();
   }
-  from.save();
-  call.reply.bulk(moved);
+  source_list.save();
+  call.reply.bulk(moved_element);
 }
 
 // Implements LMPOP and BLMPOP: pops from the first non-empty list. `args[0]` is ignored; it is the
@@ -145,28 +147,28 @@ struct LposOptions {
   std::int64_t max_comparisons = 0;        // MAXLEN: maximum elements to compare; 0: no limit
 };
 
-inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOptions& search) {
+inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOptions& options) {
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
-    const bool has_next = i + 1 < call.args.size();
-    if (has_next && equals_ignoring_case(call.args[i], "rank")) {
+    const bool has_next_argument = i + 1 < call.args.size();
+    if (has_next_argument && equals_ignoring_case(call.args[i], "rank")) {
       const auto rank = arguments::parse_signed_count(reply, call.args[i + 1]);
       if (!rank) return false;
-      search.rank = *rank;
+      options.rank = *rank;
       if (*rank == 0) {
         reply.error(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
             "or use negative to start from the end of the list");
         return false;
       }
-    } else if (has_next && equals_ignoring_case(call.args[i], "count")) {
-      search.count = arguments::parse_integer_at_least(reply, call.args[i + 1], 0,
-                                                       "ERR COUNT can't be negative");
-      if (!search.count) return false;
-    } else if (has_next && equals_ignoring_case(call.args[i], "maxlen")) {
+    } else if (has_next_argument && equals_ignoring_case(call.args[i], "count")) {
+      options.count = arguments::parse_integer_at_least(reply, call.args[i + 1], 0,
+                                                        "ERR COUNT can't be negative");
+      if (!options.count) return false;
+    } else if (has_next_argument && equals_ignoring_case(call.args[i], "maxlen")) {
       const auto max_length = arguments::parse_integer_at_least(reply, call.args[i + 1], 0,
                                                                 "ERR MAXLEN can't be negative");
       if (!max_length) return false;
-      search.max_comparisons = *max_length;
+      options.max_comparisons = *max_length;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
@@ -176,23 +178,23 @@ inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOp
 }
 
 inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std::string_view value,
-                                                          const LposOptions& search) {
-  std::vector<std::uint64_t> found;
-  const bool forward = search.rank > 0;
-  const std::int64_t max_matches = search.count.value_or(1);
-  std::int64_t to_skip = (forward ? search.rank : -search.rank) - 1;
+                                                          const LposOptions& options) {
+  std::vector<std::uint64_t> positions;
+  const bool is_forward = options.rank > 0;
+  const std::int64_t max_matches = options.count.value_or(1);
+  std::int64_t matches_to_skip = (is_forward ? options.rank : -options.rank) - 1;
   std::int64_t comparison_count = 0;
-  list.visit(0, list.size(), forward ? Direction::kForward : Direction::kBackward,
+  list.visit(0, list.size(), is_forward ? Direction::kForward : Direction::kBackward,
              [&](const Element& element) {
-               const auto at = static_cast<std::uint64_t>(comparison_count++);
-               if (element.value == value && to_skip-- <= 0) {
-                 found.push_back(forward ? at : list.size() - 1 - at);
+               const auto visit_index = static_cast<std::uint64_t>(comparison_count++);
+               if (element.value == value && matches_to_skip-- <= 0) {
+                 positions.push_back(is_forward ? visit_index : list.size() - 1 - visit_index);
                }
-               const bool is_enough =
-                   max_matches != 0 && found.size() >= static_cast<std::uint64_t>(max_matches);
-               return !is_enough && comparison_count != search.max_comparisons;
+               const bool has_enough_matches =
+                   max_matches != 0 && positions.size() >= static_cast<std::uint64_t>(max_matches);
+               return !has_enough_matches && comparison_count != options.max_comparisons;
              });
-  return found;
+  return positions;
 }
 
 // ---- LREM
@@ -202,12 +204,12 @@ inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std:
 // all matches.
 inline std::vector<std::uint64_t> positions_to_remove(Collection& list, std::string_view value,
                                                       std::int64_t count) {
-  LposOptions search;
-  search.rank = count < 0 ? -1 : 1;
-  search.count = count < 0 ? -std::max(count, -arguments::kMaxInteger) : count;
-  std::vector<std::uint64_t> found = find_matching_positions(list, value, search);
-  std::ranges::sort(found);
-  return found;
+  LposOptions options;
+  options.rank = count < 0 ? -1 : 1;
+  options.count = count < 0 ? -std::max(count, -arguments::kMaxInteger) : count;
+  std::vector<std::uint64_t> positions = find_matching_positions(list, value, options);
+  std::ranges::sort(positions);
+  return positions;
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -220,9 +222,9 @@ inline Lookup lindex(const ReadCall& call, resp::Writer& reply) {
     const auto index = arguments::parse_integer_or_reply(reply, call.args[2]);
     if (!index) return;
     const auto size = static_cast<std::int64_t>(list->size());
-    const std::int64_t at = *index < 0 ? *index + size : *index;
-    if (at < 0 || at >= size) return reply.null();
-    list->visit(static_cast<std::uint64_t>(at), 1, Direction::kForward,
+    const std::int64_t position = *index < 0 ? *index + size : *index;
+    if (position < 0 || position >= size) return reply.null();
+    list->visit(static_cast<std::uint64_t>(position), 1, Direction::kForward,
                 [&](const Element& element) {
                   reply.bulk(element.value);
                   return true;
@@ -247,25 +249,26 @@ inline Lookup lrange(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
-  LposOptions search;
-  if (!parse_lpos_options(call, reply, search)) return Lookup::kFound;
+  LposOptions options;
+  if (!parse_lpos_options(call, reply, options)) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
-    std::vector<std::uint64_t> found;
-    if (list != nullptr) found = find_matching_positions(*list, call.args[2], search);
-    if (!search.count && found.empty()) return reply.null();
-    if (search.count) reply.array(found.size());
-    for (const std::uint64_t at : found) reply.integer(static_cast<std::int64_t>(at));
+    std::vector<std::uint64_t> positions;
+    if (list != nullptr) positions = find_matching_positions(*list, call.args[2], options);
+    if (!options.count && positions.empty()) return reply.null();
+    if (options.count) reply.array(positions.size());
+    for (const std::uint64_t position : positions)
+      reply.integer(static_cast<std::int64_t>(position));
   });
 }
 
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void lmove(WriteCall& call) {
-  const auto from = parse_list_end(call.args[3]);
-  const auto to = parse_list_end(call.args[4]);
-  if (!from || !to) return call.reply.error(arguments::kSyntaxError);
-  move_element_between_lists(call, *from, *to);
+  const auto from_end = parse_list_end(call.args[3]);
+  const auto to_end = parse_list_end(call.args[4]);
+  if (!from_end || !to_end) return call.reply.error(arguments::kSyntaxError);
+  move_element_between_lists(call, *from_end, *to_end);
 }
 
 inline void lmpop(WriteCall& call) { pop_from_first_nonempty_key(call, call.args); }
@@ -278,25 +281,25 @@ inline void lset(WriteCall& call) {
   const auto index = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!index) return;
   const auto size = static_cast<std::int64_t>(list->size());
-  const std::int64_t at = *index < 0 ? *index + size : *index;
-  if (at < 0 || at >= size) return call.reply.error("ERR index out of range");
-  list->replace_at(static_cast<std::uint64_t>(at), call.args[3]);
+  const std::int64_t position = *index < 0 ? *index + size : *index;
+  if (position < 0 || position >= size) return call.reply.error("ERR index out of range");
+  list->replace_at(static_cast<std::uint64_t>(position), call.args[3]);
   list.save();
   call.reply.simple_string("OK");
 }
 
 inline void linsert(WriteCall& call) {
-  const bool after = equals_ignoring_case(call.args[2], "after");
-  if (!after && !equals_ignoring_case(call.args[2], "before")) {
+  const bool inserts_after = equals_ignoring_case(call.args[2], "after");
+  if (!inserts_after && !equals_ignoring_case(call.args[2], "before")) {
     return call.reply.error(arguments::kSyntaxError);
   }
   if (call.is_validation_only()) return;
   WritableList list(call, call.args[1]);
   if (list.failed_to_open()) return;
   if (!list.key_existed()) return call.reply.integer(0);
-  const auto pivots = find_matching_positions(*list, call.args[3], {});
-  if (pivots.empty()) return call.reply.integer(-1);
-  list->insert_at(pivots.front() + (after ? 1 : 0), {}, call.args[4]);
+  const auto pivot_positions = find_matching_positions(*list, call.args[3], {});
+  if (pivot_positions.empty()) return call.reply.integer(-1);
+  list->insert_at(pivot_positions.front() + (inserts_after ? 1 : 0), {}, call.args[4]);
   list.save();
   call.reply.integer(static_cast<std::int64_t>(list->size()));
 }
@@ -306,18 +309,18 @@ inline void lrem(WriteCall& call) {
   if (!count || call.is_validation_only()) return;
   WritableList list(call, call.args[1]);
   if (list.failed_to_open()) return;
-  const auto found = positions_to_remove(*list, call.args[3], *count);
+  const auto positions = positions_to_remove(*list, call.args[3], *count);
   // Erase each run of adjacent matches with one call. Work backwards from the tail of the list, so
   // that the remaining positions stay valid.
-  std::size_t end = found.size();
-  while (end > 0) {
-    std::size_t begin = end - 1;
-    while (begin > 0 && found[begin - 1] + 1 == found[begin]) --begin;
-    list->erase_range(found[begin], end - begin);
-    end = begin;
+  std::size_t run_end = positions.size();
+  while (run_end > 0) {
+    std::size_t run_begin = run_end - 1;
+    while (run_begin > 0 && positions[run_begin - 1] + 1 == positions[run_begin]) --run_begin;
+    list->erase_range(positions[run_begin], run_end - run_begin);
+    run_end = run_begin;
   }
-  if (!found.empty()) list.save();
-  call.reply.integer(static_cast<std::int64_t>(found.size()));
+  if (!positions.empty()) list.save();
+  call.reply.integer(static_cast<std::int64_t>(positions.size()));
 }
 
 inline void ltrim(WriteCall& call) {
@@ -327,14 +330,15 @@ inline void ltrim(WriteCall& call) {
   if (!last || call.is_validation_only()) return;
   WritableList list(call, call.args[1]);
   if (list.failed_to_open()) return;
-  const arguments::IndexRange kept = arguments::resolve_index_range(*first, *last, list->size());
-  if (list.key_existed() && kept.count < list->size()) {
-    const std::uint64_t end = kept.first + kept.count;
+  const arguments::IndexRange kept_range =
+      arguments::resolve_index_range(*first, *last, list->size());
+  if (list.key_existed() && kept_range.count < list->size()) {
+    const std::uint64_t end = kept_range.first + kept_range.count;
     list->erase_range(end, list->size() - end);
-    list->erase_range(0, kept.first);
+    list->erase_range(0, kept_range.first);
     list.save();
   } else if (list.key_existed()) {
-    call.keys->add_key_event(kListEvents, "ltrim", call.args[1]);
+    call.keyspace->add_key_event(kListEvents, "ltrim", call.args[1]);
   }
   call.reply.simple_string("OK");
 }

@@ -65,7 +65,7 @@ inline constexpr std::uint64_t kScanBucketCount = std::uint64_t{kSlotCount} << k
 inline constexpr std::uint64_t kPositionsPerBucket = 1ULL << (kKeyHashBits - kBucketHashBits);
 static_assert(kScanBucketCount << (kBucketPartBits + kCursorMagicBits) == kCursorUpperBound);
 // A bucket with more keys than this is split into parts, and each SCAN call returns one part.
-inline constexpr std::uint64_t kMaxUnsplitBucketRows = 256;
+inline constexpr std::uint64_t kMaxUnsplitBucketKeys = 256;
 
 // A decoded SCAN cursor: the point at which the scan continues.
 struct DecodedCursor {
@@ -78,9 +78,9 @@ struct DecodedCursor {
 
 // Builds the SCAN cursor from a bucket index and a part of that bucket. If the index is past the
 // last bucket, returns 0 to end the scan.
-inline std::uint64_t encode_cursor(std::uint64_t bucket, std::uint64_t part) {
-  if (bucket >= kScanBucketCount) return 0;
-  return ((bucket << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
+inline std::uint64_t encode_cursor(std::uint64_t bucket_index, std::uint64_t part) {
+  if (bucket_index >= kScanBucketCount) return 0;
+  return ((bucket_index << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
 }
 
 // Returns the cursor that starts a scan at `slot`.
@@ -110,28 +110,29 @@ inline std::uint64_t bucket_part_of_key(std::string_view key) {
 // it from the same snapshot as the rows.
 class DatabaseRowFilter {
  public:
-  DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
-      : database_index_(database), first_position_(from), end_position_(to) {}
+  DatabaseRowFilter(std::uint32_t database, std::uint64_t first_position,
+                    std::uint64_t end_position)
+      : database_index_(database), first_position_(first_position), end_position_(end_position) {}
 
   // Sets the database's storage number, for callers that already know it. Returns the row key at
   // which to start the scan.
-  [[nodiscard]] std::string begin_scan_with_storage_number(std::uint32_t number) {
-    database_storage_number_ = number;
-    return value_row_key_lower_bound(number, first_position_);
+  [[nodiscard]] std::string begin_scan_with_storage_number(std::uint32_t storage_number) {
+    database_storage_number_ = storage_number;
+    return value_row_key_lower_bound(storage_number, first_position_);
   }
 
   enum class RowKind : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
-  // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills
-  // `key_parts` and returns kInRange. If the scan should jump ahead, sets `skip_to` to the next row
+  // Decides how the scan treats the storage row `row_key`. If the row holds a wanted key, fills
+  // `key_parts` and returns kInRange. If the scan should jump ahead, sets `next_row_key` to the next row
   // key to read and returns kSkip.
-  [[nodiscard]] RowKind classify_row(std::string_view row, std::string_view record,
-                                     ValueRowKeyParts& key_parts, std::string& skip_to) {
-    if (!database_storage_number_) return load_storage_number(row, record, skip_to);
-    const std::optional<ValueRowKeyParts> found = parse_value_row_key(row);
-    if (!found) return RowKind::kDamaged;
-    key_parts = *found;
+  [[nodiscard]] RowKind classify_row(std::string_view row_key, std::string_view row_value,
+                                     ValueRowKeyParts& key_parts, std::string& next_row_key) {
+    if (!database_storage_number_) return load_storage_number(row_key, row_value, next_row_key);
+    const std::optional<ValueRowKeyParts> parsed_key = parse_value_row_key(row_key);
+    if (!parsed_key) return RowKind::kDamaged;
+    key_parts = *parsed_key;
     const bool uses_database_prefix = *database_storage_number_ != 0;
-    if (row.starts_with(kDatabaseValueRowPrefix) != uses_database_prefix) return RowKind::kEnd;
+    if (row_key.starts_with(kDatabaseValueRowPrefix) != uses_database_prefix) return RowKind::kEnd;
     if (key_parts.slot_copy == 0 && key_parts.storage_number == *database_storage_number_) {
       return key_parts.slot_and_hash < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
@@ -140,17 +141,18 @@ class DatabaseRowFilter {
     const std::uint64_t slot = key_parts.slot_and_hash >> 48;
     const bool is_database_later_in_slot =
         key_parts.slot_copy == 0 && key_parts.storage_number < *database_storage_number_;
-    const std::uint64_t next = is_database_later_in_slot ? slot << 48 : (slot + 1) << 48;
-    if (next >= end_position_) return RowKind::kEnd;
-    skip_to = value_row_key_lower_bound(*database_storage_number_, std::max(next, first_position_));
+    const std::uint64_t next_position = is_database_later_in_slot ? slot << 48 : (slot + 1) << 48;
+    if (next_position >= end_position_) return RowKind::kEnd;
+    next_row_key = value_row_key_lower_bound(*database_storage_number_,
+                                             std::max(next_position, first_position_));
     return RowKind::kSkip;
   }
 
-  // Returns the position (slot and hash) that the scan has reached at `row`. No remaining key has a
+  // Returns the position (slot and hash) that the scan has reached at `row_key`. No remaining key has a
   // lower position. Returns nullopt if the position is unknown.
   [[nodiscard]] std::optional<std::uint64_t> min_remaining_scan_position(
-      std::string_view row) const {
-    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
+      std::string_view row_key) const {
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
     if (!database_storage_number_ || !key_parts) return std::nullopt;
     if (key_parts->storage_number == *database_storage_number_) return key_parts->slot_and_hash;
     if (*database_storage_number_ == 0) return kEndScanPosition;
@@ -162,15 +164,15 @@ class DatabaseRowFilter {
  private:
   // Handles the first row of the scan: reads the database's storage number from the MachineState.
   // If no MachineState is stored yet, the database still has its initial number.
-  [[nodiscard]] RowKind load_storage_number(std::string_view row, std::string_view record,
-                                            std::string& skip_to) {
+  [[nodiscard]] RowKind load_storage_number(std::string_view row_key, std::string_view row_value,
+                                            std::string& next_row_key) {
     database_storage_number_ = DatabaseStates::initial_storage_number(database_index_);
-    if (row == kMachineStateRowKey) {
-      const Result<MachineState> state = codec::decode_machine_state(record);
+    if (row_key == kMachineStateRowKey) {
+      const Result<MachineState> state = codec::decode_machine_state(row_value);
       if (!state) return RowKind::kDamaged;
       database_storage_number_ = state->databases.storage_number(database_index_);
     }
-    skip_to = value_row_key_lower_bound(*database_storage_number_, first_position_);
+    next_row_key = value_row_key_lower_bound(*database_storage_number_, first_position_);
     return RowKind::kSkip;
   }
 
@@ -184,13 +186,13 @@ class DatabaseRowFilter {
 // and charge_finished_scan() return false once the limit is exceeded.
 class ScanWorkMeter {
  public:
-  ScanWorkMeter(const ReadCall& call, std::uint64_t from)
-      : call_(call), current_slot_(from >> kKeyHashBits) {}
+  ScanWorkMeter(const ReadCall& call, std::uint64_t first_position)
+      : call_(call), current_slot_(first_position >> kKeyHashBits) {}
 
   [[nodiscard]] bool charge_row(std::uint64_t position, std::string_view key,
-                                std::string_view record) {
-    return charge_work_and_passed_slots(position,
-                                        kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
+                                std::string_view row_value) {
+    return charge_work_and_passed_slots(
+        position, kWorkPerRow + kWorkPerKeyByte * key.size() + row_value.size());
   }
   // Counts the remaining cost of a scan that has ended at `position`. Returns false if the work
   // limit is exceeded.
@@ -223,56 +225,62 @@ class ScanWorkMeter {
 };
 
 // Calls visit(position, key, exists) for the keys of the selected database, until `visit` returns
-// false. Only keys whose position (slot and hash) is in [from, to) are visited. `exists` is false
+// false. Only keys whose position (slot and hash) is in [first_position, end_position) are visited. `exists` is false
 // if the key has expired or does not match `type`. Skipping many deleted rows can take long. During
 // such a stretch, `visit` may be called with an empty key and `exists` false, so that the caller
 // can stop the scan. Returns kFailed if a row is damaged.
 template <class Visit>
-Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint64_t to,
-                             Visit visit, std::optional<ValueType> type = {}) {
-  if (from >= to) return Lookup::kFound;
-  bool damaged = false;
-  const std::uint64_t now_ms = call.times().latest_time_ms();
-  const ExpiryCheckTimes times{now_ms, now_ms};
-  DatabaseRowFilter row_filter(call.database, from, to);
+Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
+                             std::uint64_t end_position, Visit visit,
+                             std::optional<ValueType> type = {}) {
+  if (first_position >= end_position) return Lookup::kFound;
+  bool found_damaged_row = false;
+  const std::uint64_t now_ms = call.expiry_check_times().latest_time_ms();
+  const ExpiryCheckTimes expiry_check_times{now_ms, now_ms};
+  DatabaseRowFilter row_filter(call.database, first_position, end_position);
   ValueRowKeyParts key_parts;
-  ScanWorkMeter work(call, from);
-  bool continues = true;
-  const std::string first =
+  ScanWorkMeter work_meter(call, first_position);
+  bool should_continue = true;
+  const std::string first_row_key =
       call.is_in_transaction_or_script
           ? row_filter.begin_scan_with_storage_number(call.database_storage_number)
           : std::string(kMachineStateRowKey);
   const Lookup lookup = call.map.scan_with_tombstone_limit(
-      first, std::string(1, kDatabaseValueRowPrefix + 1),
-      [&](std::string_view row, std::string_view record, std::string& skip_to) {
+      first_row_key, std::string(1, kDatabaseValueRowPrefix + 1),
+      [&](std::string_view row_key, std::string_view row_value, std::string& next_row_key) {
         const DatabaseRowFilter::RowKind kind =
-            row_filter.classify_row(row, record, key_parts, skip_to);
-        damaged = kind == DatabaseRowFilter::RowKind::kDamaged;
+            row_filter.classify_row(row_key, row_value, key_parts, next_row_key);
+        found_damaged_row = kind == DatabaseRowFilter::RowKind::kDamaged;
         if (kind != DatabaseRowFilter::RowKind::kInRange)
           return kind == DatabaseRowFilter::RowKind::kSkip;
         const auto slot = static_cast<KeyUnit>(key_parts.slot_and_hash >> kKeyHashBits);
         if (call.unowned_keys != nullptr && call.database == 0 &&
             call.unowned_keys->contains(slot)) {
-          skip_to = value_row_key_lower_bound(
+          next_row_key = value_row_key_lower_bound(
               key_parts.storage_number,
               (call.unowned_keys->find_range_at_or_after(slot)->last + 1ULL) << kKeyHashBits);
           return true;
         }
-        const auto value = codec::decode_stored_value(record);
-        damaged = !value;
-        if (damaged) return false;
+        const auto value = codec::decode_stored_value(row_value);
+        found_damaged_row = !value;
+        if (found_damaged_row) return false;
         const bool key_exists = (!type || value_type_name(value->type) == value_type_name(*type)) &&
-                                check_expiry(*value, times) == Lookup::kFound;
-        continues = work.charge_row(key_parts.slot_and_hash, key_parts.key, record) &&
-                    visit(key_parts.slot_and_hash, key_parts.key, key_exists);
-        return continues;
+                                check_expiry(*value, expiry_check_times) == Lookup::kFound;
+        should_continue =
+            work_meter.charge_row(key_parts.slot_and_hash, key_parts.key, row_value) &&
+            visit(key_parts.slot_and_hash, key_parts.key, key_exists);
+        return should_continue;
       },
-      [&](std::string_view row) {
-        const std::optional<std::uint64_t> position = row_filter.min_remaining_scan_position(row);
-        return !position || (*position < to && visit(*position, std::string_view(), false));
+      [&](std::string_view row_key) {
+        const std::optional<std::uint64_t> position =
+            row_filter.min_remaining_scan_position(row_key);
+        return !position ||
+               (*position < end_position && visit(*position, std::string_view(), false));
       });
-  if (damaged) return Lookup::kFailed;
-  return work.charge_finished_scan(continues ? to : from) ? lookup : Lookup::kNotInMemory;
+  if (found_damaged_row) return Lookup::kFailed;
+  return work_meter.charge_finished_scan(should_continue ? end_position : first_position)
+             ? lookup
+             : Lookup::kNotInMemory;
 }
 
 inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply) {
@@ -324,17 +332,17 @@ inline bool parse_scan_arguments(const ReadCall& call, resp::Writer& reply, Scan
   if (!cursor) return false;
   options.cursor = *cursor;
   for (std::size_t i = 2; i < call.args.size(); i += 2) {
-    const bool has_next = i + 1 < call.args.size();
-    if (has_next && equals_ignoring_case(call.args[i], "count")) {
+    const bool has_option_value = i + 1 < call.args.size();
+    if (has_option_value && equals_ignoring_case(call.args[i], "count")) {
       const auto count = resp::parse_integer(call.args[i + 1]);
       if (!count || *count < 1) {
         reply.error(count ? kSyntaxError : kNotAnIntegerError);
         return false;
       }
       options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCount);
-    } else if (has_next && equals_ignoring_case(call.args[i], "match")) {
+    } else if (has_option_value && equals_ignoring_case(call.args[i], "match")) {
       options.filter = KeyPatternFilter(call.args[i + 1]);
-    } else if (has_next && equals_ignoring_case(call.args[i], "type")) {
+    } else if (has_option_value && equals_ignoring_case(call.args[i], "type")) {
       options.type = parse_value_type(call.args[i + 1]);
       options.has_unknown_type = !options.type;
     } else {
@@ -358,30 +366,31 @@ struct ScanPage {
 // scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& must_split_bucket) {
-  std::uint64_t bucket = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
-  std::uint64_t rows = 0;                   // number of keys examined in the current bucket
-  std::uint64_t rows_before_bucket = 0;
-  std::size_t keys_before_bucket = 0;
-  std::size_t size_bytes = 0;
-  const std::uint64_t from = decode_cursor(std::exchange(page.cursor, 0)).position;
+  std::uint64_t bucket_index = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
+  std::uint64_t bucket_key_count = 0;             // number of keys examined in the current bucket
+  std::uint64_t earlier_examined_count = 0;
+  std::size_t earlier_match_count = 0;
+  std::size_t reply_bytes = 0;
+  const std::uint64_t start_position = decode_cursor(std::exchange(page.cursor, 0)).position;
   return for_each_key_in_range(
-      call, from, kEndScanPosition,
+      call, start_position, kEndScanPosition,
       [&](std::uint64_t position, std::string_view key, bool key_exists) {
-        if (const std::uint64_t next = position / kPositionsPerBucket; next != bucket) {
-          bucket = next;
-          rows_before_bucket += std::exchange(rows, 0);
-          keys_before_bucket = page.keys.size();
+        if (const std::uint64_t key_bucket_index = position / kPositionsPerBucket;
+            key_bucket_index != bucket_index) {
+          bucket_index = key_bucket_index;
+          earlier_examined_count += std::exchange(bucket_key_count, 0);
+          earlier_match_count = page.keys.size();
         }
-        const bool is_oversized = ++rows > kMaxUnsplitBucketRows;
-        if (is_oversized || rows_before_bucket >= options.count ||
-            (rows == 1 && size_bytes > kMaxScanReplyBytes)) {
-          page.keys.resize(keys_before_bucket);
-          page.cursor = encode_cursor(bucket, 0);
-          must_split_bucket = is_oversized && rows_before_bucket == 0;
+        const bool is_oversized = ++bucket_key_count > kMaxUnsplitBucketKeys;
+        if (is_oversized || earlier_examined_count >= options.count ||
+            (bucket_key_count == 1 && reply_bytes > kMaxScanReplyBytes)) {
+          page.keys.resize(earlier_match_count);
+          page.cursor = encode_cursor(bucket_index, 0);
+          must_split_bucket = is_oversized && earlier_examined_count == 0;
           return false;
         }
         if (key_exists && options.matches_key(key))
-          size_bytes += page.keys.emplace_back(key).size();
+          reply_bytes += page.keys.emplace_back(key).size();
         return true;
       },
       options.type);
@@ -391,12 +400,12 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
 // whole bucket and keeps only the keys of the cursor's part.
 inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor decoded_cursor = decode_cursor(page.cursor);
-  const std::uint64_t bucket = decoded_cursor.bucket_index();
-  const bool is_last = decoded_cursor.part + 1 == kPartsPerBucket;
-  page.cursor =
-      is_last ? encode_cursor(bucket + 1, 0) : encode_cursor(bucket, decoded_cursor.part + 1);
+  const std::uint64_t bucket_index = decoded_cursor.bucket_index();
+  const bool is_last_part = decoded_cursor.part + 1 == kPartsPerBucket;
+  page.cursor = is_last_part ? encode_cursor(bucket_index + 1, 0)
+                             : encode_cursor(bucket_index, decoded_cursor.part + 1);
   return for_each_key_in_range(
-      call, bucket * kPositionsPerBucket, (bucket + 1) * kPositionsPerBucket,
+      call, bucket_index * kPositionsPerBucket, (bucket_index + 1) * kPositionsPerBucket,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
         if (key_exists && bucket_part_of_key(key) == decoded_cursor.part &&
             options.matches_key(key)) {
@@ -417,23 +426,23 @@ inline std::optional<std::uint64_t> parse_slot(std::string_view text, resp::Writ
 }
 
 inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
-  std::vector<std::string> found;
-  std::size_t found_bytes = 0;
+  std::vector<std::string> matching_keys;
+  std::size_t buffered_bytes = 0;
   KeyPatternFilter filter(call.args[1]);
   const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
     if (!key_exists || !filter.matches(key)) return !filter.has_exceeded_work_limit();
-    found.emplace_back(key);
-    found_bytes += key.size() + sizeof(std::string);
-    return found_bytes <= call.budget.max_memory_bytes;
+    matching_keys.emplace_back(key);
+    buffered_bytes += key.size() + sizeof(std::string);
+    return buffered_bytes <= call.budget.max_memory_bytes;
   };
   const Lookup lookup = for_each_key_in_range(call, 0, kEndScanPosition, collect_key);
   if (lookup != Lookup::kFound) return lookup;
   if (filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
-  } else if (found_bytes > call.budget.max_memory_bytes) {
+  } else if (buffered_bytes > call.budget.max_memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
   } else {
-    reply_keys(found, reply);
+    reply_keys(matching_keys, reply);
   }
   return lookup;
 }
@@ -465,18 +474,18 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   thread_local std::mt19937_64 random{std::random_device{}()};
   const std::uint64_t start_position = (call.random_seed != 0 ? call.random_seed : random()) %
                                        (std::uint64_t{kSlotCount} << kKeyHashBits);
-  std::optional<std::string> found;
+  std::optional<std::string> random_key;
   const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
-    if (key_exists) found = std::string(key);
+    if (key_exists) random_key = std::string(key);
     return !key_exists;
   };
   Lookup lookup = for_each_key_in_range(call, start_position, kEndScanPosition, collect_key);
-  if (lookup == Lookup::kFound && !found) {
+  if (lookup == Lookup::kFound && !random_key) {
     lookup = for_each_key_in_range(call, 0, start_position, collect_key);
   }
   if (lookup != Lookup::kFound) return lookup;
-  if (found) {
-    reply.bulk(*found);
+  if (random_key) {
+    reply.bulk(*random_key);
   } else {
     reply.null();
   }
@@ -486,13 +495,13 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 [[nodiscard]] inline Lookup count_keys_in_slot(const ReadCall& call, resp::Writer& reply) {
   const auto slot = parse_slot(call.args[2], reply);
   if (!slot) return Lookup::kFound;
-  std::int64_t count = 0;
+  std::int64_t key_count = 0;
   const Lookup lookup = for_each_key_in_range(
       call, *slot << 48, (*slot + 1) << 48, [&](std::uint64_t, std::string_view, bool key_exists) {
-        count += key_exists ? 1 : 0;
+        key_count += key_exists ? 1 : 0;
         return true;
       });
-  if (lookup == Lookup::kFound) reply.integer(count);
+  if (lookup == Lookup::kFound) reply.integer(key_count);
   return lookup;
 }
 
@@ -504,16 +513,16 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
     reply.error(max_keys ? "ERR Invalid number of keys" : kNotAnIntegerError);
     return Lookup::kFound;
   }
-  std::vector<std::string> found;
+  std::vector<std::string> slot_keys;
   const Lookup lookup =
       for_each_key_in_range(call, *slot << 48, (*slot + 1) << 48,
                             [&](std::uint64_t, std::string_view key, bool key_exists) {
-                              if (found.size() >= static_cast<std::uint64_t>(*max_keys))
+                              if (slot_keys.size() >= static_cast<std::uint64_t>(*max_keys))
                                 return false;
-                              if (key_exists) found.emplace_back(key);
+                              if (key_exists) slot_keys.emplace_back(key);
                               return true;
                             });
-  if (lookup == Lookup::kFound) reply_keys(found, reply);
+  if (lookup == Lookup::kFound) reply_keys(slot_keys, reply);
   return lookup;
 }
 

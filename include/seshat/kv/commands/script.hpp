@@ -39,11 +39,11 @@ namespace seshat::script_commands {
 class ReadOnlyScriptCache {
  public:
   void add(const std::string& sha1, const std::string& body) {
-    const std::size_t size_bytes = body.size() + kEntryOverheadBytes;
+    const std::size_t entry_bytes = body.size() + kEntryOverheadBytes;
     const std::lock_guard lock(mutex_);
-    if (bodies_by_sha1_.contains(sha1) || size_bytes > kMaxSizeBytes) return;
-    if (size_bytes_ + size_bytes > kMaxSizeBytes) clear_locked();
-    size_bytes_ += size_bytes;
+    if (bodies_by_sha1_.contains(sha1) || entry_bytes > kMaxSizeBytes) return;
+    if (size_bytes_ + entry_bytes > kMaxSizeBytes) clear_locked();
+    size_bytes_ += entry_bytes;
     bodies_by_sha1_.emplace(sha1, body);
   }
   [[nodiscard]] bool find(const std::string& sha1, std::string& body) const {
@@ -72,8 +72,8 @@ class ReadOnlyScriptCache {
 };
 
 inline ReadOnlyScriptCache& read_only_script_cache() {
-  static ReadOnlyScriptCache scripts;
-  return scripts;
+  static ReadOnlyScriptCache cache;
+  return cache;
 }
 
 // Cost of computing a script's SHA-1, per byte. It counts towards the log entry's work limit.
@@ -87,16 +87,17 @@ inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
       call.reply.error(kScriptTooLargeError);
       return false;
     }
-    if (!call.keys->rows().try_charge_work(call.args[1].size() * kWorkPerHashedByte)) return false;
+    if (!call.keyspace->rows().try_charge_work(call.args[1].size() * kWorkPerHashedByte))
+      return false;
     body = call.args[1];
     sha1 = sha1_hex(body);
     return true;
   }
-  ScriptStore scripts(call.keys->rows());
+  ScriptStore script_store(call.keyspace->rows());
   sha1 = to_lower(call.args[1]);
   const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
-  if (raw_sha1 && scripts.find(*raw_sha1, body) == Lookup::kFound) return true;
-  scripts.failed() ? call.keys->mark_read_failed() : call.reply.error(kUnknownScriptError);
+  if (raw_sha1 && script_store.find(*raw_sha1, body) == Lookup::kFound) return true;
+  script_store.failed() ? call.keyspace->mark_read_failed() : call.reply.error(kUnknownScriptError);
   return false;
 }
 
@@ -104,39 +105,39 @@ inline void apply_eval(WriteCall& call) {
   std::string body;
   std::string sha1;
   if (!find_script(call, sha1, body)) return;
-  const ParsedShebang header = parse_shebang(body);
-  if (!header.error.empty()) return call.reply.error(header.error);
-  const std::string_view count_error = validate_numkeys(call.args);
-  if (!count_error.empty()) return call.reply.error(count_error);
+  const ParsedShebang shebang = parse_shebang(body);
+  if (!shebang.error.empty()) return call.reply.error(shebang.error);
+  const std::string_view numkeys_error = validate_numkeys(call.args);
+  if (!numkeys_error.empty()) return call.reply.error(numkeys_error);
   const bool is_compiled = run_script_for_log_entry(
-      *call.entry, make_script(call.args, sha1, header.source),
-      header.flags | (is_read_only_variant(call.name) ? script::kNoWritesFlag : 0));
+      *call.command_to_apply, make_script_call(call.args, sha1, shebang.source),
+      shebang.flags | (is_read_only_variant(call.name) ? script::kNoWritesFlag : 0));
   if (!is_compiled || is_evalsha(call.name)) return;
-  ScriptStore scripts(call.keys->rows());
-  scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kEval);
-  if (scripts.failed()) call.keys->mark_read_failed();
+  ScriptStore script_store(call.keyspace->rows());
+  script_store.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kEval);
+  if (script_store.failed()) call.keyspace->mark_read_failed();
 }
 
 // Compiles the script `body` for SCRIPT LOAD and sets `sha1` to its digest.
 // On failure, reports the error through `call` and returns false.
 inline bool compile_script(WriteCall& call, std::string_view body, std::string& sha1) {
-  if (!try_begin_compile(*call.keys)) return false;
+  if (!try_begin_compile(*call.keyspace)) return false;
   if (!thread_local_interpreter().init_error().empty()) {
-    call.keys->mark_read_failed();
+    call.keyspace->mark_read_failed();
     return false;
   }
-  const ParsedShebang header = parse_shebang(body);
-  if (!header.error.empty()) {
-    call.reply.error(header.error);
+  const ParsedShebang shebang = parse_shebang(body);
+  if (!shebang.error.empty()) {
+    call.reply.error(shebang.error);
     return false;
   }
   sha1 = sha1_hex(body);
-  const bool is_compiled = thread_local_interpreter(call.keys->cluster_version())
-                               .compile({sha1, header.source}, call.reply);
+  const bool is_compiled = thread_local_interpreter(call.keyspace->cluster_version())
+                               .compile({sha1, shebang.source}, call.reply);
   const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
       thread_local_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
-  return call.keys->rows().try_charge_work(work_units) && is_compiled;
+  return call.keyspace->rows().try_charge_work(work_units) && is_compiled;
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
@@ -158,15 +159,15 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
       return reply_with_error(reply, kUnknownScriptError);
     }
   }
-  const ParsedShebang header = parse_shebang(body);
-  if (!header.error.empty()) return reply_with_error(reply, header.error);
-  const std::string_view count_error = validate_numkeys(call.args);
-  if (!count_error.empty()) return reply_with_error(reply, count_error);
-  const Lookup lookup =
-      run_script_as_read(call, RepeatableReadMap(call), make_script(call.args, sha1, header.source),
-                         (header.flags & script::kNoWritesFlag) != 0 || is_read_only, reply);
-  const bool is_new = stored_lookup == Lookup::kAbsent && !has_sha1;
-  if (is_new && thread_local_interpreter().is_script_cached(sha1))
+  const ParsedShebang shebang = parse_shebang(body);
+  if (!shebang.error.empty()) return reply_with_error(reply, shebang.error);
+  const std::string_view numkeys_error = validate_numkeys(call.args);
+  if (!numkeys_error.empty()) return reply_with_error(reply, numkeys_error);
+  const Lookup lookup = run_script_as_read(
+      call, RepeatableReadMap(call), make_script_call(call.args, sha1, shebang.source),
+      (shebang.flags & script::kNoWritesFlag) != 0 || is_read_only, reply);
+  const bool is_new_script = stored_lookup == Lookup::kAbsent && !has_sha1;
+  if (is_new_script && thread_local_interpreter().is_script_cached(sha1))
     read_only_script_cache().add(sha1, body);
   return lookup;
 }
@@ -175,9 +176,9 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
 
 // Stubs for builds without Lua. apply_eval() is never called: a cluster accepts scripts only if
 // every node supports Lua.
-inline void apply_eval(WriteCall& call) { call.keys->mark_read_failed(); }
+inline void apply_eval(WriteCall& call) { call.keyspace->mark_read_failed(); }
 inline bool compile_script(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
-  call.keys->mark_read_failed();
+  call.keyspace->mark_read_failed();
   return false;
 }
 
@@ -190,8 +191,8 @@ inline Lookup try_eval_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
 
 inline void eval(WriteCall& call) {
   if (!call.is_validation_only()) return apply_eval(call);
-  const std::string_view count_error = validate_numkeys(call.args);
-  if (!count_error.empty()) return call.reply.error(count_error);
+  const std::string_view numkeys_error = validate_numkeys(call.args);
+  if (!numkeys_error.empty()) return call.reply.error(numkeys_error);
   if (!is_evalsha(call.name)) {
     call.reply.raw(validate_without_compiling(call.args[1]));
   } else if (!script::kIsLuaAvailable) {
@@ -206,13 +207,13 @@ inline void script_load(WriteCall& call) {
   if (call.is_validation_only()) return call.reply.raw(validate_without_compiling(body));
   std::string sha1;
   if (!compile_script(call, body, sha1)) return;
-  ScriptStore scripts(call.keys->rows());
-  const bool fits = scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kLoad);
-  if (scripts.failed()) return call.keys->mark_read_failed();
-  fits ? call.reply.bulk(sha1)
-       : call.reply.error(
-             "ERR too many scripts: remove them with SCRIPT FLUSH, and load again what "
-             "you need");
+  ScriptStore script_store(call.keyspace->rows());
+  const bool was_added = script_store.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kLoad);
+  if (script_store.failed()) return call.keyspace->mark_read_failed();
+  was_added ? call.reply.bulk(sha1)
+            : call.reply.error(
+                  "ERR too many scripts: remove them with SCRIPT FLUSH, and load again what "
+                  "you need");
 }
 
 inline void script_flush(WriteCall& call) {
@@ -220,24 +221,24 @@ inline void script_flush(WriteCall& call) {
     return call.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
   }
   if (call.is_validation_only()) return;
-  ScriptStore scripts(call.keys->rows());
-  scripts.erase_all();
+  ScriptStore script_store(call.keyspace->rows());
+  script_store.erase_all();
 #ifdef SESHAT_WITH_LUA
   read_only_script_cache().clear();
 #endif
-  if (scripts.failed()) return call.keys->mark_read_failed();
+  if (script_store.failed()) return call.keyspace->mark_read_failed();
   call.reply.simple_string("OK");
 }
 
 inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
-  const std::size_t begin = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   reply.array(call.args.size() - 2);
   std::string body;
   for (const std::string_view sha1 : call.args.subspan(2)) {
     const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
     const Lookup lookup = raw_sha1 ? read_script(call.map, *raw_sha1, body) : Lookup::kAbsent;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
-      reply.cut_back(begin);
+      reply.cut_back(reply_start_offset);
       return lookup;
     }
     reply.integer(lookup == Lookup::kFound ? 1 : 0);

@@ -29,89 +29,93 @@ using WritableSet = WritableCollection<ValueType::kSet>;
 using Members = std::vector<std::string>;
 enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 
-// Appends to `found` each member of `set` that satisfies `predicate`.
-// Stops when `found` has `max_members` members.
+// Appends to `members` each member of `set` that satisfies `predicate`.
+// Stops when `members` has `max_members` members.
 template <class Predicate>
-void collect_members(CollectionReader& in, Collection& set, std::size_t max_members, Members& found,
-                     Predicate predicate) {
+void collect_members(CollectionReader& reader, Collection& set, std::size_t max_members,
+                     Members& members, Predicate predicate) {
   set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
     if (!predicate(element.key)) return true;
-    found.emplace_back(element.key);
-    return found.size() < max_members && in.charge_buffered_element(element.key.size());
+    members.emplace_back(element.key);
+    return members.size() < max_members && reader.charge_buffered_element(element.key.size());
   });
 }
 
 // Returns up to `max_members` members that are in all `sets`.
 // Iterates over the smallest set and looks up each member in the others.
-inline Members intersection_of(CollectionReader& in, std::vector<Collection*> sets,
+inline Members intersection_of(CollectionReader& reader, std::vector<Collection*> sets,
                                std::size_t max_members) {
-  Members found;
-  if (std::ranges::find(sets, nullptr) != sets.end()) return found;
+  Members members;
+  if (std::ranges::find(sets, nullptr) != sets.end()) return members;
   std::ranges::stable_sort(sets, {}, [](const Collection* set) { return set->size(); });
-  collect_members(in, *sets.front(), max_members, found, [&](std::string_view member) {
+  collect_members(reader, *sets.front(), max_members, members, [&](std::string_view member) {
     return std::all_of(sets.begin() + 1, sets.end(),
                        [&](Collection* set) { return set->find(member).found; });
   });
-  return found;
+  return members;
 }
 
-inline Members difference_of(CollectionReader& in, const std::vector<Collection*>& sets) {
-  Members found;
-  if (sets.front() == nullptr) return found;
-  collect_members(in, *sets.front(), arguments::kMaxInteger, found, [&](std::string_view member) {
-    return std::none_of(sets.begin() + 1, sets.end(),
-                        [&](Collection* set) { return set != nullptr && set->find(member).found; });
-  });
-  return found;
+inline Members difference_of(CollectionReader& reader, const std::vector<Collection*>& sets) {
+  Members members;
+  if (sets.front() == nullptr) return members;
+  collect_members(reader, *sets.front(), arguments::kMaxInteger, members,
+                  [&](std::string_view member) {
+                    return std::none_of(sets.begin() + 1, sets.end(), [&](Collection* set) {
+                      return set != nullptr && set->find(member).found;
+                    });
+                  });
+  return members;
 }
 
-inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
-  Members found;
+inline Members union_of(CollectionReader& reader, std::vector<Collection*> sets) {
+  Members members;
   std::erase(sets, nullptr);
   // The members collected so far. This set is never iterated, so its order cannot affect the
   // result.
-  HashSet<std::string> seen;
+  HashSet<std::string> seen_members;
   for (Collection* set : sets) {
-    if (!in.is_within_memory_limit()) break;
-    collect_members(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {
-      return sets.size() == 1 || (in.charge_lookup_work() && seen.emplace(member).second);
+    if (!reader.is_within_memory_limit()) break;
+    collect_members(reader, *set, arguments::kMaxInteger, members, [&](std::string_view member) {
+      return sets.size() == 1 ||
+             (reader.charge_lookup_work() && seen_members.emplace(member).second);
     });
   }
-  return found;
+  return members;
 }
 
 // Returns the union, intersection or difference of the sets at `keys`.
 // Opens all sets first, so that a key of another type is always an error.
-inline Members combine_sets(CollectionReader& in, Args keys, SetOperation operation,
+inline Members combine_sets(CollectionReader& reader, Args keys, SetOperation operation,
                             std::size_t max_members = arguments::kMaxInteger) {
   std::vector<Collection*> sets;
   if (operation == SetOperation::kDifference) {
-    sets.push_back(in.open<ValueType::kSet>(keys.front()));
+    sets.push_back(reader.open<ValueType::kSet>(keys.front()));
     keys = keys.subspan(1);
   }
   for (const std::string_view key : arguments::distinct_keys(keys)) {
-    sets.push_back(in.open<ValueType::kSet>(key));
+    sets.push_back(reader.open<ValueType::kSet>(key));
   }
-  if (operation == SetOperation::kUnion) return union_of(in, std::move(sets));
-  return operation == SetOperation::kDifference ? difference_of(in, sets)
-                                                : intersection_of(in, std::move(sets), max_members);
+  if (operation == SetOperation::kUnion) return union_of(reader, std::move(sets));
+  return operation == SetOperation::kDifference
+             ? difference_of(reader, sets)
+             : intersection_of(reader, std::move(sets), max_members);
 }
 
 inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& reply,
                                          SetOperation operation) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    const Members members = combine_sets(in, call.args.subspan(1), operation);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    const Members members = combine_sets(reader, call.args.subspan(1), operation);
     reply.set(members.size());
     for (const std::string& member : members) {
-      if (!in.is_within_memory_limit()) return;
+      if (!reader.is_within_memory_limit()) return;
       reply.bulk(member);
     }
   });
 }
 
 // Adds `members` to `set` and returns how many of them are new.
-template <class Names>
-std::uint64_t add_members(Collection& set, const Names& members) {
+template <class MemberRange>
+std::uint64_t add_members(Collection& set, const MemberRange& members) {
   std::vector<Element> elements;
   elements.reserve(members.size());
   for (const std::string_view member : members) elements.push_back({member, {}});
@@ -122,8 +126,8 @@ std::uint64_t add_members(Collection& set, const Names& members) {
 inline void store_set_operation_result(WriteCall& call, SetOperation operation) {
   if (call.is_validation_only()) return;
   Members members;
-  if (!read_collections_during_write(call, [&](CollectionReader& in) {
-        members = combine_sets(in, call.args.subspan(2), operation);
+  if (!read_collections_during_write(call, [&](CollectionReader& reader) {
+        members = combine_sets(reader, call.args.subspan(2), operation);
       })) {
     return;
   }
@@ -136,40 +140,40 @@ inline void store_set_operation_result(WriteCall& call, SetOperation operation) 
 inline Members pop_random_members(const WriteCall& call, Collection& set, std::uint64_t count) {
   // One lookup by rank costs about as much as iterating over this many members.
   constexpr std::uint64_t kRankLookupToScanCostRatio = 32;
-  Members popped;
+  Members popped_members;
   const auto collect_member = [&](const Element& element) {
-    popped.emplace_back(element.key);
-    return call.keys->rows().charge_memory(element.key.size() + 2 * kElementOverheadBytes);
+    popped_members.emplace_back(element.key);
+    return call.keyspace->rows().charge_memory(element.key.size() + 2 * kElementOverheadBytes);
   };
   if (count == set.size()) {
     set.visit(0, count, Direction::kForward, collect_member);
     set.erase_range(0, count);
-    return popped;
+    return popped_members;
   }
-  if (!call.keys->rows().charge_memory(count * kElementOverheadBytes)) return popped;
-  RandomGenerator random(call.keys->next_random());
+  if (!call.keyspace->rows().charge_memory(count * kElementOverheadBytes)) return popped_members;
+  RandomGenerator random(call.keyspace->next_random());
   const std::vector<std::uint64_t> ranks = random.sample_distinct(count, set.size());
   if (count > set.size() / kRankLookupToScanCostRatio) {
-    auto next = ranks.begin();
+    auto next_sampled_rank = ranks.begin();
     std::uint64_t rank = 0;
     set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
-      if (rank++ != *next) return true;
-      return collect_member(element) && ++next != ranks.end();
+      if (rank++ != *next_sampled_rank) return true;
+      return collect_member(element) && ++next_sampled_rank != ranks.end();
     });
   } else {
     for (const std::uint64_t rank : ranks) {
       if (!set.visit(rank, 1, Direction::kForward, collect_member)) break;
     }
   }
-  set.erase_all(std::vector<std::string_view>(popped.begin(), popped.end()));
-  return popped;
+  set.erase_all(std::vector<std::string_view>(popped_members.begin(), popped_members.end()));
+  return popped_members;
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup smismember(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Collection* set = in.open<ValueType::kSet>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Collection* set = reader.open<ValueType::kSet>(call.args[1]);
     reply.array(call.args.size() - 2);
     for (const std::string_view member : call.args.subspan(2)) {
       reply.integer(set != nullptr && set->find(member).found ? 1 : 0);
@@ -178,13 +182,13 @@ inline Lookup smismember(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup smembers(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Collection* set = in.open<ValueType::kSet>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Collection* set = reader.open<ValueType::kSet>(call.args[1]);
     reply.set(set != nullptr ? static_cast<std::size_t>(set->size()) : 0);
     if (set == nullptr) return;
     set->visit(0, set->size(), Direction::kForward, [&](const Element& element) {
       reply.bulk(element.key);
-      return in.is_within_memory_limit();
+      return reader.is_within_memory_limit();
     });
   });
 }
@@ -196,18 +200,18 @@ inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kFound;
   }
   if (!request.parse(call, reply, {})) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Collection* set = in.open<ValueType::kSet>(call.args[1]);
-    request.reply_with_elements(call, reply, in, set,
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Collection* set = reader.open<ValueType::kSet>(call.args[1]);
+    request.reply_with_elements(call, reply, reader, set,
                                 [&](const Element& element) { reply.bulk(element.key); });
   });
 }
 
 inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
   return reply_to_element_scan<ValueType::kSet>(
-      call, reply, [](Collection& set, auto& scan, std::vector<std::string>& found) {
+      call, reply, [](Collection& set, auto& scan, std::vector<std::string>& matching_members) {
         return set.scan(scan.cursor, scan.count, [&](const Element& element) {
-          if (scan.matches_pattern(element.key)) found.emplace_back(element.key);
+          if (scan.matches_pattern(element.key)) matching_members.emplace_back(element.key);
         });
       });
 }
@@ -217,9 +221,10 @@ inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
   if (!parsed) return Lookup::kFound;
   const auto max_members = parse_cardinality_limit(parsed->options, reply);
   if (!max_members) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    const auto found = combine_sets(in, parsed->keys, SetOperation::kIntersection, *max_members);
-    reply.integer(static_cast<std::int64_t>(found.size()));
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    const auto intersection =
+        combine_sets(reader, parsed->keys, SetOperation::kIntersection, *max_members);
+    reply.integer(static_cast<std::int64_t>(intersection.size()));
   });
 }
 
@@ -229,9 +234,9 @@ inline void sadd(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
-  const std::uint64_t added = add_members(*set, call.args.subspan(2));
-  if (added > 0) set.save();
-  call.reply.integer(static_cast<std::int64_t>(added));
+  const std::uint64_t added_count = add_members(*set, call.args.subspan(2));
+  if (added_count > 0) set.save();
+  call.reply.integer(static_cast<std::int64_t>(added_count));
 }
 
 inline void spop(WriteCall& call) {
@@ -245,27 +250,27 @@ inline void spop(WriteCall& call) {
   WritableSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
   if (!has_count && set->empty()) return call.reply.null();
-  const auto popped =
+  const auto popped_members =
       pop_random_members(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
-  if (has_count) call.reply.set(popped.size());
-  for (const std::string& member : popped) call.reply.bulk(member);
-  if (!popped.empty()) set.save();
+  if (has_count) call.reply.set(popped_members.size());
+  for (const std::string& member : popped_members) call.reply.bulk(member);
+  if (!popped_members.empty()) set.save();
 }
 
 inline void smove(WriteCall& call) {
   if (call.is_validation_only()) return;
   const std::string_view member = call.args[3];
-  WritableSet from(call, call.args[1]);
-  if (from.failed_to_open()) return;
-  if (!from.key_existed()) return call.reply.integer(0);
-  if (call.args[1] == call.args[2]) return call.reply.integer(from->find(member).found ? 1 : 0);
-  WritableSet to(call, call.args[2]);
-  if (to.failed_to_open()) return;
-  if (!from->erase(member)) return call.reply.integer(0);
-  from.save();
-  if (!to->find(member).found) {
-    to->put(member, {});
-    to.save();
+  WritableSet source(call, call.args[1]);
+  if (source.failed_to_open()) return;
+  if (!source.key_existed()) return call.reply.integer(0);
+  if (call.args[1] == call.args[2]) return call.reply.integer(source->find(member).found ? 1 : 0);
+  WritableSet destination(call, call.args[2]);
+  if (destination.failed_to_open()) return;
+  if (!source->erase(member)) return call.reply.integer(0);
+  source.save();
+  if (!destination->find(member).found) {
+    destination->put(member, {});
+    destination.save();
   }
   call.reply.integer(1);
 }

@@ -46,15 +46,15 @@ struct SortQuery {
 inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
                                resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
-    const std::string_view name = options[i];
-    const std::size_t remaining = options.size() - i - 1;
-    if (equals_ignoring_case(name, "asc")) {
+    const std::string_view option_name = options[i];
+    const std::size_t remaining_arg_count = options.size() - i - 1;
+    if (equals_ignoring_case(option_name, "asc")) {
       query.is_descending = false;
-    } else if (equals_ignoring_case(name, "desc")) {
+    } else if (equals_ignoring_case(option_name, "desc")) {
       query.is_descending = true;
-    } else if (equals_ignoring_case(name, "alpha")) {
+    } else if (equals_ignoring_case(option_name, "alpha")) {
       query.is_alphabetic = true;
-    } else if (equals_ignoring_case(name, "limit") && remaining >= 2) {
+    } else if (equals_ignoring_case(option_name, "limit") && remaining_arg_count >= 2) {
       const auto offset = arguments::parse_integer_or_reply(reply, options[i + 1]);
       const auto limit =
           offset ? arguments::parse_integer_or_reply(reply, options[i + 2]) : std::nullopt;
@@ -62,11 +62,12 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
       query.offset = *offset;
       query.limit = *limit;
       i += 2;
-    } else if (may_store && equals_ignoring_case(name, "store") && remaining >= 1) {
+    } else if (may_store && equals_ignoring_case(option_name, "store") &&
+               remaining_arg_count >= 1) {
       query.destination_key = options[++i];
-    } else if (equals_ignoring_case(name, "by") && remaining >= 1) {
+    } else if (equals_ignoring_case(option_name, "by") && remaining_arg_count >= 1) {
       query.by_pattern = options[++i];
-    } else if (equals_ignoring_case(name, "get") && remaining >= 1) {
+    } else if (equals_ignoring_case(option_name, "get") && remaining_arg_count >= 1) {
       query.get_patterns.push_back(options[++i]);
     } else {
       reply.error(arguments::kSyntaxError);
@@ -78,54 +79,57 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
 
 // Replaces the `*` in a BY or GET pattern with `element`, and reads the resulting string key or
 // hash field. Returns nullopt if the value is missing or the key has the wrong type.
-inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::string_view pattern,
+inline std::optional<std::string> lookup_by_pattern(CollectionReader& reader,
+                                                    std::string_view pattern,
                                                     std::string_view element) {
   if (pattern == "#") return std::string(element);
-  // Count the key name towards the memory limit, because `in` keeps the name of every key that it
+  // Count the key name towards the memory limit, because `reader` keeps the name of every key that it
   // reads.
-  if (!in.charge_buffered_element(pattern.size() + element.size())) return std::nullopt;
-  const std::size_t star = pattern.find('*');
-  if (star == pattern.npos || !in.charge_read_bytes(pattern.size())) return std::nullopt;
-  std::string_view suffix = pattern.substr(star + 1);
-  const std::size_t arrow = suffix.find("->");
-  const bool has_field = arrow != suffix.npos && arrow + 2 < suffix.size();
-  const std::string_view field = has_field ? suffix.substr(arrow + 2) : std::string_view();
-  if (has_field) suffix = suffix.substr(0, arrow);
-  std::string key(pattern.substr(0, star));
+  if (!reader.charge_buffered_element(pattern.size() + element.size())) return std::nullopt;
+  const std::size_t star_position = pattern.find('*');
+  if (star_position == pattern.npos || !reader.charge_read_bytes(pattern.size()))
+    return std::nullopt;
+  std::string_view suffix = pattern.substr(star_position + 1);
+  const std::size_t arrow_position = suffix.find("->");
+  const bool has_field = arrow_position != suffix.npos && arrow_position + 2 < suffix.size();
+  const std::string_view field = has_field ? suffix.substr(arrow_position + 2) : std::string_view();
+  if (has_field) suffix = suffix.substr(0, arrow_position);
+  std::string key(pattern.substr(0, star_position));
   key += element;
   key += suffix;
-  const auto type = in.type_of(key);
-  if (!has_field) return type && is_string(*type) ? in.read_string(key) : std::nullopt;
-  Hash* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
+  const auto type = reader.type_of(key);
+  if (!has_field) return type && is_string(*type) ? reader.read_string(key) : std::nullopt;
+  Hash* hash = type == ValueType::kHash ? reader.open<ValueType::kHash>(key) : nullptr;
   if (hash == nullptr || !hash->find(field).found) return std::nullopt;
   return std::string(hash->last_found_value());
 }
 
 // Returns the elements of the list, set or sorted set `key`, as the input of SORT.
-inline std::vector<std::string> read_elements_to_sort(CollectionReader& in, std::string_view key,
-                                                      bool is_descending) {
+inline std::vector<std::string> read_elements_to_sort(CollectionReader& reader,
+                                                      std::string_view key, bool is_descending) {
   std::vector<std::string> elements;
-  const std::optional<ValueType> type = in.type_of(key);
+  const std::optional<ValueType> type = reader.type_of(key);
   if (!type) return elements;
   if (type == ValueType::kSortedSet) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(key);
+    SortedSet* set = reader.open<ValueType::kSortedSet>(key);
     if (set == nullptr) return elements;
     set->visit(0, set->size(), is_descending ? Direction::kBackward : Direction::kForward,
                [&](std::string_view member, double) {
                  elements.emplace_back(member);
-                 return in.charge_buffered_element(member.size() + 2 * kElementOverheadBytes);
+                 return reader.charge_buffered_element(member.size() + 2 * kElementOverheadBytes);
                });
     return elements;
   }
   const bool is_set = type == ValueType::kSet;
-  Collection* contents = is_set ? in.open<ValueType::kSet>(key) : in.open<ValueType::kList>(key);
-  if (contents == nullptr) return elements;
-  const bool is_backward = is_descending && in.cluster_version() >= ClusterVersion::k1_1;
-  contents->visit(
-      0, contents->size(), is_backward ? Direction::kBackward : Direction::kForward,
+  Collection* collection =
+      is_set ? reader.open<ValueType::kSet>(key) : reader.open<ValueType::kList>(key);
+  if (collection == nullptr) return elements;
+  const bool is_backward = is_descending && reader.cluster_version() >= ClusterVersion::k1_1;
+  collection->visit(
+      0, collection->size(), is_backward ? Direction::kBackward : Direction::kForward,
       [&](const Element& element) {
         elements.emplace_back(is_set ? element.key : element.value);
-        return in.charge_buffered_element(elements.back().size() + 2 * kElementOverheadBytes);
+        return reader.charge_buffered_element(elements.back().size() + 2 * kElementOverheadBytes);
       });
   return elements;
 }
@@ -143,77 +147,78 @@ inline bool sorts_before(const SortQuery& query, const SortItem& a, const SortIt
 }
 
 // Sorts `elements` as `query` specifies. Returns false if a numeric sort meets a non-numeric value.
-inline bool sort_elements(CollectionReader& in, const SortQuery& query,
+inline bool sort_elements(CollectionReader& reader, const SortQuery& query,
                           std::vector<std::string>& elements) {
-  std::vector<SortItem> sorted;
-  sorted.reserve(elements.size());
+  std::vector<SortItem> items;
+  items.reserve(elements.size());
   for (std::string& element : elements) {
-    if (!in.is_within_memory_limit()) return true;  // the result will be discarded
+    if (!reader.is_within_memory_limit()) return true;  // the result will be discarded
     SortItem item{std::move(element)};
-    item.alphabetic_key = query.by_pattern ? lookup_by_pattern(in, *query.by_pattern, item.element)
-                                           : std::optional(item.element);
-    if (item.alphabetic_key && !in.charge_buffered_element(item.alphabetic_key->size()))
+    item.alphabetic_key = query.by_pattern
+                              ? lookup_by_pattern(reader, *query.by_pattern, item.element)
+                              : std::optional(item.element);
+    if (item.alphabetic_key && !reader.charge_buffered_element(item.alphabetic_key->size()))
       return true;
     if (!query.is_alphabetic && item.alphabetic_key) {
       const auto number = sorted_set_commands::parse_lenient_double(*item.alphabetic_key);
       if (!number) return false;
       item.numeric_key = *number;
     }
-    sorted.push_back(std::move(item));
+    items.push_back(std::move(item));
   }
-  std::ranges::stable_sort(sorted, [&](const SortItem& a, const SortItem& b) {
+  std::ranges::stable_sort(items, [&](const SortItem& a, const SortItem& b) {
     return query.is_descending ? sorts_before(query, b, a) : sorts_before(query, a, b);
   });
-  std::ranges::transform(sorted, elements.begin(),
+  std::ranges::transform(items, elements.begin(),
                          [](SortItem& item) { return std::move(item.element); });
   return true;
 }
 
 // Runs a SORT query. Returns the sorted elements within LIMIT, or the values of their GET patterns.
 // Returns nullopt after an error reply, or if the memory limit is exceeded.
-inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(CollectionReader& in,
-                                                                             std::string_view key,
-                                                                             SortQuery query,
-                                                                             resp::Writer& reply) {
+inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(
+    CollectionReader& reader, std::string_view key, SortQuery query, resp::Writer& reply) {
   // Sort a set alphabetically even if BY disables sorting, because a set has no order of its own.
   // Redis does this only in scripts and with STORE.
-  if (query.skips_sorting() && in.type_of(key) == ValueType::kSet) {
+  if (query.skips_sorting() && reader.type_of(key) == ValueType::kSet) {
     query.by_pattern.reset();
     query.is_alphabetic = true;
   }
   std::vector<std::string> elements =
-      read_elements_to_sort(in, key, query.is_descending && query.skips_sorting());
-  if (!query.skips_sorting() && !sort_elements(in, query, elements)) {
+      read_elements_to_sort(reader, key, query.is_descending && query.skips_sorting());
+  if (!query.skips_sorting() && !sort_elements(reader, query, elements)) {
     reply.error("ERR One or more scores can't be converted into double");
     return std::nullopt;
   }
   const auto size = static_cast<std::int64_t>(elements.size());
-  const std::int64_t first = std::clamp<std::int64_t>(query.offset, 0, size);
-  const std::int64_t count = query.limit < 0 ? size - first : std::min(query.limit, size - first);
-  std::vector<std::optional<std::string>> found;
-  for (std::int64_t i = first; i < first + count; ++i) {
+  const std::int64_t first_index = std::clamp<std::int64_t>(query.offset, 0, size);
+  const std::int64_t count =
+      query.limit < 0 ? size - first_index : std::min(query.limit, size - first_index);
+  std::vector<std::optional<std::string>> sorted_values;
+  for (std::int64_t i = first_index; i < first_index + count; ++i) {
     std::string& element = elements[static_cast<std::size_t>(i)];
     for (const std::string_view pattern : query.get_patterns) {
-      found.push_back(lookup_by_pattern(in, pattern, element));
-      if (!in.charge_buffered_element(found.back() ? found.back()->size() : 0)) return std::nullopt;
+      sorted_values.push_back(lookup_by_pattern(reader, pattern, element));
+      if (!reader.charge_buffered_element(sorted_values.back() ? sorted_values.back()->size() : 0))
+        return std::nullopt;
     }
-    if (query.get_patterns.empty()) found.emplace_back(std::move(element));
+    if (query.get_patterns.empty()) sorted_values.emplace_back(std::move(element));
   }
-  return found;
+  return sorted_values;
 }
 
 inline void reply_sorted_values(resp::Writer& reply,
-                                const std::vector<std::optional<std::string>>& found) {
-  reply.array(found.size());
-  for (const auto& item : found) item ? reply.bulk(*item) : reply.null();
+                                const std::vector<std::optional<std::string>>& sorted_values) {
+  reply.array(sorted_values.size());
+  for (const auto& value : sorted_values) value ? reply.bulk(*value) : reply.null();
 }
 
 inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
   SortQuery query;
   if (!parse_sort_options(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    const auto found = run_sort_query(in, call.args[1], query, reply);
-    if (found) reply_sorted_values(reply, *found);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    const auto sorted_values = run_sort_query(reader, call.args[1], query, reply);
+    if (sorted_values) reply_sorted_values(reply, *sorted_values);
   });
 }
 
@@ -222,20 +227,20 @@ inline void sort(WriteCall& call) {
   if (!parse_sort_options(call.args.subspan(2), true, query, call.reply) ||
       call.is_validation_only())
     return;
-  std::optional<std::vector<std::optional<std::string>>> found;
-  const bool read_ok = read_collections_during_write(call, [&](CollectionReader& in) {
-    found = run_sort_query(in, call.args[1], query, call.reply);
+  std::optional<std::vector<std::optional<std::string>>> sorted_values;
+  const bool read_ok = read_collections_during_write(call, [&](CollectionReader& reader) {
+    sorted_values = run_sort_query(reader, call.args[1], query, call.reply);
   });
-  if (!read_ok || !found) return;
-  if (!query.destination_key) return reply_sorted_values(call.reply, *found);
+  if (!read_ok || !sorted_values) return;
+  if (!query.destination_key) return reply_sorted_values(call.reply, *sorted_values);
   using WritableList = WritableCollection<ValueType::kList>;
   WritableList list(call, *query.destination_key, WritableList::DiscardOldValueTag{});
   std::vector<std::string_view> values;
-  values.reserve(found->size());
-  for (const auto& item : *found) values.push_back(item ? std::string_view(*item) : "");
+  values.reserve(sorted_values->size());
+  for (const auto& value : *sorted_values) values.push_back(value ? std::string_view(*value) : "");
   list->insert_all_at(0, values);
   list.save();
-  call.reply.integer(static_cast<std::int64_t>(found->size()));
+  call.reply.integer(static_cast<std::int64_t>(sorted_values->size()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------

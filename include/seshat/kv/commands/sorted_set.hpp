@@ -67,17 +67,17 @@ inline std::optional<double> parse_lenient_double(std::string_view text) {
   }
   if (text.empty()) return 0;
   if (const auto number = arguments::parse_double(text)) return number;
-  const bool negative = text.front() == '-';
-  if (negative || text.front() == '+') text.remove_prefix(1);
+  const bool is_negative = text.front() == '-';
+  if (is_negative || text.front() == '+') text.remove_prefix(1);
   double number = 0;
   const char* const end = text.data() + text.size();
   const auto [parsed_end, error] = read_double(text, number);
   if (error != std::errc::result_out_of_range || parsed_end != end) return std::nullopt;
-  const std::size_t exponent = text.find_first_of("eE");
-  const bool is_underflow =
-      exponent != std::string_view::npos && text.substr(exponent + 1).starts_with('-');
+  const std::size_t exponent_position = text.find_first_of("eE");
+  const bool is_underflow = exponent_position != std::string_view::npos &&
+                            text.substr(exponent_position + 1).starts_with('-');
   number = is_underflow ? 0 : std::numeric_limits<double>::infinity();
-  return negative ? -number : number;
+  return is_negative ? -number : number;
 }
 
 inline bool parse_score_bound(std::string_view text, RangeBound& bound) {
@@ -103,16 +103,17 @@ inline bool parse_lex_bound(std::string_view text, RangeBound& bound) {
 inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery& query,
                          resp::Writer& reply) {
   if (query.range_kind == RangeKind::kRank) {
-    const auto first = arguments::parse_integer_or_reply(reply, min);
-    const auto last = first ? arguments::parse_integer_or_reply(reply, max) : std::nullopt;
-    if (!last) return false;
-    query.start_index = *first;
-    query.stop_index = *last;
+    const auto start_index = arguments::parse_integer_or_reply(reply, min);
+    const auto stop_index =
+        start_index ? arguments::parse_integer_or_reply(reply, max) : std::nullopt;
+    if (!stop_index) return false;
+    query.start_index = *start_index;
+    query.stop_index = *stop_index;
     return true;
   }
   const bool by_score = query.range_kind == RangeKind::kScore;
-  const auto parse = by_score ? parse_score_bound : parse_lex_bound;
-  if (parse(min, query.min) && parse(max, query.max)) return true;
+  const auto parse_bound = by_score ? parse_score_bound : parse_lex_bound;
+  if (parse_bound(min, query.min) && parse_bound(max, query.max)) return true;
   reply.error(by_score ? "ERR min or max is not a float"
                        : "ERR min or max not valid string range item");
   return false;
@@ -125,13 +126,13 @@ struct ImpliedRangeOptions {
   bool stores_result = false;  // true for ZRANGESTORE, which rejects WITHSCORES
 };
 
-inline bool parse_range_options(Args options, ImpliedRangeOptions implied, RangeQuery& query,
-                                resp::Writer& reply) {
+inline bool parse_range_options(Args options, ImpliedRangeOptions implied_options,
+                                RangeQuery& query, resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
-    const std::string_view name = options[i];
-    if (!implied.stores_result && equals_ignoring_case(name, "withscores")) {
+    const std::string_view option_name = options[i];
+    if (!implied_options.stores_result && equals_ignoring_case(option_name, "withscores")) {
       query.with_scores = true;
-    } else if (equals_ignoring_case(name, "limit") && i + 2 < options.size()) {
+    } else if (equals_ignoring_case(option_name, "limit") && i + 2 < options.size()) {
       const auto offset = arguments::parse_integer_or_reply(reply, options[i + 1]);
       const auto limit =
           offset ? arguments::parse_integer_or_reply(reply, options[i + 2]) : std::nullopt;
@@ -139,28 +140,29 @@ inline bool parse_range_options(Args options, ImpliedRangeOptions implied, Range
       query.offset = *offset;
       query.limit = *limit;
       i += 2;
-    } else if (!implied.is_reverse && equals_ignoring_case(name, "rev")) {
-      implied.is_reverse = true;
-    } else if (!implied.range_kind && equals_ignoring_case(name, "bylex")) {
-      implied.range_kind = RangeKind::kLex;
-    } else if (!implied.range_kind && equals_ignoring_case(name, "byscore")) {
-      implied.range_kind = RangeKind::kScore;
+    } else if (!implied_options.is_reverse && equals_ignoring_case(option_name, "rev")) {
+      implied_options.is_reverse = true;
+    } else if (!implied_options.range_kind && equals_ignoring_case(option_name, "bylex")) {
+      implied_options.range_kind = RangeKind::kLex;
+    } else if (!implied_options.range_kind && equals_ignoring_case(option_name, "byscore")) {
+      implied_options.range_kind = RangeKind::kScore;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
     }
   }
-  query.range_kind = implied.range_kind.value_or(RangeKind::kRank);
-  query.is_reverse = implied.is_reverse.value_or(false);
+  query.range_kind = implied_options.range_kind.value_or(RangeKind::kRank);
+  query.is_reverse = implied_options.is_reverse.value_or(false);
   return true;
 }
 
 // Parses the two bounds and the options of a ZRANGE-like command.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<RangeQuery> parse_range_query(Args args, const ImpliedRangeOptions& implied,
+inline std::optional<RangeQuery> parse_range_query(Args args,
+                                                   const ImpliedRangeOptions& implied_options,
                                                    resp::Writer& reply) {
   RangeQuery query;
-  if (!parse_range_options(args.subspan(2), implied, query, reply)) return std::nullopt;
+  if (!parse_range_options(args.subspan(2), implied_options, query, reply)) return std::nullopt;
   if (query.limit != -1 && query.range_kind == RangeKind::kRank) {
     reply.error(
         "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX");
@@ -170,8 +172,9 @@ inline std::optional<RangeQuery> parse_range_query(Args args, const ImpliedRange
     reply.error("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
     return std::nullopt;
   }
-  const bool is_swapped = query.is_reverse && query.range_kind != RangeKind::kRank;
-  if (!parse_bounds(args[is_swapped ? 1 : 0], args[is_swapped ? 0 : 1], query, reply)) {
+  const bool are_bounds_swapped = query.is_reverse && query.range_kind != RangeKind::kRank;
+  if (!parse_bounds(args[are_bounds_swapped ? 1 : 0], args[are_bounds_swapped ? 0 : 1], query,
+                    reply)) {
     return std::nullopt;
   }
   return query;
@@ -213,14 +216,15 @@ inline arguments::IndexRange rank_range_of(SortedSet& set, const RangeQuery& que
   const auto rank_of_bound =
       query.range_kind == RangeKind::kScore ? rank_of_score_bound : rank_of_lex_bound;
   range.first = rank_of_bound(set, query.min, false);
-  const std::uint64_t end = rank_of_bound(set, query.max, true);
-  range.count = end > range.first ? end - range.first : 0;
+  const std::uint64_t end_rank = rank_of_bound(set, query.max, true);
+  range.count = end_rank > range.first ? end_rank - range.first : 0;
   // A negative offset wraps around to a huge number, so the result is empty.
   const auto offset = static_cast<std::uint64_t>(query.offset);
-  const std::uint64_t remaining = range.count - std::min(offset, range.count);
+  const std::uint64_t count_after_offset = range.count - std::min(offset, range.count);
   const std::uint64_t count =
-      query.limit < 0 ? remaining : std::min(remaining, static_cast<std::uint64_t>(query.limit));
-  range.first += query.is_reverse ? remaining - count : range.count - remaining;
+      query.limit < 0 ? count_after_offset
+                      : std::min(count_after_offset, static_cast<std::uint64_t>(query.limit));
+  range.first += query.is_reverse ? count_after_offset - count : range.count - count_after_offset;
   range.count = count;
   return range;
 }
@@ -229,11 +233,11 @@ inline Direction direction_of(bool is_reverse) {
   return is_reverse ? Direction::kBackward : Direction::kForward;
 }
 
-// Writes the array header for `count` members. With scores, RESP3 nests each member-score pair in
+// Writes the array header for `member_count` members. With scores, RESP3 nests each member-score pair in
 // its own array, while RESP2 uses one flat array.
-inline void begin_members_reply(resp::Writer& reply, std::uint64_t count, bool with_scores) {
+inline void begin_members_reply(resp::Writer& reply, std::uint64_t member_count, bool with_scores) {
   const bool is_flat = with_scores && reply.protocol() == resp::Protocol::kResp2;
-  reply.array(static_cast<std::size_t>(is_flat ? 2 * count : count));
+  reply.array(static_cast<std::size_t>(is_flat ? 2 * member_count : member_count));
 }
 
 inline void reply_member(resp::Writer& reply, std::string_view member, double score,
@@ -243,20 +247,20 @@ inline void reply_member(resp::Writer& reply, std::string_view member, double sc
   if (with_score) reply.double_number(score);
 }
 
-// Answers ZRANGE and its variants. `implied` holds the options that the command's name implies.
+// Answers ZRANGE and its variants. `implied_options` holds the options that the command's name implies.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
-                          const ImpliedRangeOptions& implied) {
-  const auto query = parse_range_query(call.args.subspan(2), implied, reply);
+                          const ImpliedRangeOptions& implied_options) {
+  const auto query = parse_range_query(call.args.subspan(2), implied_options, reply);
   if (!query) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
     if (set == nullptr) return reply.array(0);
     const arguments::IndexRange range = rank_range_of(*set, *query);
     begin_members_reply(reply, range.count, query->with_scores);
     set->visit(range.first, range.count, direction_of(query->is_reverse),
                [&](std::string_view member, double score) {
                  reply_member(reply, member, score, query->with_scores);
-                 return in.is_within_memory_limit();
+                 return reader.is_within_memory_limit();
                });
   });
 }
@@ -272,8 +276,8 @@ inline Lookup reply_range_count(const ReadCall& call, resp::Writer& reply, Range
   RangeQuery query;
   query.range_kind = range_kind;
   if (!parse_bounds(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
     reply.integer(set != nullptr ? static_cast<std::int64_t>(rank_range_of(*set, query).count) : 0);
   });
 }
@@ -295,20 +299,20 @@ inline void remove_range(WriteCall& call, RangeKind range_kind) {
 // ---- Ranks
 
 // Implements ZRANK and ZREVRANK.
-inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction from) {
-  const bool is_reverse = from == Direction::kBackward;
+inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction direction) {
+  const bool is_reverse = direction == Direction::kBackward;
   const bool with_score = call.args.size() == 4;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     if (call.args.size() > 4)
       return reply.error(wrong_arity_error(is_reverse ? "zrevrank" : "zrank"));
     if (with_score && !equals_ignoring_case(call.args[3], "withscore"))
       return reply.error(arguments::kSyntaxError);
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    const auto found = set != nullptr ? set->rank_and_score(call.args[2]) : std::nullopt;
-    if (!found) return with_score ? reply.null_array() : reply.null();
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
+    const auto rank_and_score = set != nullptr ? set->rank_and_score(call.args[2]) : std::nullopt;
+    if (!rank_and_score) return with_score ? reply.null_array() : reply.null();
     if (with_score) reply.array(2);
-    reply.integer(is_reverse ? set->size() - 1 - found->rank : found->rank);
-    if (with_score) reply.double_number(found->score);
+    reply.integer(is_reverse ? set->size() - 1 - rank_and_score->rank : rank_and_score->rank);
+    if (with_score) reply.double_number(rank_and_score->score);
   });
 }
 
@@ -326,25 +330,25 @@ struct ZaddOptions {
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
 // GEOADD accepts only NX, XX and CH.
 inline std::size_t parse_zadd_options(Args args, ZaddOptions& options, bool is_geoadd = false) {
-  std::size_t at = 2;
-  for (; at < args.size(); ++at) {
-    if (equals_ignoring_case(args[at], "nx")) {
+  std::size_t arg_index = 2;
+  for (; arg_index < args.size(); ++arg_index) {
+    if (equals_ignoring_case(args[arg_index], "nx")) {
       options.nx = true;
-    } else if (equals_ignoring_case(args[at], "xx")) {
+    } else if (equals_ignoring_case(args[arg_index], "xx")) {
       options.xx = true;
-    } else if (equals_ignoring_case(args[at], "ch")) {
+    } else if (equals_ignoring_case(args[arg_index], "ch")) {
       options.counts_changed_members = true;
-    } else if (!is_geoadd && equals_ignoring_case(args[at], "incr")) {
+    } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "incr")) {
       options.increments_score = true;
-    } else if (!is_geoadd && equals_ignoring_case(args[at], "gt")) {
+    } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "gt")) {
       options.gt = true;
-    } else if (!is_geoadd && equals_ignoring_case(args[at], "lt")) {
+    } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "lt")) {
       options.lt = true;
     } else {
       break;
     }
   }
-  return at;
+  return arg_index;
 }
 
 // Returns the error message for incompatible ZADD options, or "" if they are compatible.
@@ -405,8 +409,8 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
                                   const ZaddOptions& options) {
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
-  std::int64_t added = 0;
-  std::int64_t changed = 0;
+  std::int64_t added_count = 0;
+  std::int64_t changed_count = 0;
   ZaddOutcome last_outcome;
   std::vector<SortedSet::ScoredMember> new_members;
   const bool adds_in_bulk = should_add_in_bulk(pairs);
@@ -414,13 +418,13 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
     last_outcome = add_or_update_member(*set, pairs[2 * i + 1], scores[i], options,
                                         adds_in_bulk ? &new_members : nullptr);
     if (last_outcome.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
-    added += last_outcome.is_new ? 1 : 0;
-    changed += last_outcome.is_changed ? 1 : 0;
+    added_count += last_outcome.is_new ? 1 : 0;
+    changed_count += last_outcome.is_changed ? 1 : 0;
   }
   set->add_all(new_members);
-  if (added + changed > 0) set.save();
+  if (added_count + changed_count > 0) set.save();
   if (!options.increments_score) {
-    call.reply.integer(options.counts_changed_members ? added + changed : added);
+    call.reply.integer(options.counts_changed_members ? added_count + changed_count : added_count);
   } else if (last_outcome.score) {
     call.reply.double_number(*last_outcome.score);
   } else {
@@ -434,15 +438,16 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
 // highest otherwise.
 inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& set,
                                              bool pops_lowest, std::uint64_t count) {
-  std::vector<ScoredMember> popped;
+  std::vector<ScoredMember> popped_members;
   count = std::min(count, set.size());
-  const std::uint64_t first = pops_lowest ? 0 : set.size() - count;
-  set.visit(first, count, direction_of(!pops_lowest), [&](std::string_view member, double score) {
-    popped.push_back({std::string(member), score});
-    return call.keys->rows().charge_memory(member.size() + 2 * kElementOverheadBytes);
-  });
-  set.erase_range(first, count);
-  return popped;
+  const std::uint64_t first_rank = pops_lowest ? 0 : set.size() - count;
+  set.visit(first_rank, count, direction_of(!pops_lowest),
+            [&](std::string_view member, double score) {
+              popped_members.push_back({std::string(member), score});
+              return call.keyspace->rows().charge_memory(member.size() + 2 * kElementOverheadBytes);
+            });
+  set.erase_range(first_rank, count);
+  return popped_members;
 }
 
 // Implements ZPOPMIN and ZPOPMAX.
@@ -456,15 +461,16 @@ inline void pop_members_and_reply(WriteCall& call, bool pops_lowest) {
   if (!count || call.is_validation_only()) return;
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
-  const auto popped = pop_members(call, *set, pops_lowest, static_cast<std::uint64_t>(*count));
-  if (!popped.empty()) set.save();
+  const auto popped_members =
+      pop_members(call, *set, pops_lowest, static_cast<std::uint64_t>(*count));
+  if (!popped_members.empty()) set.save();
   // Without a count argument, the reply is a flat [member, score] array, even in RESP3.
   if (has_count) {
-    begin_members_reply(call.reply, popped.size(), true);
+    begin_members_reply(call.reply, popped_members.size(), true);
   } else {
-    call.reply.array(2 * popped.size());
+    call.reply.array(2 * popped_members.size());
   }
-  for (const ScoredMember& item : popped) {
+  for (const ScoredMember& item : popped_members) {
     if (has_count) {
       reply_member(call.reply, item.member, item.score, true);
     } else {
@@ -478,10 +484,10 @@ inline void pop_members_and_reply(WriteCall& call, bool pops_lowest) {
 inline void store_members_and_reply(WriteCall& call, std::string_view key,
                                     const std::vector<ScoredMember>& members) {
   WritableSortedSet set(call, key, WritableSortedSet::DiscardOldValueTag{});
-  std::vector<SortedSet::ScoredMember> added;
-  added.reserve(members.size());
-  for (const ScoredMember& item : members) added.push_back({item.member, item.score});
-  set->add_all(added);
+  std::vector<SortedSet::ScoredMember> member_views;
+  member_views.reserve(members.size());
+  for (const ScoredMember& item : members) member_views.push_back({item.member, item.score});
+  set->add_all(member_views);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
 }
@@ -496,12 +502,12 @@ inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
     WritableSortedSet set(call, key);
     if (set.failed_to_open()) return;
     if (!set.key_existed()) continue;
-    const auto popped = pop_members(call, *set, parsed->pops_from_front, parsed->count);
+    const auto popped_members = pop_members(call, *set, parsed->pops_from_front, parsed->count);
     set.save();
     call.reply.array(2);
     call.reply.bulk(key);
-    call.reply.array(popped.size());
-    for (const ScoredMember& item : popped) {
+    call.reply.array(popped_members.size());
+    for (const ScoredMember& item : popped_members) {
       call.reply.array(2);
       call.reply.bulk(item.member);
       call.reply.double_number(item.score);
@@ -514,16 +520,16 @@ inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup zscore(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
     const auto score = set != nullptr ? set->score(call.args[2]) : std::nullopt;
     score ? reply.double_number(*score) : reply.null();
   });
 }
 
 inline Lookup zmscore(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
     reply.array(call.args.size() - 2);
     for (const std::string_view member : call.args.subspan(2)) {
       const auto score = set != nullptr ? set->score(member) : std::nullopt;
@@ -539,9 +545,9 @@ inline Lookup zrange(const ReadCall& call, resp::Writer& reply) {
 inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
   RandomElementsRequest request;
   if (!request.parse(call, reply, "withscores")) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    request.reply_with_elements(call, reply, in, set != nullptr ? &set->collection() : nullptr,
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
+    request.reply_with_elements(call, reply, reader, set != nullptr ? &set->collection() : nullptr,
                                 [&](const Element& element) {
                                   reply.bulk(SortedSet::member_of(element));
                                   if (request.with_values)
@@ -552,11 +558,11 @@ inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
   return reply_to_element_scan<ValueType::kSortedSet>(
-      call, reply, [](SortedSet& set, auto& scan, std::vector<std::string>& found) {
+      call, reply, [](SortedSet& set, auto& scan, std::vector<std::string>& members_and_scores) {
         return set.scan(scan.cursor, scan.count, [&](std::string_view member, double score) {
           if (!scan.matches_pattern(member)) return;
-          found.emplace_back(member);
-          found.push_back(resp::number_text(score));
+          members_and_scores.emplace_back(member);
+          members_and_scores.push_back(resp::number_text(score));
         });
       });
 }
@@ -567,8 +573,8 @@ inline void zadd(WriteCall& call) {
   ZaddOptions options;
   const Args pairs = call.args.subspan(parse_zadd_options(call.args, options));
   if (pairs.empty() || pairs.size() % 2 != 0) return call.reply.error(arguments::kSyntaxError);
-  const std::string_view problem = zadd_options_error(options, pairs.size() / 2);
-  if (!problem.empty()) return call.reply.error(problem);
+  const std::string_view options_error = zadd_options_error(options, pairs.size() / 2);
+  if (!options_error.empty()) return call.reply.error(options_error);
   std::vector<double> scores;
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
     const auto score = arguments::parse_double(pairs[i]);
@@ -591,10 +597,11 @@ inline void zrem(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
-  std::int64_t removed = 0;
-  for (const std::string_view member : call.args.subspan(2)) removed += set->erase(member) ? 1 : 0;
-  if (removed > 0) set.save();
-  call.reply.integer(removed);
+  std::int64_t removed_count = 0;
+  for (const std::string_view member : call.args.subspan(2))
+    removed_count += set->erase(member) ? 1 : 0;
+  if (removed_count > 0) set.save();
+  call.reply.integer(removed_count);
 }
 
 inline void zpopmin(WriteCall& call) { pop_members_and_reply(call, true); }
@@ -603,22 +610,22 @@ inline void zpopmax(WriteCall& call) { pop_members_and_reply(call, false); }
 inline void zmpop(WriteCall& call) { pop_from_first_nonempty_key(call, call.args); }
 
 inline void zrangestore(WriteCall& call) {
-  ImpliedRangeOptions implied;
-  implied.stores_result = true;
-  const auto query = parse_range_query(call.args.subspan(3), implied, call.reply);
+  ImpliedRangeOptions implied_options;
+  implied_options.stores_result = true;
+  const auto query = parse_range_query(call.args.subspan(3), implied_options, call.reply);
   if (!query || call.is_validation_only()) return;
-  std::vector<ScoredMember> found;
-  const bool read_ok = read_collections_during_write(call, [&](CollectionReader& in) {
-    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[2]);
+  std::vector<ScoredMember> range_members;
+  const bool read_ok = read_collections_during_write(call, [&](CollectionReader& reader) {
+    SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[2]);
     if (set == nullptr) return;
     const arguments::IndexRange range = rank_range_of(*set, *query);
     set->visit(range.first, range.count, Direction::kForward,
                [&](std::string_view member, double score) {
-                 found.push_back({std::string(member), score});
-                 return in.charge_buffered_element(member.size());
+                 range_members.push_back({std::string(member), score});
+                 return reader.charge_buffered_element(member.size());
                });
   });
-  if (read_ok) store_members_and_reply(call, call.args[1], found);
+  if (read_ok) store_members_and_reply(call, call.args[1], range_members);
 }
 
 // ---- The table ----------------------------------------------------------------------------------

@@ -50,9 +50,9 @@ inline std::optional<AggregateFunction> parse_aggregate(std::string_view name) {
 }
 
 // Parses the values of WEIGHTS into `query`. On failure, writes an error reply and returns false.
-inline bool parse_weights(Args texts, SetOperationQuery& query, resp::Writer& reply) {
-  for (std::size_t i = 0; i < texts.size(); ++i) {
-    const auto weight = arguments::parse_double(texts[i]);
+inline bool parse_weights(Args weight_args, SetOperationQuery& query, resp::Writer& reply) {
+  for (std::size_t i = 0; i < weight_args.size(); ++i) {
+    const auto weight = arguments::parse_double(weight_args[i]);
     if (!weight) {
       reply.error("ERR weight value is not a float");
       return false;
@@ -66,45 +66,46 @@ inline bool parse_weights(Args texts, SetOperationQuery& query, resp::Writer& re
 // reply and returns false.
 inline bool parse_set_operation_options(Args options, bool stores_result, SetOperationQuery& query,
                                         resp::Writer& reply) {
-  const bool is_weighted = query.operation != SetOperation::kDifference;
+  const bool allows_weights = query.operation != SetOperation::kDifference;
   const std::size_t keys = query.keys.size();
   while (!options.empty()) {
-    std::size_t consumed_args = 0;
-    if (is_weighted && options.size() > keys && equals_ignoring_case(options[0], "weights")) {
+    std::size_t consumed_arg_count = 0;
+    if (allows_weights && options.size() > keys && equals_ignoring_case(options[0], "weights")) {
       if (!parse_weights(options.subspan(1, keys), query, reply)) return false;
-      consumed_args = 1 + keys;
-    } else if (is_weighted && options.size() > 1 && equals_ignoring_case(options[0], "aggregate")) {
+      consumed_arg_count = 1 + keys;
+    } else if (allows_weights && options.size() > 1 &&
+               equals_ignoring_case(options[0], "aggregate")) {
       const auto aggregate = parse_aggregate(options[1]);
       query.aggregate = aggregate.value_or(AggregateFunction::kSum);
-      consumed_args = aggregate ? 2 : 0;
+      consumed_arg_count = aggregate ? 2 : 0;
     } else if (!stores_result && equals_ignoring_case(options[0], "withscores")) {
       query.with_scores = true;
-      consumed_args = 1;
+      consumed_arg_count = 1;
     }
-    if (consumed_args == 0) {
+    if (consumed_arg_count == 0) {
       reply.error(arguments::kSyntaxError);
       return false;
     }
-    options = options.subspan(consumed_args);
+    options = options.subspan(consumed_arg_count);
   }
   return true;
 }
 
 // Parses `numkeys key ...` into `query` and sets `options` to the remaining arguments.
 // On failure, writes an error reply and returns false.
-inline bool parse_input_keys(Args args, std::string_view name, SetOperationQuery& query,
+inline bool parse_input_keys(Args args, std::string_view command_name, SetOperationQuery& query,
                              Args& options, resp::Writer& reply) {
-  const auto count = arguments::parse_integer_or_reply(reply, args[0]);
-  if (!count) return false;
-  if (*count < 1) {
-    reply.error("ERR at least 1 input key is needed for '" + to_lower(name) + "' command");
+  const auto key_count = arguments::parse_integer_or_reply(reply, args[0]);
+  if (!key_count) return false;
+  if (*key_count < 1) {
+    reply.error("ERR at least 1 input key is needed for '" + to_lower(command_name) + "' command");
     return false;
   }
-  if (static_cast<std::uint64_t>(*count) > args.size() - 1) {
+  if (static_cast<std::uint64_t>(*key_count) > args.size() - 1) {
     reply.error(arguments::kSyntaxError);
     return false;
   }
-  query.keys = args.subspan(1, static_cast<std::size_t>(*count));
+  query.keys = args.subspan(1, static_cast<std::size_t>(*key_count));
   query.weights.assign(query.keys.size(), 1);
   options = args.subspan(1 + query.keys.size());
   return true;
@@ -138,35 +139,37 @@ struct InputSet {
   }
   // Returns `score` times the weight. As in Redis, infinity * 0 is 0.
   [[nodiscard]] double weighted_score(double score) const {
-    const double value = weight * score;
-    return std::isnan(value) ? 0 : value;
+    const double product = weight * score;
+    return std::isnan(product) ? 0 : product;
   }
 };
 
-inline double aggregate_scores(AggregateFunction operation, double total, double value) {
-  if (operation == AggregateFunction::kMin) return std::min(total, value);
-  if (operation == AggregateFunction::kMax) return std::max(total, value);
-  const double sum = total + value;
+inline double aggregate_scores(AggregateFunction aggregate, double total, double score) {
+  if (aggregate == AggregateFunction::kMin) return std::min(total, score);
+  if (aggregate == AggregateFunction::kMax) return std::max(total, score);
+  const double sum = total + score;
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
 
 // Opens the input sets. Returns them in argument order for ZDIFF, and otherwise smallest first. The
 // order affects the rounding of summed scores. Skips a repeated key if it cannot change the result.
-inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOperationQuery& query) {
+inline std::vector<InputSet> open_input_sets(CollectionReader& reader,
+                                             const SetOperationQuery& query) {
   std::vector<InputSet> sources;
   const bool is_difference = query.operation == SetOperation::kDifference;
   const bool sums_scores = !is_difference && query.aggregate == AggregateFunction::kSum;
-  std::set<std::pair<std::string_view, double>> seen;
+  std::set<std::pair<std::string_view, double>> seen_keys_and_weights;
   for (std::size_t i = 0; i < query.keys.size(); ++i) {
     const bool is_base_set = is_difference && i == 0;
-    const bool is_new = is_base_set || seen.emplace(query.keys[i], query.weights[i]).second;
+    const bool is_new =
+        is_base_set || seen_keys_and_weights.emplace(query.keys[i], query.weights[i]).second;
     if (!is_new && !sums_scores) continue;
     InputSet source;
     source.weight = query.weights[i];
-    if (in.type_of(query.keys[i]) == ValueType::kSet) {
-      source.set = in.open<ValueType::kSet>(query.keys[i]);
+    if (reader.type_of(query.keys[i]) == ValueType::kSet) {
+      source.set = reader.open<ValueType::kSet>(query.keys[i]);
     } else {
-      source.sorted_set = in.open<ValueType::kSortedSet>(query.keys[i]);
+      source.sorted_set = reader.open<ValueType::kSortedSet>(query.keys[i]);
     }
     sources.push_back(source);
   }
@@ -176,48 +179,48 @@ inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOper
 
 // ---- Combining
 
-inline std::vector<ScoredMember> union_of(CollectionReader& in,
+inline std::vector<ScoredMember> union_of(CollectionReader& reader,
                                           const std::vector<InputSet>& sources,
-                                          AggregateFunction operation) {
+                                          AggregateFunction aggregate) {
   std::vector<ScoredMember> members;
   // Maps each member to its index in `members`. The map is never iterated, so its order cannot
   // affect the result.
   HashMap<std::string, std::size_t> member_indexes;
   for (const InputSet& source : sources) {
-    if (!in.is_within_memory_limit()) break;
+    if (!reader.is_within_memory_limit()) break;
     source.visit_members([&](std::string_view member, double score) {
-      const double value = source.weighted_score(score);
+      const double weighted_score = source.weighted_score(score);
       const auto [it, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
-        members.push_back({it->first, value});
-        return in.charge_buffered_element(2 * member.size() + kElementOverheadBytes);
+        members.push_back({it->first, weighted_score});
+        return reader.charge_buffered_element(2 * member.size() + kElementOverheadBytes);
       }
       double& total = members[it->second].score;
-      total = aggregate_scores(operation, total, value);
-      return in.charge_lookup_work();
+      total = aggregate_scores(aggregate, total, weighted_score);
+      return reader.charge_lookup_work();
     });
   }
   return members;
 }
 
-inline std::vector<ScoredMember> intersection_of(CollectionReader& in,
+inline std::vector<ScoredMember> intersection_of(CollectionReader& reader,
                                                  const std::vector<InputSet>& sources,
                                                  const SetOperationQuery& query) {
   std::vector<ScoredMember> members;
   sources.front().visit_members([&](std::string_view member, double score) {
     double total = sources.front().weighted_score(score);
     for (std::size_t i = 1; i < sources.size(); ++i) {
-      const std::optional<double> other = sources[i].score(member);
-      if (!other) return true;
-      total = aggregate_scores(query.aggregate, total, sources[i].weighted_score(*other));
+      const std::optional<double> other_score = sources[i].score(member);
+      if (!other_score) return true;
+      total = aggregate_scores(query.aggregate, total, sources[i].weighted_score(*other_score));
     }
     members.push_back({std::string(member), total});
-    return members.size() < query.max_members && in.charge_buffered_element(member.size());
+    return members.size() < query.max_members && reader.charge_buffered_element(member.size());
   });
   return members;
 }
 
-inline std::vector<ScoredMember> difference_of(CollectionReader& in,
+inline std::vector<ScoredMember> difference_of(CollectionReader& reader,
                                                const std::vector<InputSet>& sources) {
   std::vector<ScoredMember> members;
   sources.front().visit_members([&](std::string_view member, double score) {
@@ -226,19 +229,19 @@ inline std::vector<ScoredMember> difference_of(CollectionReader& in,
                     [&](const InputSet& source) { return source.score(member).has_value(); });
     if (is_in_other_set) return true;
     members.push_back({std::string(member), score});
-    return in.charge_buffered_element(member.size());
+    return reader.charge_buffered_element(member.size());
   });
   return members;
 }
 
 // Returns the union, intersection or difference for `query`, sorted by score and then by member.
-inline std::vector<ScoredMember> combine_sets(CollectionReader& in,
+inline std::vector<ScoredMember> combine_sets(CollectionReader& reader,
                                               const SetOperationQuery& query) {
-  const std::vector<InputSet> sources = open_input_sets(in, query);
+  const std::vector<InputSet> sources = open_input_sets(reader, query);
   std::vector<ScoredMember> members =
-      query.operation == SetOperation::kUnion        ? union_of(in, sources, query.aggregate)
-      : query.operation == SetOperation::kDifference ? difference_of(in, sources)
-                                                     : intersection_of(in, sources, query);
+      query.operation == SetOperation::kUnion        ? union_of(reader, sources, query.aggregate)
+      : query.operation == SetOperation::kDifference ? difference_of(reader, sources)
+                                                     : intersection_of(reader, sources, query);
   std::ranges::sort(members, [](const ScoredMember& a, const ScoredMember& b) {
     return std::tie(a.score, a.member) < std::tie(b.score, b.member);
   });
@@ -256,12 +259,12 @@ inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& rep
   std::string error_reply;
   resp::Writer error_writer(error_reply, reply.protocol());
   (void)parse_set_operation_options(options, false, query, error_writer);
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    const std::vector<ScoredMember> members = combine_sets(in, query);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    const std::vector<ScoredMember> members = combine_sets(reader, query);
     if (!error_reply.empty()) return reply.raw(error_reply);
     begin_members_reply(reply, members.size(), query.with_scores);
     for (const ScoredMember& item : members) {
-      if (!in.is_within_memory_limit()) return;
+      if (!reader.is_within_memory_limit()) return;
       reply_member(reply, item.member, item.score, query.with_scores);
     }
   });
@@ -277,7 +280,7 @@ inline void store_set_operation_result(WriteCall& call, SetOperation operation) 
   }
   std::vector<ScoredMember> members;
   if (read_collections_during_write(
-          call, [&](CollectionReader& in) { members = combine_sets(in, query); })) {
+          call, [&](CollectionReader& reader) { members = combine_sets(reader, query); })) {
     store_members_and_reply(call, call.args[1], members);
   }
 }
@@ -294,12 +297,12 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   std::string error_reply;
   resp::Writer error_writer(error_reply, reply.protocol());
   query.max_members = parse_cardinality_limit(options, error_writer).value_or(1);
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     if (!error_reply.empty()) {
-      (void)open_input_sets(in, query);
+      (void)open_input_sets(reader, query);
       return reply.raw(error_reply);
     }
-    reply.integer(static_cast<std::int64_t>(combine_sets(in, query).size()));
+    reply.integer(static_cast<std::int64_t>(combine_sets(reader, query).size()));
   });
 }
 

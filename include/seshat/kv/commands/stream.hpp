@@ -89,16 +89,16 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 }
 
 // Parses a stream id such as "5-1". If the part after the dash is omitted, as in "5", it defaults
-// to `sequence`. Returns nullopt if `text` is not a valid id.
+// to `default_sequence`. Returns nullopt if `text` is not a valid id.
 [[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
-                                                      std::uint64_t sequence = 0) {
+                                                      std::uint64_t default_sequence = 0) {
   constexpr std::size_t kMaxIdTextBytes = 127;
   if (text.size() > kMaxIdTextBytes) return std::nullopt;
-  const std::size_t dash = text.find('-');
-  const auto time_ms = parse_id_part(text.substr(0, dash));
+  const std::size_t dash_position = text.find('-');
+  const auto time_ms = parse_id_part(text.substr(0, dash_position));
   if (!time_ms) return std::nullopt;
-  if (dash == std::string_view::npos) return StreamId{*time_ms, sequence};
-  const auto parsed_sequence = parse_id_part(text.substr(dash + 1));
+  if (dash_position == std::string_view::npos) return StreamId{*time_ms, default_sequence};
+  const auto parsed_sequence = parse_id_part(text.substr(dash_position + 1));
   if (!parsed_sequence) return std::nullopt;
   return StreamId{*time_ms, *parsed_sequence};
 }
@@ -113,9 +113,9 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 
 // Parses a list of stream ids. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::vector<StreamId>> parse_ids_or_reply(resp::Writer& reply,
-                                                                             Args texts) {
+                                                                             Args id_args) {
   std::vector<StreamId> ids;
-  for (const std::string_view text : texts) {
+  for (const std::string_view text : id_args) {
     const std::optional<StreamId> id = stream_arguments::parse_id_or_reply(reply, text);
     if (!id) return std::nullopt;
     ids.push_back(*id);
@@ -128,8 +128,8 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 [[nodiscard]] inline std::optional<StreamId> parse_range_bound(resp::Writer& reply,
                                                                std::string_view text,
                                                                RangeSide side) {
-  const bool is_first = side == RangeSide::kFirst;
-  const std::uint64_t sequence = is_first ? 0 : collections::kMaxStreamId.sequence;
+  const bool is_range_start = side == RangeSide::kFirst;
+  const std::uint64_t sequence = is_range_start ? 0 : collections::kMaxStreamId.sequence;
   if (text == "-") return StreamId{};
   if (text == "+") return collections::kMaxStreamId;
   const bool is_exclusive = text.size() > 1 && text.starts_with('(');
@@ -137,10 +137,10 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
   if (!id) {
     reply.error(kInvalidIdError);
   } else if (is_exclusive) {
-    id = is_first ? next_stream_id(*id) : previous_stream_id(*id);
+    id = is_range_start ? next_stream_id(*id) : previous_stream_id(*id);
     if (!id) {
-      reply.error(is_first ? "ERR invalid start ID for the interval"
-                           : "ERR invalid end ID for the interval");
+      reply.error(is_range_start ? "ERR invalid start ID for the interval"
+                                 : "ERR invalid end ID for the interval");
     }
   }
   return id;
@@ -153,47 +153,47 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& stream) const {
   if (strategy == Strategy::kNone) return 0;
   const std::uint64_t length = stream.length();
-  std::uint64_t excess_entries = 0;
-  if (strategy == Strategy::kMinId) excess_entries = stream.lower_bound_position(min_id);
-  if (strategy == Strategy::kMaxLen) excess_entries = length - std::min(length, max_length);
-  if (is_exact) return excess_entries;
-  const std::uint64_t max_removed = limit.value_or(std::numeric_limits<std::uint64_t>::max());
-  if (excess_entries == length && length <= max_removed) return length;
-  excess_entries = std::min(excess_entries, max_removed);
-  return excess_entries - excess_entries % collections::Stream::kEntriesPerTrimBlock;
+  std::uint64_t excess_entry_count = 0;
+  if (strategy == Strategy::kMinId) excess_entry_count = stream.lower_bound_position(min_id);
+  if (strategy == Strategy::kMaxLen) excess_entry_count = length - std::min(length, max_length);
+  if (is_exact) return excess_entry_count;
+  const std::uint64_t max_trim_count = limit.value_or(std::numeric_limits<std::uint64_t>::max());
+  if (excess_entry_count == length && length <= max_trim_count) return length;
+  excess_entry_count = std::min(excess_entry_count, max_trim_count);
+  return excess_entry_count - excess_entry_count % collections::Stream::kEntriesPerTrimBlock;
 }
 
 inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
-  const std::uint64_t count = count_entries_to_trim(stream);
+  const std::uint64_t trim_count = count_entries_to_trim(stream);
   std::vector<collections::ConsumerGroup> groups;
-  if (count != 0 &&
+  if (trim_count != 0 &&
       reference_policy.value_or(ReferencePolicy::kKeepRef) != ReferencePolicy::kKeepRef) {
     visit_consumer_group_names(
         stream, [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
   }
   if (groups.empty()) {
-    stream.erase_oldest(count);
-    return count;
+    stream.erase_oldest(trim_count);
+    return trim_count;
   }
-  std::vector<StreamId> ids;
-  stream.visit({0, strategy == Strategy::kMinId ? count : stream.length()}, Direction::kForward,
-               [&](const StreamId& id, std::string_view) {
+  std::vector<StreamId> trimmed_ids;
+  stream.visit({0, strategy == Strategy::kMinId ? trim_count : stream.length()},
+               Direction::kForward, [&](const StreamId& id, std::string_view) {
                  for (std::size_t i = 0;
                       reference_policy == ReferencePolicy::kAcked && i < groups.size(); ++i) {
                    if (id > groups[i].last_delivered_id()) return false;
                    if (groups[i].find_pending_entry(id)) return true;
                  }
-                 ids.push_back(id);
-                 return ids.size() < count;
+                 trimmed_ids.push_back(id);
+                 return trimmed_ids.size() < trim_count;
                });
   // Save max_deleted_id and restore it below. erase() updates it, but trimming must not.
   const StreamId saved_max_deleted_id = stream.metadata().max_deleted_id;
-  for (std::size_t i = 0; i < ids.size() && !stream.failed(); ++i) {
-    for (collections::ConsumerGroup& group : groups) group.acknowledge(ids[i]);
-    stream.erase(ids[i]);
+  for (std::size_t i = 0; i < trimmed_ids.size() && !stream.failed(); ++i) {
+    for (collections::ConsumerGroup& group : groups) group.acknowledge(trimmed_ids[i]);
+    stream.erase(trimmed_ids[i]);
   }
   stream.metadata().max_deleted_id = saved_max_deleted_id;
-  return ids.size();
+  return trimmed_ids.size();
 }
 
 // Parses the trimming options of XADD and XTRIM, one at a time.
@@ -211,27 +211,27 @@ class TrimOptionsParser {
     return true;
   }
 
-  // Parses the trimming option at argument index `at` and advances `at` past it. Returns false if
+  // Parses the trimming option at argument index `arg_index` and advances `arg_index` past it. Returns false if
   // the argument is not a trimming option. An invalid value is reported through failed(), not
   // through the return value.
-  [[nodiscard]] bool parse_option(std::size_t& at) {
+  [[nodiscard]] bool parse_option(std::size_t& arg_index) {
     constexpr std::array kReferencePolicyNames = {"keepref", "delref", "acked"};
     for (std::size_t i = 0; i < kReferencePolicyNames.size() && !options_.reference_policy; ++i) {
-      if (!equals_ignoring_case(args_[at], kReferencePolicyNames[i])) continue;
+      if (!equals_ignoring_case(args_[arg_index], kReferencePolicyNames[i])) continue;
       options_.reference_policy = static_cast<TrimOptions::ReferencePolicy>(i);
-      ++at;
+      ++arg_index;
       return true;
     }
-    if (at + 1 >= args_.size()) return false;
-    const bool by_length = equals_ignoring_case(args_[at], "maxlen");
-    if (by_length || equals_ignoring_case(args_[at], "minid"))
-      return parse_threshold(at, by_length);
-    if (!equals_ignoring_case(args_[at], "limit")) return false;
-    const auto limit = arguments::parse_integer_or_reply(reply_, args_[at + 1]);
+    if (arg_index + 1 >= args_.size()) return false;
+    const bool is_maxlen = equals_ignoring_case(args_[arg_index], "maxlen");
+    if (is_maxlen || equals_ignoring_case(args_[arg_index], "minid"))
+      return parse_threshold(arg_index, is_maxlen);
+    if (!equals_ignoring_case(args_[arg_index], "limit")) return false;
+    const auto limit = arguments::parse_integer_or_reply(reply_, args_[arg_index + 1]);
     if (!limit) return failed_ = true;
     if (*limit < 0) return fail("ERR The LIMIT argument must be >= 0.");
     options_.limit = static_cast<std::uint64_t>(*limit);
-    at += 2;
+    arg_index += 2;
     return true;
   }
 
@@ -253,19 +253,19 @@ class TrimOptionsParser {
   }
 
  private:
-  // Parses the option MAXLEN or MINID with its threshold, and advances `at` past them.
-  bool parse_threshold(std::size_t& at, bool by_length) {
+  // Parses the option MAXLEN or MINID with its threshold, and advances `arg_index` past them.
+  bool parse_threshold(std::size_t& arg_index, bool is_maxlen) {
     if (options_.strategy != TrimOptions::Strategy::kNone) {
       return fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     }
-    options_.strategy = by_length ? TrimOptions::Strategy::kMaxLen : TrimOptions::Strategy::kMinId;
-    ++at;
+    options_.strategy = is_maxlen ? TrimOptions::Strategy::kMaxLen : TrimOptions::Strategy::kMinId;
+    ++arg_index;
     options_.is_exact = true;
-    if (at + 1 < args_.size() && (args_[at] == "~" || args_[at] == "=")) {
-      options_.is_exact = args_[at++] == "=";
+    if (arg_index + 1 < args_.size() && (args_[arg_index] == "~" || args_[arg_index] == "=")) {
+      options_.is_exact = args_[arg_index++] == "=";
     }
-    const std::string_view threshold = args_[at++];
-    if (by_length) {
+    const std::string_view threshold = args_[arg_index++];
+    if (is_maxlen) {
       const auto length = arguments::parse_integer_or_reply(reply_, threshold);
       if (!length) return failed_ = true;
       if (*length < 0) return fail("ERR The MAXLEN argument must be >= 0.");
@@ -287,21 +287,21 @@ class TrimOptionsParser {
 // Parses the arguments of XADD. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<XaddArguments> parse_xadd(const WriteCall& call) {
   const Args args = call.args;
-  TrimOptionsParser options(args, call.reply);
+  TrimOptionsParser trim_parser(args, call.reply);
   XaddArguments xadd_arguments;
-  std::size_t at = 2;
-  while (at < args.size() && args[at] != "*") {
-    if (options.parse_option(at)) {
-      if (options.failed()) return std::nullopt;
-    } else if (equals_ignoring_case(args[at], "nomkstream")) {
+  std::size_t arg_index = 2;
+  while (arg_index < args.size() && args[arg_index] != "*") {
+    if (trim_parser.parse_option(arg_index)) {
+      if (trim_parser.failed()) return std::nullopt;
+    } else if (equals_ignoring_case(args[arg_index], "nomkstream")) {
       xadd_arguments.may_create_stream = false;
-      ++at;
+      ++arg_index;
     } else {
-      const std::string_view id = args[at];
+      const std::string_view id = args[arg_index];
       // Version 1.0 accepts a malformed id such as `5-3-*`. All replicas must behave alike, so
       // reject such ids only after the whole cluster has been upgraded to 1.1.
       const bool rejects_malformed_id =
-          !call.is_validation_only() && call.keys->cluster_version() >= ClusterVersion::k1_1;
+          !call.is_validation_only() && call.keyspace->cluster_version() >= ClusterVersion::k1_1;
       xadd_arguments.has_explicit_sequence =
           !id.ends_with("-*") || (rejects_malformed_id && std::ranges::count(id, '-') > 1);
       xadd_arguments.id = stream_arguments::parse_id_or_reply(
@@ -310,11 +310,11 @@ class TrimOptionsParser {
       break;
     }
   }
-  const std::optional<TrimOptions> trim = options.finish();
+  const std::optional<TrimOptions> trim = trim_parser.finish();
   if (!trim) return std::nullopt;
   xadd_arguments.trim = *trim;
-  xadd_arguments.first_field_index = at + 1;
-  if (args.size() < at + 3 || (args.size() - at) % 2 == 0) {
+  xadd_arguments.first_field_index = arg_index + 1;
+  if (args.size() < arg_index + 3 || (args.size() - arg_index) % 2 == 0) {
     call.reply.error(wrong_arity_error(call.name));
     return std::nullopt;
   }
@@ -327,29 +327,29 @@ class TrimOptionsParser {
 
 // Parses the arguments of XTRIM. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<TrimOptions> parse_xtrim(const WriteCall& call) {
-  TrimOptionsParser options(call.args, call.reply);
-  for (std::size_t at = 2; at < call.args.size();) {
-    if (!options.parse_option(at)) options.fail(arguments::kSyntaxError);
-    if (options.failed()) return std::nullopt;
+  TrimOptionsParser trim_parser(call.args, call.reply);
+  for (std::size_t arg_index = 2; arg_index < call.args.size();) {
+    if (!trim_parser.parse_option(arg_index)) trim_parser.fail(arguments::kSyntaxError);
+    if (trim_parser.failed()) return std::nullopt;
   }
-  if (options.parsed_options().strategy == TrimOptions::Strategy::kNone &&
-      options.parsed_options().limit.value_or(0) == 0) {
-    options.fail("ERR syntax error, XTRIM must be called with a trimming strategy");
+  if (trim_parser.parsed_options().strategy == TrimOptions::Strategy::kNone &&
+      trim_parser.parsed_options().limit.value_or(0) == 0) {
+    trim_parser.fail("ERR syntax error, XTRIM must be called with a trimming strategy");
     return std::nullopt;
   }
-  return options.finish();
+  return trim_parser.finish();
 }
 
 // ---- XREAD and XREADGROUP
 
 inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
                                                            std::string_view text) {
-  const auto timeout =
+  const auto timeout_ms =
       arguments::parse_integer_at_least(reply, text, std::numeric_limits<std::int64_t>::min(),
                                         "ERR timeout is not an integer or out of range");
-  if (timeout && *timeout < 0) reply.error("ERR timeout is negative");
-  if (!timeout || *timeout < 0) return std::nullopt;
-  return static_cast<std::uint64_t>(*timeout);
+  if (timeout_ms && *timeout_ms < 0) reply.error("ERR timeout is negative");
+  if (!timeout_ms || *timeout_ms < 0) return std::nullopt;
+  return static_cast<std::uint64_t>(*timeout_ms);
 }
 
 // Parses the arguments of XREADGROUP (if `is_xreadgroup`) or XREAD.
@@ -357,31 +357,32 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
 [[nodiscard]] inline std::optional<XreadArguments> parse_xread(Args args, bool is_xreadgroup,
                                                                resp::Writer& reply) {
   XreadArguments xread_arguments;
-  const auto refuse = [&reply](std::string_view error) {
+  const auto fail_with_error = [&reply](std::string_view error) {
     reply.error(error);
     return std::nullopt;
   };
   for (std::size_t i = 1; i < args.size(); ++i) {
-    const std::size_t remaining = args.size() - i - 1;
-    if (equals_ignoring_case(args[i], "block") && remaining > 0) {
+    const std::size_t remaining_arg_count = args.size() - i - 1;
+    if (equals_ignoring_case(args[i], "block") && remaining_arg_count > 0) {
       xread_arguments.block_ms = parse_block_timeout_ms(reply, args[++i]);
       if (!xread_arguments.block_ms) return std::nullopt;
-    } else if (equals_ignoring_case(args[i], "count") && remaining > 0) {
+    } else if (equals_ignoring_case(args[i], "count") && remaining_arg_count > 0) {
       const auto count = arguments::parse_integer_or_reply(reply, args[++i]);
       if (!count) return std::nullopt;
       xread_arguments.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
-    } else if (equals_ignoring_case(args[i], "streams") && remaining > 0) {
-      if (remaining % 2 != 0) {
-        return refuse(std::string("ERR Unbalanced '") + (is_xreadgroup ? "xreadgroup" : "xread") +
-                      "' list of streams: for each stream key an ID or '" +
-                      (is_xreadgroup ? ">" : "$") + "' must be specified.");
+    } else if (equals_ignoring_case(args[i], "streams") && remaining_arg_count > 0) {
+      if (remaining_arg_count % 2 != 0) {
+        return fail_with_error(std::string("ERR Unbalanced '") +
+                               (is_xreadgroup ? "xreadgroup" : "xread") +
+                               "' list of streams: for each stream key an ID or '" +
+                               (is_xreadgroup ? ">" : "$") + "' must be specified.");
       }
-      xread_arguments.keys = args.subspan(i + 1, remaining / 2);
-      xread_arguments.ids = args.subspan(i + 1 + remaining / 2);
+      xread_arguments.keys = args.subspan(i + 1, remaining_arg_count / 2);
+      xread_arguments.ids = args.subspan(i + 1 + remaining_arg_count / 2);
       break;
-    } else if (equals_ignoring_case(args[i], "group") && remaining >= 2) {
+    } else if (equals_ignoring_case(args[i], "group") && remaining_arg_count >= 2) {
       if (!is_xreadgroup) {
-        return refuse(
+        return fail_with_error(
             "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
       }
       xread_arguments.group = args[i + 1];
@@ -389,24 +390,24 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
       i += 2;
     } else if (equals_ignoring_case(args[i], "noack")) {
       if (!is_xreadgroup) {
-        return refuse(
+        return fail_with_error(
             "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
       }
       xread_arguments.no_ack = true;
     } else {
-      return refuse(arguments::kSyntaxError);
+      return fail_with_error(arguments::kSyntaxError);
     }
   }
-  if (xread_arguments.keys.empty()) return refuse(arguments::kSyntaxError);
+  if (xread_arguments.keys.empty()) return fail_with_error(arguments::kSyntaxError);
   if (is_xreadgroup && !xread_arguments.group)
-    return refuse("ERR Missing GROUP option for XREADGROUP");
+    return fail_with_error("ERR Missing GROUP option for XREADGROUP");
   return xread_arguments;
 }
 
 // Parses XREAD or XREADGROUP without replying. Returns nullopt if the arguments are invalid.
 inline std::optional<XreadArguments> parse_xread_silently(Args args) {
-  std::string unused;
-  resp::Writer reply(unused, resp::Protocol::kResp2);
+  std::string discarded_reply;
+  resp::Writer reply(discarded_reply, resp::Protocol::kResp2);
   return stream_arguments::parse_xread(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
 }
 
@@ -437,8 +438,8 @@ using WritableStream = WritableCollection<ValueType::kStream>;
 inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(format_stream_id(id)); }
 
 // Writes one stream entry to the reply: its id, then its fields and values.
-inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view fields) {
-  collections::StreamEntryFields next(fields);
+inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view encoded_fields) {
+  collections::StreamEntryFields next(encoded_fields);
   reply.array(2);
   reply_id(reply, id);
   reply.array(next.field_and_value_count());
@@ -447,17 +448,17 @@ inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_vie
 
 // Writes the entries in `range` as an array. Returns false if the reply has become too large.
 inline bool reply_entries(resp::Writer& reply, Stream& stream, const Stream::Range& range,
-                          Direction direction, CollectionReader& in) {
+                          Direction direction, CollectionReader& reader) {
   reply.array(static_cast<std::size_t>(range.count));
-  return stream.visit(range, direction, [&](const StreamId& id, std::string_view fields) {
-    reply_entry(reply, id, fields);
-    return in.is_within_memory_limit();
+  return stream.visit(range, direction, [&](const StreamId& id, std::string_view encoded_fields) {
+    reply_entry(reply, id, encoded_fields);
+    return reader.is_within_memory_limit();
   });
 }
 
 // Writes the header of an XREAD or XREADGROUP reply: a map in RESP3, an array of pairs in RESP2.
-inline void begin_xread_reply(resp::Writer& reply, std::size_t streams) {
-  reply.protocol() == resp::Protocol::kResp3 ? reply.map(streams) : reply.array(streams);
+inline void begin_xread_reply(resp::Writer& reply, std::size_t stream_count) {
+  reply.protocol() == resp::Protocol::kResp3 ? reply.map(stream_count) : reply.array(stream_count);
 }
 
 // Begins one stream's part of an XREAD or XREADGROUP reply. The caller writes the entries next.
@@ -477,9 +478,9 @@ inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Write
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
     }
-    const auto given = arguments::parse_integer_or_reply(reply, options[i + 1]);
-    if (!given) return std::nullopt;
-    count = std::max<std::int64_t>(*given, 0);
+    const auto parsed_count = arguments::parse_integer_or_reply(reply, options[i + 1]);
+    if (!parsed_count) return std::nullopt;
+    count = std::max<std::int64_t>(*parsed_count, 0);
   }
   return static_cast<std::uint64_t>(count);
 }
@@ -487,24 +488,24 @@ inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Write
 // Implements XRANGE and XREVRANGE.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction direction) {
   using stream_arguments::RangeSide;
-  const bool forward = direction == Direction::kForward;
-  const auto first =
-      stream_arguments::parse_range_bound(reply, call.args[forward ? 2 : 3], RangeSide::kFirst);
-  if (!first) return Lookup::kFound;
-  const auto last =
-      stream_arguments::parse_range_bound(reply, call.args[forward ? 3 : 2], RangeSide::kLast);
-  if (!last) return Lookup::kFound;
+  const bool is_forward = direction == Direction::kForward;
+  const auto first_id =
+      stream_arguments::parse_range_bound(reply, call.args[is_forward ? 2 : 3], RangeSide::kFirst);
+  if (!first_id) return Lookup::kFound;
+  const auto last_id =
+      stream_arguments::parse_range_bound(reply, call.args[is_forward ? 3 : 2], RangeSide::kLast);
+  if (!last_id) return Lookup::kFound;
   const auto count = parse_count_option(call.args.subspan(4), reply);
   if (!count) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Stream* stream = reader.open<ValueType::kStream>(call.args[1]);
     if (stream == nullptr) return reply.array(0);
     if (*count == 0) return reply.null_array();
-    Stream::Range range = stream->range_between(*first, *last);
-    const std::uint64_t reply_length = std::min(range.count, *count);
-    if (!forward) range.first += range.count - reply_length;
-    range.count = reply_length;
-    reply_entries(reply, *stream, range, direction, in);
+    Stream::Range range = stream->range_between(*first_id, *last_id);
+    const std::uint64_t entry_count = std::min(range.count, *count);
+    if (!is_forward) range.first += range.count - entry_count;
+    range.count = entry_count;
+    reply_entries(reply, *stream, range, direction, reader);
   });
 }
 
@@ -512,9 +513,9 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction d
 
 // Returns the range of up to `count` entries after `id`. A `count` of 0 means no limit.
 inline Stream::Range entries_after(Stream& stream, const StreamId& id, std::uint64_t count) {
-  const std::optional<StreamId> first = next_stream_id(id);
+  const std::optional<StreamId> first_id = next_stream_id(id);
   Stream::Range range =
-      first ? stream.range_between(*first, collections::kMaxStreamId) : Stream::Range{};
+      first_id ? stream.range_between(*first_id, collections::kMaxStreamId) : Stream::Range{};
   if (count != 0) range.count = std::min(range.count, count);
   return range;
 }
@@ -535,20 +536,21 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 }
 
 // Returns the arguments for retrying a blocked XREAD. Replaces the request's ids with the resolved
-// `ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added while
+// `start_ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added while
 // the client waited.
-inline std::vector<std::string> xread_retry_args(Args args, const std::vector<StreamId>& ids) {
+inline std::vector<std::string> xread_retry_args(Args args,
+                                                 const std::vector<StreamId>& start_ids) {
   std::vector<std::string> retry_args(args.begin(),
-                                      args.end() - static_cast<std::ptrdiff_t>(ids.size()));
-  for (const StreamId& id : ids) retry_args.push_back(format_stream_id(id));
+                                      args.end() - static_cast<std::ptrdiff_t>(start_ids.size()));
+  for (const StreamId& id : start_ids) retry_args.push_back(format_stream_id(id));
   return retry_args;
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup xlen(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Stream* stream = reader.open<ValueType::kStream>(call.args[1]);
     reply.integer(stream != nullptr ? static_cast<std::int64_t>(stream->length()) : 0);
   });
 }
@@ -556,35 +558,35 @@ inline Lookup xlen(const ReadCall& call, resp::Writer& reply) {
 inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
   const auto xread_arguments = stream_arguments::parse_xread(call.args, false, reply);
   if (!xread_arguments) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     struct StreamResult {
       std::string_view key;
       Stream* stream;
       Stream::Range range;
     };
     std::vector<StreamResult> results;
-    std::vector<StreamId> ids;
+    std::vector<StreamId> start_ids;
     for (std::size_t i = 0; i < xread_arguments->keys.size(); ++i) {
       const std::string_view key = xread_arguments->keys[i];
       // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
-      const bool is_no_longer_stream = call.has_waited && in.type_of(key) != ValueType::kStream;
-      Stream* stream = is_no_longer_stream ? nullptr : in.open<ValueType::kStream>(key);
-      if (in.found_wrong_type_key()) return;
-      const auto from = resolve_start_id(xread_arguments->ids[i], stream, reply);
-      if (!from) return;
-      ids.push_back(*from);
+      const bool is_no_longer_stream = call.has_waited && reader.type_of(key) != ValueType::kStream;
+      Stream* stream = is_no_longer_stream ? nullptr : reader.open<ValueType::kStream>(key);
+      if (reader.found_wrong_type_key()) return;
+      const auto start_id = resolve_start_id(xread_arguments->ids[i], stream, reply);
+      if (!start_id) return;
+      start_ids.push_back(*start_id);
       if (stream == nullptr) continue;
-      const Stream::Range range = entries_after(*stream, *from, xread_arguments->count);
+      const Stream::Range range = entries_after(*stream, *start_id, xread_arguments->count);
       if (range.count > 0) results.push_back({key, stream, range});
     }
     if (results.empty()) {
-      if (call.retry_args != nullptr) *call.retry_args = xread_retry_args(call.args, ids);
+      if (call.retry_args != nullptr) *call.retry_args = xread_retry_args(call.args, start_ids);
       return reply.null_array();
     }
     begin_xread_reply(reply, results.size());
     for (const StreamResult& result : results) {
       begin_per_stream_reply(reply, result.key);
-      if (!reply_entries(reply, *result.stream, result.range, Direction::kForward, in)) return;
+      if (!reply_entries(reply, *result.stream, result.range, Direction::kForward, reader)) return;
     }
   });
 }
@@ -620,12 +622,12 @@ inline void xadd(WriteCall& call) {
     return call.reply.error(
         "ERR The stream has exhausted the last possible ID, unable to add more items");
   }
-  const auto id = new_entry_id(*xadd_arguments, last_id, call.keys->now_ms());
+  const auto id = new_entry_id(*xadd_arguments, last_id, call.keyspace->now_ms());
   if (!id) return call.reply.error(kIdTooSmallError);
   stream->append(*id, call.args.subspan(xadd_arguments->first_field_index));
   const std::uint64_t trimmed_count = xadd_arguments->trim.apply(*stream);
   stream.save();
-  if (trimmed_count > 0) call.keys->add_key_event(kStreamEvents, "xtrim", call.args[1]);
+  if (trimmed_count > 0) call.keyspace->add_key_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
 }
 
@@ -637,10 +639,10 @@ inline void xdel(WriteCall& call) {
   if (!stream.key_existed()) return call.reply.integer(0);
   const auto ids = stream_arguments::parse_ids_or_reply(call.reply, call.args.subspan(2));
   if (!ids) return;
-  std::int64_t count = 0;
-  for (const StreamId& id : *ids) count += stream->erase(id) ? 1 : 0;
-  if (count > 0) stream.save();
-  call.reply.integer(count);
+  std::int64_t deleted_count = 0;
+  for (const StreamId& id : *ids) deleted_count += stream->erase(id) ? 1 : 0;
+  if (deleted_count > 0) stream.save();
+  call.reply.integer(deleted_count);
 }
 
 inline void xtrim(WriteCall& call) {
@@ -661,7 +663,7 @@ struct XsetidArguments {
 
 // Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.
 inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
-  const auto refuse = [&](std::string_view error) {
+  const auto fail_with_error = [&](std::string_view error) {
     call.reply.error(error);
     return std::nullopt;
   };
@@ -669,22 +671,22 @@ inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
   if (!last_id) return std::nullopt;
   XsetidArguments parsed{*last_id, {}, {}};
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
-    const bool has_next = i + 1 < call.args.size();
-    if (has_next && equals_ignoring_case(call.args[i], "entriesadded")) {
-      const auto added = arguments::parse_integer_or_reply(call.reply, call.args[i + 1]);
-      if (!added) return std::nullopt;
-      if (*added < 0) return refuse("ERR entries_added must be positive");
-      parsed.entries_added = static_cast<std::uint64_t>(*added);
-    } else if (has_next && equals_ignoring_case(call.args[i], "maxdeletedid")) {
-      const auto deleted_id = stream_arguments::parse_id_or_reply(call.reply, call.args[i + 1]);
-      if (!deleted_id) return std::nullopt;
-      if (*last_id < *deleted_id) {
-        return refuse(
+    const bool has_option_value = i + 1 < call.args.size();
+    if (has_option_value && equals_ignoring_case(call.args[i], "entriesadded")) {
+      const auto entries_added = arguments::parse_integer_or_reply(call.reply, call.args[i + 1]);
+      if (!entries_added) return std::nullopt;
+      if (*entries_added < 0) return fail_with_error("ERR entries_added must be positive");
+      parsed.entries_added = static_cast<std::uint64_t>(*entries_added);
+    } else if (has_option_value && equals_ignoring_case(call.args[i], "maxdeletedid")) {
+      const auto max_deleted_id = stream_arguments::parse_id_or_reply(call.reply, call.args[i + 1]);
+      if (!max_deleted_id) return std::nullopt;
+      if (*last_id < *max_deleted_id) {
+        return fail_with_error(
             "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
       }
-      parsed.max_deleted_id = *deleted_id;
+      parsed.max_deleted_id = *max_deleted_id;
     } else {
-      return refuse(arguments::kSyntaxError);
+      return fail_with_error(arguments::kSyntaxError);
     }
   }
   return parsed;

@@ -35,30 +35,30 @@ struct DeletionArguments {
 // Parses the options and ids of XDELEX or XACKDEL.
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp::Writer& reply) {
-  const auto refuse = [&](std::string_view error) {
+  const auto fail_with_error = [&](std::string_view error) {
     reply.error(error);
     return std::nullopt;
   };
   DeletionArguments deletion;
   for (std::size_t i = 0; i < args.size(); ++i) {
-    const std::string name = to_upper(args[i]);
+    const std::string option_name = to_upper(args[i]);
     if (deletion.reference_policy.empty() &&
-        (name == "KEEPREF" || name == "DELREF" || name == "ACKED")) {
-      deletion.reference_policy = name;
+        (option_name == "KEEPREF" || option_name == "DELREF" || option_name == "ACKED")) {
+      deletion.reference_policy = option_name;
       continue;
     }
-    if (name != "IDS" || ++i == args.size()) return refuse(arguments::kSyntaxError);
-    const auto count = static_cast<std::size_t>(
+    if (option_name != "IDS" || ++i == args.size()) return fail_with_error(arguments::kSyntaxError);
+    const auto id_count = static_cast<std::size_t>(
         arguments::parse_integer_at_least(reply, args[i], 1,
                                           "ERR Number of IDs must be a positive integer")
             .value_or(0));
-    if (count == 0) return std::nullopt;
-    if (count >= args.size() - i)
-      return refuse("ERR The `numids` parameter must match the number of arguments");
-    const auto ids = stream_arguments::parse_ids_or_reply(reply, args.subspan(i + 1, count));
+    if (id_count == 0) return std::nullopt;
+    if (id_count >= args.size() - i)
+      return fail_with_error("ERR The `numids` parameter must match the number of arguments");
+    const auto ids = stream_arguments::parse_ids_or_reply(reply, args.subspan(i + 1, id_count));
     if (!ids) return std::nullopt;
     deletion.ids = *ids;
-    i += count;
+    i += id_count;
   }
   return deletion;
 }
@@ -83,7 +83,7 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
   }
   const std::uint64_t length = stream->length();
   const std::uint64_t old_element_count = stream->collection().size();
-  const auto delete_one = [&](const StreamId& id) {
+  const auto delete_entry = [&](const StreamId& id) {
     if (stream->failed() ||
         (acking_group && !(acking_group->exists() && acking_group->acknowledge(id))))
       return -1;
@@ -95,8 +95,8 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
     return stream->erase(id) || is_xackdel ? 1 : -1;
   };
   call.reply.array(deletion->ids.size());
-  for (const StreamId& id : deletion->ids) call.reply.integer(delete_one(id));
-  if (stream->length() != length) call.keys->set_write_event_names("xdel");
+  for (const StreamId& id : deletion->ids) call.reply.integer(delete_entry(id));
+  if (stream->length() != length) call.keyspace->set_write_event_names("xdel");
   if (stream->collection().size() != old_element_count) stream.save();
 }
 

@@ -115,14 +115,14 @@ inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
     if (allows_mkstream && equals_ignoring_case(call.args[i], "mkstream")) {
       options.may_create_stream = true;
     } else if (i + 1 < call.args.size() && equals_ignoring_case(call.args[i], "entriesread")) {
-      const auto entries = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
-      if (!entries) return std::nullopt;
-      if (*entries < -1) {
+      const auto entries_read = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
+      if (!entries_read) return std::nullopt;
+      if (*entries_read < -1) {
         call.reply.error("ERR value for ENTRIESREAD must be positive or -1");
         return std::nullopt;
       }
       options.entries_read.reset();
-      if (*entries >= 0) options.entries_read = static_cast<std::uint64_t>(*entries);
+      if (*entries_read >= 0) options.entries_read = static_cast<std::uint64_t>(*entries_read);
     } else {
       call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
       return std::nullopt;
@@ -213,7 +213,7 @@ inline void xgroup_createconsumer(WriteCall& call) {
   if (!target.check_group_exists_or_reply(call)) return;
   const bool is_new = !target.group->find_consumer(call.args[4]);
   if (is_new) {
-    target.group->add_or_touch_consumer(call.args[4], call.keys->now_ms());
+    target.group->add_or_touch_consumer(call.args[4], call.keyspace->now_ms());
     target.stream.save();
   }
   call.reply.integer(is_new ? 1 : 0);
@@ -224,35 +224,36 @@ inline void xgroup_delconsumer(WriteCall& call) {
   XgroupTarget target(call);
   if (!target.check_group_exists_or_reply(call)) return;
   const bool existed = target.group->find_consumer(call.args[4]).has_value();
-  const std::uint64_t pending = target.group->erase_consumer(call.args[4]);
+  const std::uint64_t pending_count = target.group->erase_consumer(call.args[4]);
   if (existed) target.stream.save();
-  reply_count(call.reply, pending);
+  reply_count(call.reply, pending_count);
 }
 
 // ---- XREADGROUP ---------------------------------------------------------------------------------
 
 // Updates a consumer's last-seen time, and creates the consumer if necessary.
 inline void add_or_touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
-                                  std::string_view name) {
-  if (!group.find_consumer(name))
-    call.keys->add_key_event(kStreamEvents, "xgroup-createconsumer", key);
-  group.add_or_touch_consumer(name, call.keys->now_ms());
+                                  std::string_view consumer_name) {
+  if (!group.find_consumer(consumer_name))
+    call.keyspace->add_key_event(kStreamEvents, "xgroup-createconsumer", key);
+  group.add_or_touch_consumer(consumer_name, call.keyspace->now_ms());
 }
 
-// Opens the consumer group in the i-th stream of an XREADGROUP request, and validates the id given
+// Opens the consumer group in stream number `stream_index` of an XREADGROUP request, and validates the id given
 // for that stream. On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> open_group_for_read(
     const WriteCall& call, WritableStream& stream,
-    const stream_arguments::XreadArguments& xread_arguments, std::size_t i) {
+    const stream_arguments::XreadArguments& xread_arguments, std::size_t stream_index) {
   if (stream.failed_to_open()) return std::nullopt;
   std::optional<ConsumerGroup> group;
   if (stream.key_existed()) group.emplace(*stream, *xread_arguments.group);
   if (!group || !group->exists()) {
-    call.reply.error(missing_key_or_group_error(xread_arguments.keys[i], *xread_arguments.group) +
-                     " in XREADGROUP with GROUP option");
+    call.reply.error(
+        missing_key_or_group_error(xread_arguments.keys[stream_index], *xread_arguments.group) +
+        " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
-  const std::string_view id = xread_arguments.ids[i];
+  const std::string_view id = xread_arguments.ids[stream_index];
   if (id == "$" || id == "+") {
     const std::string message_subject = "The " + std::string(id) + " ID ";
     call.reply.error(
@@ -302,7 +303,7 @@ inline void deliver_new_entries(WriteCall& call,
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
   for (const StreamId& id : ids) update_entries_read(stream, id, entries_read);
   group.create_or_update(ids.back(), entries_read);
-  const std::uint64_t now_ms = call.keys->now_ms();
+  const std::uint64_t now_ms = call.keyspace->now_ms();
   const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms,
                                                              xread_arguments.no_ack ? 0 : now_ms);
   if (!xread_arguments.no_ack) group.record_delivery(ids, consumer, now_ms);
@@ -314,25 +315,25 @@ inline void redeliver_pending_entries(WriteCall& call,
                                       const stream_arguments::XreadArguments& xread_arguments,
                                       const StreamId& after_id, Stream& stream,
                                       ConsumerGroup& group, ArrayReplyBuffer& entries) {
-  const std::uint64_t now_ms = call.keys->now_ms();
+  const std::uint64_t now_ms = call.keyspace->now_ms();
   const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms);
   // A next id always exists, because the caller never passes the highest possible id.
-  const std::optional<StreamId> first = next_stream_id(after_id);
-  std::vector<std::pair<StreamId, PendingEntry>> delivered;
+  const std::optional<StreamId> first_id = next_stream_id(after_id);
+  std::vector<std::pair<StreamId, PendingEntry>> redelivered_entries;
   const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
-    resp::Writer& element = entries.begin_element();
+    resp::Writer& element_writer = entries.begin_element();
     if (const auto fields = stream.find_encoded_fields(id)) {
-      reply_entry(element, id, *fields);
-      delivered.emplace_back(id, entry);
+      reply_entry(element_writer, id, *fields);
+      redelivered_entries.emplace_back(id, entry);
     } else {
-      element.array(2);
-      reply_id(element, id);
-      element.null_array();
+      element_writer.array(2);
+      reply_id(element_writer, id);
+      element_writer.null_array();
     }
     return entries.count() != xread_arguments.count && !entries.is_full();
   };
-  if (first) group.visit_pending_entries(*first, kMaxStreamId, consumer, append_entry);
-  for (const auto& [id, entry] : delivered) {
+  if (first_id) group.visit_pending_entries(*first_id, kMaxStreamId, consumer, append_entry);
+  for (const auto& [id, entry] : redelivered_entries) {
     group.put_pending_entry(id, {consumer, now_ms, entry.delivery_count + 1}, entry);
   }
 }
@@ -340,15 +341,15 @@ inline void redeliver_pending_entries(WriteCall& call,
 inline void xreadgroup(WriteCall& call) {
   const auto xread_arguments = stream_arguments::parse_xread(call.args, true, call.reply);
   if (!xread_arguments || call.is_validation_only()) return;
-  const std::size_t streams = xread_arguments->keys.size();
+  const std::size_t stream_count = xread_arguments->keys.size();
   // Validate all streams first, so that an error leaves all of them unchanged.
-  for (std::size_t i = 0; i < streams && streams > 1; ++i) {
+  for (std::size_t i = 0; i < stream_count && stream_count > 1; ++i) {
     WritableStream stream(call, xread_arguments->keys[i]);
     if (!open_group_for_read(call, stream, *xread_arguments, i)) return;
   }
   std::string stream_replies;
-  std::size_t count = 0;
-  for (std::size_t i = 0; i < streams; ++i) {
+  std::size_t stream_reply_count = 0;
+  for (std::size_t i = 0; i < stream_count; ++i) {
     WritableStream stream(call, xread_arguments->keys[i]);
     auto group = open_group_for_read(call, stream, *xread_arguments, i);
     if (!group) return;
@@ -365,10 +366,10 @@ inline void xreadgroup(WriteCall& call) {
     resp::Writer stream_reply(stream_replies, call.reply.protocol());
     stream_commands::begin_per_stream_reply(stream_reply, xread_arguments->keys[i]);
     entries.write_to(stream_reply);
-    ++count;
+    ++stream_reply_count;
   }
-  if (count == 0) return call.reply.raw(kNullArrayReply);
-  stream_commands::begin_xread_reply(call.reply, count);
+  if (stream_reply_count == 0) return call.reply.raw(kNullArrayReply);
+  stream_commands::begin_xread_reply(call.reply, stream_reply_count);
   call.reply.raw(stream_replies);
 }
 
@@ -383,10 +384,10 @@ inline void xack(WriteCall& call) {
   if (!group.exists()) return call.reply.integer(0);
   const auto ids = stream_arguments::parse_ids_or_reply(call.reply, call.args.subspan(3));
   if (!ids) return;
-  std::int64_t count = 0;
-  for (const StreamId& id : *ids) count += group.acknowledge(id) ? 1 : 0;
-  if (count > 0) stream.save();
-  call.reply.integer(count);
+  std::int64_t acknowledged_count = 0;
+  for (const StreamId& id : *ids) acknowledged_count += group.acknowledge(id) ? 1 : 0;
+  if (acknowledged_count > 0) stream.save();
+  call.reply.integer(acknowledged_count);
 }
 
 // ---- Claiming -----------------------------------------------------------------------------------
@@ -422,7 +423,7 @@ class PendingEntryClaimer {
       group_.acknowledge(id);
       return Result::kDeleted;
     }
-    const std::uint64_t now_ms = call_.keys->now_ms();
+    const std::uint64_t now_ms = call_.keyspace->now_ms();
     if (!pending_entry && !options_.force) return Result::kSkipped;
     if (pending_entry &&
         elapsed_ms(pending_entry->delivered_at_ms, now_ms) < options_.min_idle_ms) {
@@ -454,8 +455,8 @@ class PendingEntryClaimer {
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_min_idle_ms(const WriteCall& call,
                                                       std::string_view command) {
-  const auto idle = resp::parse_integer(call.args[4]);
-  if (idle) return static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
+  const auto min_idle_ms = resp::parse_integer(call.args[4]);
+  if (min_idle_ms) return static_cast<std::uint64_t>(std::max<std::int64_t>(*min_idle_ms, 0));
   call.reply.error("ERR Invalid min-idle-time argument for " + std::string(command));
   return std::nullopt;
 }
@@ -478,49 +479,51 @@ struct XclaimArguments {
   StreamId last_id = {};  // LASTID: raises the group's last delivered id to this id
 };
 
-// Parses one option of XCLAIM and advances `at` past it.
+// Parses one option of XCLAIM and advances `arg_index` past it.
 // On failure, writes an error reply and returns false.
-inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimArguments& parsed) {
-  const std::string_view name = call.args[at++];
+inline bool parse_xclaim_option(const WriteCall& call, std::size_t& arg_index,
+                                XclaimArguments& parsed) {
+  const std::string_view name = call.args[arg_index++];
   const auto is_option = [&](std::string_view option) {
     return equals_ignoring_case(name, option);
   };
-  const bool has_next = at < call.args.size();
+  const bool has_option_value = arg_index < call.args.size();
   if (is_option("force") || is_option("justid")) {
     (is_option("force") ? parsed.options.force : parsed.options.returns_only_ids) = true;
     return true;
   }
-  if (has_next && is_option("lastid")) {
-    const auto last_id = stream_arguments::parse_id_or_reply(call.reply, call.args[at++]);
+  if (has_option_value && is_option("lastid")) {
+    const auto last_id = stream_arguments::parse_id_or_reply(call.reply, call.args[arg_index++]);
     parsed.last_id = last_id.value_or(StreamId{});
     return last_id.has_value();
   }
-  if (!has_next || !(is_option("idle") || is_option("time") || is_option("retrycount"))) {
+  if (!has_option_value || !(is_option("idle") || is_option("time") || is_option("retrycount"))) {
     call.reply.error("ERR Unrecognized XCLAIM option '" + std::string(name) + "'");
     return false;
   }
-  const auto number = resp::parse_integer(call.args[at++]);
-  if (!number) {
+  const auto option_value = resp::parse_integer(call.args[arg_index++]);
+  if (!option_value) {
     const std::string_view option_name = is_option("idle")   ? "IDLE"
                                          : is_option("time") ? "TIME"
                                                              : "RETRYCOUNT";
     call.reply.error("ERR Invalid " + std::string(option_name) + " option argument for XCLAIM");
     return false;
   }
-  const auto now_ms = static_cast<std::int64_t>(call.keys->now_ms());
+  const auto now_ms = static_cast<std::int64_t>(call.keyspace->now_ms());
   if (is_option("retrycount")) {
     parsed.options.delivery_count.reset();
-    if (*number >= 0) parsed.options.delivery_count = static_cast<std::uint64_t>(*number);
+    if (*option_value >= 0)
+      parsed.options.delivery_count = static_cast<std::uint64_t>(*option_value);
     return true;
   }
   // Replace a future delivery time with the current time, because the client's clock may be ahead.
   // Commands from `seshat import` are exempt: they keep the times of the source server.
-  std::int64_t delivered_ms = *number;
-  if (is_option("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms))
-    delivered_ms = now_ms;
-  if (delivered_ms < 0 || (delivered_ms > now_ms && !call.keys->is_import_batch()))
-    delivered_ms = now_ms;
-  parsed.options.delivery_time_ms = static_cast<std::uint64_t>(delivered_ms);
+  std::int64_t delivered_at_ms = *option_value;
+  if (is_option("idle") && __builtin_sub_overflow(now_ms, *option_value, &delivered_at_ms))
+    delivered_at_ms = now_ms;
+  if (delivered_at_ms < 0 || (delivered_at_ms > now_ms && !call.keyspace->is_import_batch()))
+    delivered_at_ms = now_ms;
+  parsed.options.delivery_time_ms = static_cast<std::uint64_t>(delivered_at_ms);
   return true;
 }
 
@@ -534,14 +537,14 @@ inline void xclaim(WriteCall& call) {
   if (!min_idle_ms) return;
   XclaimArguments parsed;
   parsed.options.min_idle_ms = *min_idle_ms;
-  std::size_t at = 5;
-  for (; at < call.args.size(); ++at) {
-    const auto id = stream_arguments::parse_id(call.args[at]);
+  std::size_t arg_index = 5;
+  for (; arg_index < call.args.size(); ++arg_index) {
+    const auto id = stream_arguments::parse_id(call.args[arg_index]);
     if (!id) break;
     parsed.ids.push_back(*id);
   }
-  while (at < call.args.size()) {
-    if (!parse_xclaim_option(call, at, parsed)) return;
+  while (arg_index < call.args.size()) {
+    if (!parse_xclaim_option(call, arg_index, parsed)) return;
   }
   const bool advances_last_id = parsed.last_id > group->last_delivered_id();
   if (advances_last_id) group->create_or_update(parsed.last_id, group->entries_read());
@@ -594,13 +597,13 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
 // The extra entry tells the caller where to continue.
 inline std::vector<std::pair<StreamId, PendingEntry>> read_pending_entries_from(
     ConsumerGroup& group, const StreamId& start_id, std::uint64_t count) {
-  std::vector<std::pair<StreamId, PendingEntry>> found;
+  std::vector<std::pair<StreamId, PendingEntry>> pending_entries;
   group.visit_pending_entries(start_id, kMaxStreamId, {},
                               [&](const StreamId& id, const PendingEntry& entry) {
-                                found.emplace_back(id, entry);
-                                return found.size() <= count;
+                                pending_entries.emplace_back(id, entry);
+                                return pending_entries.size() <= count;
                               });
-  return found;
+  return pending_entries;
 }
 
 // Implements XAUTOCLAIM. One call examines at most 10 * COUNT pending entries.
@@ -623,12 +626,13 @@ inline void xautoclaim(WriteCall& call) {
            !claimer.claimed_entries().is_full();
   };
   while (start_id && may_continue()) {
-    const auto pending =
+    const auto pending_entries =
         read_pending_entries_from(*group, *start_id, std::min(remaining_attempts, kBatchSize));
     start_id.reset();
-    for (const auto& [id, entry] : pending) {
-      // `pending` may end with one extra entry, which marks where the next batch starts.
-      const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
+    for (const auto& [id, entry] : pending_entries) {
+      // `pending_entries` may end with one extra entry, which marks where the next batch starts.
+      const bool starts_next_batch =
+          &id == &pending_entries.back().first && pending_entries.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
         start_id = id;
         break;

@@ -38,32 +38,32 @@ struct XpendingQuery {
 
 // Parses the extended form of XPENDING. On failure, writes an error reply and returns nullopt.
 inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer& reply) {
-  const auto refuse = [&reply] {
+  const auto fail_with_syntax_error = [&reply] {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   };
-  if (args.size() < 6 || args.size() > 9) return refuse();
+  if (args.size() < 6 || args.size() > 9) return fail_with_syntax_error();
   XpendingQuery query;
-  std::size_t at = 3;
+  std::size_t range_arg_index = 3;
   if (equals_ignoring_case(args[3], "idle")) {
-    const auto idle = arguments::parse_integer_or_reply(reply, args[4]);
-    if (!idle) return std::nullopt;
-    if (args.size() < 8) return refuse();
-    query.min_idle_ms = static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
-    at = 5;
+    const auto min_idle_ms = arguments::parse_integer_or_reply(reply, args[4]);
+    if (!min_idle_ms) return std::nullopt;
+    if (args.size() < 8) return fail_with_syntax_error();
+    query.min_idle_ms = static_cast<std::uint64_t>(std::max<std::int64_t>(*min_idle_ms, 0));
+    range_arg_index = 5;
   }
-  const auto count = arguments::parse_integer_or_reply(reply, args[at + 2]);
+  const auto count = arguments::parse_integer_or_reply(reply, args[range_arg_index + 2]);
   if (!count) return std::nullopt;
   query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
-  const auto first_id =
-      stream_arguments::parse_range_bound(reply, args[at], stream_arguments::RangeSide::kFirst);
+  const auto first_id = stream_arguments::parse_range_bound(reply, args[range_arg_index],
+                                                            stream_arguments::RangeSide::kFirst);
   if (!first_id) return std::nullopt;
-  const auto last_id =
-      stream_arguments::parse_range_bound(reply, args[at + 1], stream_arguments::RangeSide::kLast);
+  const auto last_id = stream_arguments::parse_range_bound(reply, args[range_arg_index + 1],
+                                                           stream_arguments::RangeSide::kLast);
   if (!last_id) return std::nullopt;
   query.first_id = *first_id;
   query.last_id = *last_id;
-  if (at + 3 < args.size()) query.consumer = args[at + 3];
+  if (range_arg_index + 3 < args.size()) query.consumer = args[range_arg_index + 3];
   return query;
 }
 
@@ -72,9 +72,10 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
 class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}
-  [[nodiscard]] const std::string& name_of(std::uint32_t consumer) {
-    if (consumer != cached_consumer_number_) cached_name_ = group_.consumer_name(consumer);
-    cached_consumer_number_ = consumer;
+  [[nodiscard]] const std::string& name_of(std::uint32_t consumer_number) {
+    if (consumer_number != cached_consumer_number_)
+      cached_name_ = group_.consumer_name(consumer_number);
+    cached_consumer_number_ = consumer_number;
     return cached_name_;
   }
 
@@ -88,7 +89,7 @@ class ConsumerNameCache {
 inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   reply.array(4);
   reply_count(reply, group.pending_count());
-  const std::size_t begin = reply.size();
+  const std::size_t ids_start_offset = reply.size();
   for (const Direction direction : {Direction::kForward, Direction::kBackward}) {
     group.visit_pending_entries(
         {}, kMaxStreamId, {},
@@ -98,19 +99,19 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
         },
         direction);
   }
-  if (reply.size() == begin) {
+  if (reply.size() == ids_start_offset) {
     reply.null();
     reply.null();
     return reply.null_array();
   }
   ArrayReplyBuffer consumers(reply);
   group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
-    const std::uint64_t count = group.pending_count(consumer.number);
-    if (count == 0) return true;
-    resp::Writer& element = consumers.begin_element();
-    element.array(2);
-    element.bulk(name);
-    element.bulk(std::to_string(count));
+    const std::uint64_t pending_count = group.pending_count(consumer.number);
+    if (pending_count == 0) return true;
+    resp::Writer& element_writer = consumers.begin_element();
+    element_writer.array(2);
+    element_writer.bulk(name);
+    element_writer.bulk(std::to_string(pending_count));
     return true;
   });
   consumers.write_to(reply);
@@ -118,28 +119,28 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
 
 inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
                                   const XpendingQuery& query, resp::Writer& reply) {
-  ConsumerGroup::ConsumerFilter consumer;
+  ConsumerGroup::ConsumerFilter consumer_filter;
   if (query.consumer) {
     const auto consumer_state = group.find_consumer(*query.consumer);
     if (!consumer_state) return reply.array(0);
-    consumer = consumer_state->number;
+    consumer_filter = consumer_state->number;
   }
-  const std::uint64_t now_ms = call.times().latest_time_ms();
-  ConsumerNameCache names(group);
+  const std::uint64_t now_ms = call.expiry_check_times().latest_time_ms();
+  ConsumerNameCache consumer_names(group);
   ArrayReplyBuffer entries(reply);
   const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
     const std::uint64_t idle_ms = elapsed_ms(entry.delivered_at_ms, now_ms);
     if (idle_ms < query.min_idle_ms) return true;
-    resp::Writer& element = entries.begin_element();
-    element.array(4);
-    reply_id(element, id);
-    element.bulk(names.name_of(entry.consumer));
-    reply_count(element, idle_ms);
-    reply_count(element, entry.delivery_count);
+    resp::Writer& element_writer = entries.begin_element();
+    element_writer.array(4);
+    reply_id(element_writer, id);
+    element_writer.bulk(consumer_names.name_of(entry.consumer));
+    reply_count(element_writer, idle_ms);
+    reply_count(element_writer, entry.delivery_count);
     return entries.count() < query.count && entries.size_bytes() <= call.budget.max_memory_bytes;
   };
   if (query.count > 0)
-    group.visit_pending_entries(query.first_id, query.last_id, consumer, append_entry);
+    group.visit_pending_entries(query.first_id, query.last_id, consumer_filter, append_entry);
   entries.write_to(reply);
 }
 
@@ -148,8 +149,8 @@ inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
   std::optional<XpendingQuery> query;
   if (!is_summary) query = parse_xpending_query(call.args, reply);
   if (!is_summary && !query) return Lookup::kFound;
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Stream* stream = reader.open<ValueType::kStream>(call.args[1]);
     std::optional<ConsumerGroup> group;
     if (stream != nullptr) group.emplace(*stream, call.args[2]);
     if (!group || !group->exists()) {
@@ -169,24 +170,24 @@ inline void reply_count_or_null(resp::Writer& reply, const std::optional<std::ui
 // Replies with the number of entries not yet delivered to the group, or null if that number is
 // unknown.
 inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
-  const std::uint64_t added = stream.metadata().entries_added;
-  if (added == 0) return reply.integer(0);
+  const std::uint64_t entries_added = stream.metadata().entries_added;
+  if (entries_added == 0) return reply.integer(0);
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
   if (!entries_read || stream.has_deletions_at_or_after(group.last_delivered_id()))
     entries_read = stream.entries_added_up_to(group.last_delivered_id());
   if (!entries_read) return reply.null();
-  reply.integer(static_cast<std::int64_t>(added - *entries_read));
+  reply.integer(static_cast<std::int64_t>(entries_added - *entries_read));
 }
 
 // Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. The radix-tree fields
 // only estimate what Redis would report, because Seshat has no radix tree.
 inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
   const Stream::Metadata& metadata = stream.metadata();
-  const std::uint64_t nodes =
+  const std::uint64_t radix_key_count =
       (metadata.length + Stream::kEntriesPerTrimBlock - 1) / Stream::kEntriesPerTrimBlock;
   reply.field("length", metadata.length);
-  reply.field("radix-tree-keys", nodes);
-  reply.field("radix-tree-nodes", nodes + 1);
+  reply.field("radix-tree-keys", radix_key_count);
+  reply.field("radix-tree-nodes", radix_key_count + 1);
   reply.bulk("last-generated-id");
   reply_id(reply, metadata.last_id);
   reply.bulk("max-deleted-entry-id");
@@ -202,7 +203,7 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
   reply.field("groups", consumer_group_count(stream));
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
-    const std::size_t begin = reply.size();
+    const std::size_t entry_start_offset = reply.size();
     const Stream::Range single_entry{is_first ? 0 : stream.length() - 1,
                                      stream.length() > 0 ? 1U : 0U};
     stream.visit(single_entry, Direction::kForward,
@@ -210,29 +211,29 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
                    reply_entry(reply, id, fields);
                    return false;
                  });
-    if (reply.size() == begin) reply.null();
+    if (reply.size() == entry_start_offset) reply.null();
   }
 }
 
 // Writes the "pel-count" and "pending" fields of XINFO STREAM FULL for a group or one consumer.
 // Lists up to `count` entries, or all if `count` is 0.
-inline void describe_pending_entries(CollectionReader& in, ConsumerGroup& group,
+inline void describe_pending_entries(CollectionReader& reader, ConsumerGroup& group,
                                      ConsumerGroup::ConsumerFilter consumer, std::uint64_t count,
                                      resp::Writer& reply) {
   reply.field("pel-count", group.pending_count(consumer));
   reply.bulk("pending");
-  ConsumerNameCache names(group);
+  ConsumerNameCache consumer_names(group);
   ArrayReplyBuffer entries(reply);
-  group.visit_pending_entries({}, kMaxStreamId, consumer,
-                              [&](const StreamId& id, const PendingEntry& entry) {
-                                resp::Writer& element = entries.begin_element();
-                                element.array(consumer ? 3 : 4);
-                                reply_id(element, id);
-                                if (!consumer) element.bulk(names.name_of(entry.consumer));
-                                reply_count(element, entry.delivered_at_ms);
-                                reply_count(element, entry.delivery_count);
-                                return entries.count() != count && in.charge_buffered_element(0);
-                              });
+  group.visit_pending_entries(
+      {}, kMaxStreamId, consumer, [&](const StreamId& id, const PendingEntry& entry) {
+        resp::Writer& element_writer = entries.begin_element();
+        element_writer.array(consumer ? 3 : 4);
+        reply_id(element_writer, id);
+        if (!consumer) element_writer.bulk(consumer_names.name_of(entry.consumer));
+        reply_count(element_writer, entry.delivered_at_ms);
+        reply_count(element_writer, entry.delivery_count);
+        return entries.count() != count && reader.charge_buffered_element(0);
+      });
   entries.write_to(reply);
 }
 
@@ -246,43 +247,44 @@ inline void describe_group_progress(Stream& stream, ConsumerGroup& group, resp::
   reply_group_lag(stream, group, reply);
 }
 
-inline void describe_group(CollectionReader& in, Stream& stream, std::string_view name,
-                           std::uint64_t count, resp::Writer& reply) {
-  ConsumerGroup group(stream, name);
+inline void describe_group(CollectionReader& reader, Stream& stream, std::string_view group_name,
+                           std::uint64_t max_entries, resp::Writer& reply) {
+  ConsumerGroup group(stream, group_name);
   reply.map(7);
-  reply.field("name", name);
+  reply.field("name", group_name);
   describe_group_progress(stream, group, reply);
-  describe_pending_entries(in, group, {}, count, reply);
+  describe_pending_entries(reader, group, {}, max_entries, reply);
   reply.bulk("consumers");
   ArrayReplyBuffer consumers(reply);
   group.visit_consumers(
-      [&](std::string_view consumer, const collections::Consumer& consumer_state) {
-        resp::Writer& element = consumers.begin_element();
-        element.map(5);
-        element.field("name", consumer);
-        element.field("seen-time", consumer_state.seen_at_ms);
-        element.field("active-time", consumer_state.active_at_ms == 0
-                                         ? -1
-                                         : static_cast<std::int64_t>(consumer_state.active_at_ms));
-        describe_pending_entries(in, group, consumer_state.number, count, element);
-        return in.is_within_memory_limit();
+      [&](std::string_view consumer_name, const collections::Consumer& consumer_state) {
+        resp::Writer& element_writer = consumers.begin_element();
+        element_writer.map(5);
+        element_writer.field("name", consumer_name);
+        element_writer.field("seen-time", consumer_state.seen_at_ms);
+        element_writer.field("active-time",
+                             consumer_state.active_at_ms == 0
+                                 ? -1
+                                 : static_cast<std::int64_t>(consumer_state.active_at_ms));
+        describe_pending_entries(reader, group, consumer_state.number, max_entries, element_writer);
+        return reader.is_within_memory_limit();
       });
   consumers.write_to(reply);
 }
 
-inline void describe_stream_full(CollectionReader& in, Stream& stream, std::uint64_t count,
-                                 resp::Writer& reply) {
+inline void describe_stream_full(CollectionReader& reader, Stream& stream,
+                                 std::uint64_t max_entries, resp::Writer& reply) {
   reply.map(9);
   describe_stream_metadata(stream, reply);
   reply.bulk("entries");
-  const std::uint64_t reply_length =
-      count == 0 ? stream.length() : std::min(stream.length(), count);
-  stream_commands::reply_entries(reply, stream, {0, reply_length}, Direction::kForward, in);
+  const std::uint64_t entry_count =
+      max_entries == 0 ? stream.length() : std::min(stream.length(), max_entries);
+  stream_commands::reply_entries(reply, stream, {0, entry_count}, Direction::kForward, reader);
   reply.bulk("groups");
   reply.array(static_cast<std::size_t>(consumer_group_count(stream)));
-  visit_consumer_group_names(stream, [&](std::string_view name) {
-    describe_group(in, stream, name, count, reply);
-    return in.is_within_memory_limit();
+  visit_consumer_group_names(stream, [&](std::string_view group_name) {
+    describe_group(reader, stream, group_name, max_entries, reply);
+    return reader.is_within_memory_limit();
   });
 }
 
@@ -303,40 +305,40 @@ inline std::optional<std::uint64_t> parse_xinfo_full_count(Args args, resp::Writ
 
 // Implements XINFO STREAM. As in Redis, a missing key is reported before invalid options.
 inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Stream* stream = in.open<ValueType::kStream>(call.args[2]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Stream* stream = reader.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     if (call.args.size() == 3) return describe_stream_summary(*stream, reply);
     if (const auto count = parse_xinfo_full_count(call.args, reply)) {
-      describe_stream_full(in, *stream, *count, reply);
+      describe_stream_full(reader, *stream, *count, reply);
     }
   });
 }
 
 inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Stream* stream = in.open<ValueType::kStream>(call.args[2]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Stream* stream = reader.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     reply.array(static_cast<std::size_t>(consumer_group_count(*stream)));
-    visit_consumer_group_names(*stream, [&](std::string_view name) {
-      ConsumerGroup group(*stream, name);
+    visit_consumer_group_names(*stream, [&](std::string_view group_name) {
+      ConsumerGroup group(*stream, group_name);
       reply.map(6);
-      reply.field("name", name);
+      reply.field("name", group_name);
       reply.field("consumers", group.consumer_count());
       reply.field("pending", group.pending_count());
       describe_group_progress(*stream, group, reply);
-      return in.is_within_memory_limit();
+      return reader.is_within_memory_limit();
     });
   });
 }
 
 inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    Stream* stream = in.open<ValueType::kStream>(call.args[2]);
+  return answer_from_collections(call, reply, [&](CollectionReader& reader) {
+    Stream* stream = reader.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     ConsumerGroup group(*stream, call.args[3]);
     if (!group.exists()) return reply.error(missing_group_error(call.args[3], call.args[2]));
-    const std::uint64_t now_ms = call.times().latest_time_ms();
+    const std::uint64_t now_ms = call.expiry_check_times().latest_time_ms();
     reply.array(static_cast<std::size_t>(group.consumer_count()));
     group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
       reply.map(4);
@@ -346,7 +348,7 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
       reply.bulk("inactive");
       consumer.active_at_ms == 0 ? reply.integer(-1)
                                  : reply_count(reply, elapsed_ms(consumer.active_at_ms, now_ms));
-      return in.is_within_memory_limit();
+      return reader.is_within_memory_limit();
     });
   });
 }

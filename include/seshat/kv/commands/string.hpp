@@ -59,14 +59,14 @@ class LongestCommonSubsequence {
   }
   // Returns the size of the dynamic programming table for the LCS of the two strings.
   [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
-    return first.size() * bitmap_words_for(second) * sizeof(Word);
+    return first.size() * bitmap_word_count(second) * sizeof(Word);
   }
 
   // Computes the LCS table. Both strings must outlive this object.
   LongestCommonSubsequence(std::string_view first, std::string_view second)
       : first_text_(first),
         second_text_(second),
-        words_per_row_(bitmap_words_for(second)),
+        words_per_row_(bitmap_word_count(second)),
         lcs_table_(first.size() * words_per_row_) {
     if (lcs_table_.empty()) return;
     // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
@@ -81,11 +81,11 @@ class LongestCommonSubsequence {
       const std::vector<Word>& match_mask = position_masks[static_cast<unsigned char>(first[i])];
       Word carry = 0;
       for (std::size_t k = 0; k < words_per_row_; ++k) {
-        const Word common = row[k] & match_mask[k];
-        const Word sum = row[k] + common;
-        const Word total = sum + carry;
-        carry = sum < common || total < sum ? 1 : 0;
-        row[k] = total | (row[k] & ~match_mask[k]);
+        const Word matching_bits = row[k] & match_mask[k];
+        const Word sum = row[k] + matching_bits;
+        const Word sum_with_carry = sum + carry;
+        carry = sum < matching_bits || sum_with_carry < sum ? 1 : 0;
+        row[k] = sum_with_carry | (row[k] & ~match_mask[k]);
       }
       std::ranges::copy(row, lcs_table_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
     }
@@ -97,14 +97,14 @@ class LongestCommonSubsequence {
   // Returns the longest common subsequence.
   [[nodiscard]] std::string text() const {
     std::string text;
-    std::vector<Match> found = matches();
-    std::ranges::reverse(found);
-    for (const Match& match : found) text += first_text_.substr(match.first_offset, match.size);
+    std::vector<Match> pieces = matches();
+    std::ranges::reverse(pieces);
+    for (const Match& match : pieces) text += first_text_.substr(match.first_offset, match.size);
     return text;
   }
   // Returns the contiguous pieces of the subsequence, from last to first.
   [[nodiscard]] std::vector<Match> matches() const {
-    std::vector<Match> found;
+    std::vector<Match> pieces;
     bool extends_match = false;
     std::size_t i = first_text_.size();
     std::size_t j = second_text_.size();
@@ -116,11 +116,11 @@ class LongestCommonSubsequence {
       }
       --i;
       --j;
-      if (!extends_match) found.push_back({i, j, 0});
+      if (!extends_match) pieces.push_back({i, j, 0});
       extends_match = true;
-      found.back() = {i, j, found.back().size + 1};
+      pieces.back() = {i, j, pieces.back().size + 1};
     }
-    return found;
+    return pieces;
   }
 
  private:
@@ -128,7 +128,7 @@ class LongestCommonSubsequence {
   static constexpr std::size_t kWordBits = 64;
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
   static constexpr std::size_t kMaxTableBytesForQuickLcs = 512U << 10;
-  [[nodiscard]] static std::size_t bitmap_words_for(std::string_view text) {
+  [[nodiscard]] static std::size_t bitmap_word_count(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
   // Returns whether L(i, j) > L(i, j - 1). L(i, j) is the LCS length of the first i bytes of
@@ -163,42 +163,47 @@ struct SetOptions {
   bool returns_old_value = false;  // GET
   bool keep_ttl = false;
   bool persist = false;
-  std::optional<std::string_view> if_equal;      // IFEQ: the old value must equal this string
-  std::optional<std::string_view> if_not_equal;  // IFNE: the old value must differ from this string
-  std::optional<ExpireTimeArgument> expire;
+  std::optional<std::string_view> if_equal_to;  // IFEQ: the old value must equal this string
+  std::optional<std::string_view>
+      if_not_equal_to;  // IFNE: the old value must differ from this string
+  std::optional<ExpireTimeArgument> expire_time;
 };
 
 // Selects which command's options parse_set_options() accepts.
 enum class SetOrGetex : std::uint8_t { kSet, kGetex };
 
-// Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error.
+// Parses the options of SET or GETEX, starting at `args[first_option_index]`. Returns false on a syntax error.
 // Conflicting options, such as NX with XX or EX with KEEPTTL, are a syntax error.
-inline bool parse_set_options(Args args, std::size_t from, SetOrGetex syntax, SetOptions& options) {
+inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGetex syntax,
+                              SetOptions& options) {
   const bool is_set = syntax == SetOrGetex::kSet;
-  for (std::size_t i = from; i < args.size(); ++i) {
-    const std::string_view name = args[i];
-    const bool has_next = i + 1 < args.size();
-    const bool no_condition =
-        !options.nx && !options.xx && !options.if_equal && !options.if_not_equal;
-    const bool no_other_ttl = !options.keep_ttl && !options.persist;
-    const std::optional<ExpireTimeArgument::Kind> kind = parse_expire_option(name);
-    if (is_set && equals_ignoring_case(name, "nx") && (options.nx || no_condition)) {
+  for (std::size_t i = first_option_index; i < args.size(); ++i) {
+    const std::string_view option_name = args[i];
+    const bool has_option_value = i + 1 < args.size();
+    const bool has_no_condition =
+        !options.nx && !options.xx && !options.if_equal_to && !options.if_not_equal_to;
+    const bool has_no_keepttl_or_persist = !options.keep_ttl && !options.persist;
+    const std::optional<ExpireTimeArgument::Kind> kind = parse_expire_option(option_name);
+    if (is_set && equals_ignoring_case(option_name, "nx") && (options.nx || has_no_condition)) {
       options.nx = true;
-    } else if (is_set && equals_ignoring_case(name, "xx") && (options.xx || no_condition)) {
+    } else if (is_set && equals_ignoring_case(option_name, "xx") &&
+               (options.xx || has_no_condition)) {
       options.xx = true;
-    } else if (is_set && equals_ignoring_case(name, "ifeq") && no_condition && has_next) {
-      options.if_equal = args[++i];
-    } else if (is_set && equals_ignoring_case(name, "ifne") && no_condition && has_next) {
-      options.if_not_equal = args[++i];
-    } else if (is_set && equals_ignoring_case(name, "get")) {
+    } else if (is_set && equals_ignoring_case(option_name, "ifeq") && has_no_condition &&
+               has_option_value) {
+      options.if_equal_to = args[++i];
+    } else if (is_set && equals_ignoring_case(option_name, "ifne") && has_no_condition &&
+               has_option_value) {
+      options.if_not_equal_to = args[++i];
+    } else if (is_set && equals_ignoring_case(option_name, "get")) {
       options.returns_old_value = true;
-    } else if (is_set && equals_ignoring_case(name, "keepttl") && !options.expire) {
+    } else if (is_set && equals_ignoring_case(option_name, "keepttl") && !options.expire_time) {
       options.keep_ttl = true;
-    } else if (!is_set && equals_ignoring_case(name, "persist") && !options.expire) {
+    } else if (!is_set && equals_ignoring_case(option_name, "persist") && !options.expire_time) {
       options.persist = true;
-    } else if (kind && has_next && no_other_ttl &&
-               (!options.expire || options.expire->kind == *kind)) {
-      options.expire = ExpireTimeArgument{*kind, args[++i]};
+    } else if (kind && has_option_value && has_no_keepttl_or_persist &&
+               (!options.expire_time || options.expire_time->kind == *kind)) {
+      options.expire_time = ExpireTimeArgument{*kind, args[++i]};
     } else {
       return false;
     }
@@ -211,8 +216,8 @@ inline bool parse_set_options(Args args, std::size_t from, SetOrGetex syntax, Se
 inline bool is_set_condition_met(const SetOptions& options, const StoredValue* value) {
   if (options.nx) return value == nullptr;
   if (options.xx) return value != nullptr;
-  if (options.if_equal) return value != nullptr && value->data == *options.if_equal;
-  if (options.if_not_equal) return value == nullptr || value->data != *options.if_not_equal;
+  if (options.if_equal_to) return value != nullptr && value->data == *options.if_equal_to;
+  if (options.if_not_equal_to) return value == nullptr || value->data != *options.if_not_equal_to;
   return true;
 }
 
@@ -225,29 +230,29 @@ inline void reply_value_or_null(resp::Writer& reply, const StoredValue* value) {
 inline void set_with_expiry(WriteCall& call, ExpireTimeArgument::Kind kind) {
   const auto expires_at_ms = parse_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
   if (!expires_at_ms || call.is_validation_only()) return;
-  call.keys->put(call.args[1], call.args[3], expires_at_ms);
+  call.keyspace->put(call.args[1], call.args[3], expires_at_ms);
   call.reply.simple_string("OK");
 }
 
 inline void increment_by(WriteCall& call, std::int64_t increment) {
   if (call.is_validation_only()) return;
-  std::int64_t number = 0;
+  std::int64_t old_number = 0;
   std::optional<std::uint64_t> expires_at_ms;
   // Read only the start of the value: no valid 64-bit integer has this many characters.
   constexpr std::uint64_t kIntegerReadLimitBytes = 32;
-  if (const StoredValue* value = call.keys->get_string(call.args[1], kIntegerReadLimitBytes)) {
+  if (const StoredValue* value = call.keyspace->get_string(call.args[1], kIntegerReadLimitBytes)) {
     if (reply_error_if_not_string(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
     if (!parsed) return call.reply.error(kNotAnIntegerError);
-    number = *parsed;
+    old_number = *parsed;
     expires_at_ms = value->expires_at_ms;
   }
-  std::int64_t total = 0;
-  if (__builtin_add_overflow(number, increment, &total)) {
+  std::int64_t new_number = 0;
+  if (__builtin_add_overflow(old_number, increment, &new_number)) {
     return call.reply.error("ERR increment or decrement would overflow");
   }
-  call.keys->put(call.args[1], std::to_string(total), expires_at_ms);
-  call.reply.integer(total);
+  call.keyspace->put(call.args[1], std::to_string(new_number), expires_at_ms);
+  call.reply.integer(new_number);
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -266,20 +271,20 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
 // Implements MGET. Discards the partly written reply if a value can't be read, for example because
 // the value is not in memory.
 inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
-  const std::size_t begin = reply.size();
-  bool fits = true;
+  const std::size_t reply_start_offset = reply.size();
+  bool fits_memory_limit = true;
   reply.array(call.args.size() - 1);
   const Lookup lookup =
       visit_string_values(call, call.args.subspan(1), [&](const StoredValue* value) {
-        fits = reply.size() - begin <= call.budget.max_memory_bytes;
+        fits_memory_limit = reply.size() - reply_start_offset <= call.budget.max_memory_bytes;
         const bool is_string = value != nullptr && value->type == ValueType::kString;
-        if (fits) is_string ? reply.bulk(value->data) : reply.null();
-        return fits;
+        if (fits_memory_limit) is_string ? reply.bulk(value->data) : reply.null();
+        return fits_memory_limit;
       });
-  if (lookup == Lookup::kFound && fits) return lookup;
-  reply.cut_back(begin);
-  if (!fits) call.scratch.is_budget_exceeded = true;
-  if (!fits) reply.error("ERR reply too large: ask for fewer keys at once");
+  if (lookup == Lookup::kFound && fits_memory_limit) return lookup;
+  reply.cut_back(reply_start_offset);
+  if (!fits_memory_limit) call.scratch.is_budget_exceeded = true;
+  if (!fits_memory_limit) reply.error("ERR reply too large: ask for fewer keys at once");
   return lookup;
 }
 
@@ -290,16 +295,16 @@ inline Lookup strlen(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
-  const auto first = resp::parse_integer(call.args[2]);
-  const auto last = resp::parse_integer(call.args[3]);
-  if (!first || !last) {
+  const auto start_index = resp::parse_integer(call.args[2]);
+  const auto end_index = resp::parse_integer(call.args[3]);
+  if (!start_index || !end_index) {
     reply.error(kNotAnIntegerError);
     return Lookup::kFound;
   }
   return answer_from_string(call, reply, [&](String* text) {
     const auto size = text != nullptr ? static_cast<std::int64_t>(text->size()) : 0;
-    std::int64_t begin = *first;
-    std::int64_t end = *last;
+    std::int64_t begin = *start_index;
+    std::int64_t end = *end_index;
     const bool is_reversed_range = begin < 0 && end < 0 && begin > end;
     if (begin < 0) begin = std::max<std::int64_t>(0, begin + size);
     if (end < 0) end = std::max<std::int64_t>(0, end + size);
@@ -316,7 +321,7 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 // IFEQ and IFNE need one byte more than their operand, to detect a longer value.
 [[nodiscard]] inline std::uint64_t old_value_bytes_needed(const SetOptions& options) {
   if (options.returns_old_value) return Budget::kUnlimited;
-  return options.if_equal.value_or(options.if_not_equal.value_or("")).size() + 1;
+  return options.if_equal_to.value_or(options.if_not_equal_to.value_or("")).size() + 1;
 }
 
 inline void set(WriteCall& call) {
@@ -325,15 +330,16 @@ inline void set(WriteCall& call) {
     return call.reply.error(kSyntaxError);
   }
   std::optional<std::uint64_t> expires_at_ms;
-  if (options.expire) {
-    expires_at_ms = parse_expiry_ms(call, *options.expire);
+  if (options.expire_time) {
+    expires_at_ms = parse_expiry_ms(call, *options.expire_time);
     if (!expires_at_ms) return;
   }
   if (call.is_validation_only()) return;
-  const bool reads_value = options.returns_old_value || options.if_equal || options.if_not_equal;
+  const bool reads_value =
+      options.returns_old_value || options.if_equal_to || options.if_not_equal_to;
   const StoredValue* old_value =
-      reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
-                  : call.keys->get(call.args[1]);
+      reads_value ? call.keyspace->get_string(call.args[1], old_value_bytes_needed(options))
+                  : call.keyspace->get(call.args[1]);
   if (reads_value && reply_error_if_not_string(old_value, call.reply)) return;
   if (options.returns_old_value) reply_value_or_null(call.reply, old_value);
   if (!is_set_condition_met(options, old_value)) {
@@ -341,31 +347,31 @@ inline void set(WriteCall& call) {
     return;
   }
   if (options.keep_ttl && old_value != nullptr) expires_at_ms = old_value->expires_at_ms;
-  call.keys->put(call.args[1], call.args[2], expires_at_ms);
+  call.keyspace->put(call.args[1], call.args[2], expires_at_ms);
   if (!options.returns_old_value) call.reply.simple_string("OK");
 }
 
 inline void setnx(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const bool absent = call.keys->get(call.args[1]) == nullptr;
-  if (absent) call.keys->put(call.args[1], call.args[2], std::nullopt);
-  call.reply.integer(absent ? 1 : 0);
+  const bool is_absent = call.keyspace->get(call.args[1]) == nullptr;
+  if (is_absent) call.keyspace->put(call.args[1], call.args[2], std::nullopt);
+  call.reply.integer(is_absent ? 1 : 0);
 }
 
 inline void getset(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const StoredValue* old_value = call.keys->get_string(call.args[1]);
+  const StoredValue* old_value = call.keyspace->get_string(call.args[1]);
   if (reply_error_if_not_string(old_value, call.reply)) return;
   reply_value_or_null(call.reply, old_value);
-  call.keys->put(call.args[1], call.args[2], std::nullopt);
+  call.keyspace->put(call.args[1], call.args[2], std::nullopt);
 }
 
 inline void getdel(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get_string(call.args[1]);
+  const StoredValue* value = call.keyspace->get_string(call.args[1]);
   if (reply_error_if_not_string(value, call.reply)) return;
   reply_value_or_null(call.reply, value);
-  if (value != nullptr) (void)call.keys->erase(call.args[1]);
+  if (value != nullptr) (void)call.keyspace->erase(call.args[1]);
 }
 
 // Implements GETEX. As in Redis, an invalid expiry time is an error only if the key exists.
@@ -375,70 +381,72 @@ inline void getex(WriteCall& call) {
     return call.reply.error(kSyntaxError);
   }
   if (call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get_string(call.args[1]);
+  const StoredValue* value = call.keyspace->get_string(call.args[1]);
   if (value == nullptr) return call.reply.null();
   if (reply_error_if_not_string(value, call.reply)) return;
   std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
-  if (options.expire) {
-    expires_at_ms = parse_expiry_ms(call, *options.expire);
+  if (options.expire_time) {
+    expires_at_ms = parse_expiry_ms(call, *options.expire_time);
     if (!expires_at_ms) return;
   }
   if (options.persist) expires_at_ms.reset();
   call.reply.bulk(value->data);
-  if (!options.expire && expires_at_ms == value->expires_at_ms) return;
-  call.keys->set_expiry(call.args[1], expires_at_ms);
+  if (!options.expire_time && expires_at_ms == value->expires_at_ms) return;
+  call.keyspace->set_expiry(call.args[1], expires_at_ms);
 }
 
 inline void delex(WriteCall& call) {
   SetOptions options;
   if (call.args.size() == 4 && equals_ignoring_case(call.args[2], "ifeq")) {
-    options.if_equal = call.args[3];
+    options.if_equal_to = call.args[3];
   } else if (call.args.size() == 4 && equals_ignoring_case(call.args[2], "ifne")) {
-    options.if_not_equal = call.args[3];
+    options.if_not_equal_to = call.args[3];
   } else if (call.args.size() != 2) {
     return call.reply.error(kSyntaxError);
   }
   if (call.is_validation_only()) return;
   const bool reads_value = call.args.size() > 2;
   const StoredValue* value =
-      reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
-                  : call.keys->get(call.args[1]);
+      reads_value ? call.keyspace->get_string(call.args[1], old_value_bytes_needed(options))
+                  : call.keyspace->get(call.args[1]);
   if (reads_value && reply_error_if_not_string(value, call.reply)) return;
   const bool should_delete = value != nullptr && is_set_condition_met(options, value);
-  if (should_delete) (void)call.keys->erase(call.args[1]);
+  if (should_delete) (void)call.keyspace->erase(call.args[1]);
   call.reply.integer(should_delete ? 1 : 0);
 }
 
 inline void delifeq(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get_string(call.args[1], call.args[2].size() + 1);
+  const StoredValue* value = call.keyspace->get_string(call.args[1], call.args[2].size() + 1);
   if (reply_error_if_not_string(value, call.reply)) return;
   call.reply.integer(
-      value != nullptr && value->data == call.args[2] && call.keys->erase(call.args[1]) ? 1 : 0);
+      value != nullptr && value->data == call.args[2] && call.keyspace->erase(call.args[1]) ? 1
+                                                                                            : 0);
 }
 
 inline void msetex(WriteCall& call) {
-  const auto count =
+  const auto key_count =
       arguments::parse_integer_at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
-  if (!count) return;
-  const std::size_t pair_arg_count = 2 * static_cast<std::size_t>(*count);
+  if (!key_count) return;
+  const std::size_t pair_arg_count = 2 * static_cast<std::size_t>(*key_count);
   if (pair_arg_count > call.args.size() - 2)
     return call.reply.error("ERR wrong number of key-value pairs");
   const Args pairs = call.args.subspan(2, pair_arg_count);
   SetOptions options;
   if (!parse_set_options(call.args, 2 + pair_arg_count, SetOrGetex::kSet, options) ||
-      options.returns_old_value || options.if_equal || options.if_not_equal) {
+      options.returns_old_value || options.if_equal_to || options.if_not_equal_to) {
     return call.reply.error(kSyntaxError);
   }
-  const auto expires_at_ms = options.expire ? parse_expiry_ms(call, *options.expire) : std::nullopt;
-  if ((options.expire && !expires_at_ms) || call.is_validation_only()) return;
+  const auto expires_at_ms =
+      options.expire_time ? parse_expiry_ms(call, *options.expire_time) : std::nullopt;
+  if ((options.expire_time && !expires_at_ms) || call.is_validation_only()) return;
   for (std::size_t i = 0; (options.nx || options.xx) && i < pair_arg_count; i += 2) {
-    if (!is_set_condition_met(options, call.keys->get(pairs[i]))) return call.reply.integer(0);
+    if (!is_set_condition_met(options, call.keyspace->get(pairs[i]))) return call.reply.integer(0);
   }
   for (std::size_t i = 0; i < pair_arg_count; i += 2) {
-    const StoredValue* old_value = options.keep_ttl ? call.keys->get(pairs[i]) : nullptr;
-    call.keys->put(pairs[i], pairs[i + 1],
-                   old_value != nullptr ? old_value->expires_at_ms : expires_at_ms);
+    const StoredValue* old_value = options.keep_ttl ? call.keyspace->get(pairs[i]) : nullptr;
+    call.keyspace->put(pairs[i], pairs[i + 1],
+                       old_value != nullptr ? old_value->expires_at_ms : expires_at_ms);
   }
   call.reply.integer(1);
 }
@@ -447,7 +455,7 @@ inline void mset(WriteCall& call) {
   if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_error("mset"));
   if (call.is_validation_only()) return;
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
-    call.keys->put(call.args[i], call.args[i + 1], std::nullopt);
+    call.keyspace->put(call.args[i], call.args[i + 1], std::nullopt);
   }
   call.reply.simple_string("OK");
 }
@@ -456,10 +464,10 @@ inline void msetnx(WriteCall& call) {
   if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_error("msetnx"));
   if (call.is_validation_only()) return;
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
-    if (call.keys->get(call.args[i]) != nullptr) return call.reply.integer(0);
+    if (call.keyspace->get(call.args[i]) != nullptr) return call.reply.integer(0);
   }
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
-    call.keys->put(call.args[i], call.args[i + 1], std::nullopt);
+    call.keyspace->put(call.args[i], call.args[i + 1], std::nullopt);
   }
   call.reply.integer(1);
 }
@@ -481,13 +489,13 @@ inline void setrange(WriteCall& call) {
   if (!offset) return;
   if (*offset < 0) return call.reply.error("ERR offset is out of range");
   if (call.is_validation_only()) return;
-  const std::string_view part = call.args[3];
+  const std::string_view new_bytes = call.args[3];
   WritableString text(call);
   if (text.failed_to_open()) return;
-  if (part.empty()) return call.reply.integer(static_cast<std::int64_t>(text->size()));
-  const auto begin = static_cast<std::uint64_t>(*offset);
-  if (!check_value_size_or_reply(call, begin + part.size())) return;
-  text->write(begin, part);
+  if (new_bytes.empty()) return call.reply.integer(static_cast<std::int64_t>(text->size()));
+  const auto offset_bytes = static_cast<std::uint64_t>(*offset);
+  if (!check_value_size_or_reply(call, offset_bytes + new_bytes.size())) return;
+  text->write(offset_bytes, new_bytes);
   call.reply.integer(static_cast<std::int64_t>(text->size()));
   text.save();
 }
@@ -512,22 +520,22 @@ inline void incrbyfloat(WriteCall& call) {
   const std::optional<Decimal> increment = Decimal::parse(call.args[2]);
   if (!increment) return call.reply.error(kNotAFloatError);
   if (call.is_validation_only()) return;
-  const StoredValue* value = call.keys->get_string(call.args[1]);
+  const StoredValue* value = call.keyspace->get_string(call.args[1]);
   if (reply_error_if_not_string(value, call.reply)) return;
-  const std::string_view stored = value != nullptr ? value->data : "0";
+  const std::string_view old_text = value != nullptr ? value->data : "0";
   if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
-                                          Decimal::kWorkPerDigit * stored.size()))
+                                          Decimal::kWorkPerDigit * old_text.size()))
     return;
-  const std::optional<Decimal> old_value = Decimal::parse(stored);
+  const std::optional<Decimal> old_value = Decimal::parse(old_text);
   if (!old_value) return call.reply.error(kNotAFloatError);
-  if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
+  if (call.keyspace->cluster_version() >= ClusterVersion::k1_1 &&
       (old_value->has_exponent_overflow() || increment->has_exponent_overflow()))
     return call.reply.error(kNotAFloatError);
-  const std::optional<Decimal> total = checked_sum(*old_value, *increment);
-  if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
+  const std::optional<Decimal> new_value = checked_sum(*old_value, *increment);
+  if (!new_value) return call.reply.error("ERR increment would produce NaN or Infinity");
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
-  const std::string text = total->to_string();
-  call.keys->put(call.args[1], text, expires_at_ms);
+  const std::string text = new_value->to_string();
+  call.keyspace->put(call.args[1], text, expires_at_ms);
   call.reply.bulk(text);
 }
 

@@ -80,12 +80,12 @@ template <class Answer>
     reply.error(arguments::kWrongTypeError);
     return Lookup::kFound;
   }
-  const std::size_t begin = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   String text(call.map, value.data, value.type == ValueType::kPagedString);
   answer(&text);
   const Lookup lookup =
       string_calls_detail::verify_key_unchanged(call, call.args[1], value.mod_index, text);
-  if (lookup != Lookup::kFound) reply.cut_back(begin);
+  if (lookup != Lookup::kFound) reply.cut_back(reply_start_offset);
   return lookup;
 }
 
@@ -106,22 +106,26 @@ template <class Visit>
   // A large string's pages can't be read inside get_all(). So when such a string appears, stop
   // visiting, and only record the version of that key and of each later key. The loop below then
   // reads and visits the recorded keys.
-  std::size_t next = 0;
-  std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
+  std::size_t next_key_index = 0;
+  std::vector<std::optional<Index>>
+      deferred_mod_indexes;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
-    if (versions.empty() && (value == nullptr || value->type != ValueType::kPagedString)) {
-      ++next;
+    if (deferred_mod_indexes.empty() &&
+        (value == nullptr || value->type != ValueType::kPagedString)) {
+      ++next_key_index;
       return visit(value);
     }
-    versions.push_back(value != nullptr ? std::optional(value->mod_index) : std::nullopt);
+    deferred_mod_indexes.push_back(value != nullptr ? std::optional(value->mod_index)
+                                                    : std::nullopt);
     return true;
   });
-  for (const std::optional<Index>& version : versions) {
+  for (const std::optional<Index>& mod_index : deferred_mod_indexes) {
     StoredValue value;
-    if (lookup == Lookup::kFound && version)
-      lookup = string_calls_detail::read_paged_string(call, keys[next], *version, value);
-    if (lookup != Lookup::kFound || !visit(version ? &value : nullptr)) break;
-    ++next;
+    if (lookup == Lookup::kFound && mod_index)
+      lookup =
+          string_calls_detail::read_paged_string(call, keys[next_key_index], *mod_index, value);
+    if (lookup != Lookup::kFound || !visit(mod_index ? &value : nullptr)) break;
+    ++next_key_index;
   }
   return lookup;
 }
@@ -130,19 +134,19 @@ template <class Visit>
 class WritableString {
  public:
   // Opens the string, or starts an empty one. Replies WRONGTYPE if the key has another type.
-  explicit WritableString(WriteCall& call) : keyspace_(*call.keys), key_(call.args[1]) {
-    const StoredValue* found = keyspace_.get(key_);
-    const StoredValue value = found != nullptr ? *found : StoredValue{};
+  explicit WritableString(WriteCall& call) : keyspace_(*call.keyspace), key_(call.args[1]) {
+    const StoredValue* existing_value = keyspace_.get(key_);
+    const StoredValue value = existing_value != nullptr ? *existing_value : StoredValue{};
     if (!is_string(value.type)) {
       call.reply.error(arguments::kWrongTypeError);
       return;
     }
     expires_at_ms_ = value.expires_at_ms;
-    collections::Collection::IdAllocator new_id;
+    collections::Collection::IdAllocator id_allocator;
     if (keyspace_.cluster_version() >= ClusterVersion::k1_1)
-      new_id = [this] { return keyspace_.new_collection_id(key_); };
+      id_allocator = [this] { return keyspace_.new_collection_id(key_); };
     string_.emplace(keyspace_.rows(), value.data, value.type == ValueType::kPagedString,
-                    std::move(new_id));
+                    std::move(id_allocator));
     original_size_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.
@@ -161,12 +165,12 @@ class WritableString {
   void save() {
     const std::uint64_t min_written_bytes =
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
-    const std::string data = string_->write_pages_and_encode(keyspace_.rows());
+    const std::string encoded_value = string_->write_pages_and_encode(keyspace_.rows());
     // Charge all growth of the string to the log entry's memory limit, even pages of zeros. Such
     // pages take no storage, but they do take space in backups. Without the charge, one script
     // could add terabytes to a backup.
     if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
-    keyspace_.put(key_, data, expires_at_ms_,
+    keyspace_.put(key_, encoded_value, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }
 

@@ -38,12 +38,12 @@ namespace seshat {
 // The key of the row that stores which Redis keys the shard owns.
 inline constexpr std::string_view kOwnershipKey = "\x7a";
 // The first key byte of the rows that store multi-shard transactions.
-inline constexpr char kTransactionPrefix = '\x7b';
+inline constexpr char kTransactionRowPrefix = '\x7b';
 // The key of the row that stores `max_aborted_stamp` and `last_refused_index`.
 inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_row_key(TransactionId id) {
-  std::string key(1, kTransactionPrefix);
+  std::string key(1, kTransactionRowPrefix);
   append_big_endian(key, id.stamp, 8);
   append_big_endian(key, id.origin, 8);
   return key;
@@ -80,9 +80,10 @@ struct ReadWriteSet {
     if (uses_all_keys || other.uses_all_keys) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
     return std::ranges::any_of(keys, [&](LockId key) {
-      const auto first = std::ranges::lower_bound(other.keys, LockId{key.unit});
-      if (first == other.keys.end() || first->unit != key.unit) return false;
-      return key.hash == 0 || first->hash == 0 || std::binary_search(first, other.keys.end(), key);
+      const auto first_in_unit = std::ranges::lower_bound(other.keys, LockId{key.unit});
+      if (first_in_unit == other.keys.end() || first_in_unit->unit != key.unit) return false;
+      return key.hash == 0 || first_in_unit->hash == 0 ||
+             std::binary_search(first_in_unit, other.keys.end(), key);
     });
   }
 };
@@ -128,49 +129,54 @@ struct ShardAccessState {
             ownership->role != Ownership::Role::kReceiving &&
             routing_epoch >= std::max(ownership->changed_in, ownership->rules_since));
   }
-  // Checks whether this shard serves the keys in `used`. Returns kReroute if the request must be
+  // Checks whether this shard serves the keys in `read_write_set`. Returns kReroute if the request must be
   // routed again, kWait if a move blocks the keys, and otherwise kAllowed.
-  [[nodiscard]] AccessDecision check_ownership(const ReadWriteSet& used,
+  [[nodiscard]] AccessDecision check_ownership(const ReadWriteSet& read_write_set,
                                                std::uint64_t routing_epoch) const {
-    const Ownership& owned = *ownership;
-    if (used.empty()) return AccessDecision::kAllowed;
-    if (routing_epoch < owned.rules_since ||
-        (used.uses_all_keys && routing_epoch < owned.changed_in))
+    const Ownership& current_ownership = *ownership;
+    if (read_write_set.empty()) return AccessDecision::kAllowed;
+    if (routing_epoch < current_ownership.rules_since ||
+        (read_write_set.uses_all_keys && routing_epoch < current_ownership.changed_in))
       return AccessDecision::kReroute;
-    if (used.uses_all_keys && owned.is_closed) return AccessDecision::kWait;
-    for (const ReadWriteSet::LockId key : used.keys) {
-      if (owned.is_closed && owned.keys.contains(key.unit)) return AccessDecision::kWait;
-      if (owned.absent.contains(key.unit)) return AccessDecision::kReroute;
+    if (read_write_set.uses_all_keys && current_ownership.is_closed) return AccessDecision::kWait;
+    for (const ReadWriteSet::LockId key : read_write_set.keys) {
+      if (current_ownership.is_closed && current_ownership.keys.contains(key.unit))
+        return AccessDecision::kWait;
+      if (current_ownership.absent.contains(key.unit)) return AccessDecision::kReroute;
     }
     return AccessDecision::kAllowed;
   }
-  // Returns whether `used` conflicts with a transaction prepared at or before the index `last_lock_index`.
-  [[nodiscard]] bool is_locked(const ReadWriteSet& used,
+  // Returns whether `read_write_set` conflicts with a transaction prepared at or before the index `last_lock_index`.
+  [[nodiscard]] bool is_locked(const ReadWriteSet& read_write_set,
                                Index last_lock_index = kMaxLogIndex) const {
-    return std::ranges::any_of(prepared, [&](const auto& each) {
-      return each->index <= last_lock_index && each->locks.conflicts_with(used);
+    return std::ranges::any_of(prepared, [&](const auto& transaction) {
+      return transaction->index <= last_lock_index &&
+             transaction->locks.conflicts_with(read_write_set);
     });
   }
-  // Returns whether a request may use the keys in `used` now: this shard must own them, and they
+  // Returns whether a request may use the keys in `read_write_set` now: this shard must own them, and they
   // must not be locked. Ignores locks that were taken after the log index `last_lock_index`.
-  [[nodiscard]] AccessDecision check_access(const ReadWriteSet& used, std::uint64_t routing_epoch,
+  [[nodiscard]] AccessDecision check_access(const ReadWriteSet& read_write_set,
+                                            std::uint64_t routing_epoch,
                                             Index last_lock_index = kMaxLogIndex) const {
-    const AccessDecision verdict = check_ownership(used, routing_epoch);
-    return verdict == AccessDecision::kAllowed && is_locked(used, last_lock_index)
+    const AccessDecision decision = check_ownership(read_write_set, routing_epoch);
+    return decision == AccessDecision::kAllowed && is_locked(read_write_set, last_lock_index)
                ? AccessDecision::kWait
-               : verdict;
+               : decision;
   }
   // Returns the log index of the newest prepared transaction, or 0 if there is none.
   [[nodiscard]] Index last_prepare_log_index() const {
-    Index newest;
-    for (const auto& each : prepared) newest = std::max(newest, each->index);
-    return newest;
+    Index newest_index;
+    for (const auto& transaction : prepared)
+      newest_index = std::max(newest_index, transaction->index);
+    return newest_index;
   }
-  // Returns the transaction `id` in `list`, or null if it is not there.
-  [[nodiscard]] static const OpenTransaction* find_transaction(const Transactions& list,
+  // Returns the transaction `id` in `transactions`, or null if it is not there.
+  [[nodiscard]] static const OpenTransaction* find_transaction(const Transactions& transactions,
                                                                TransactionId id) {
-    const auto found = std::ranges::find(list, id, [](const auto& each) { return each->step.id; });
-    return found == list.end() ? nullptr : found->get();
+    const auto found = std::ranges::find(
+        transactions, id, [](const auto& transaction) { return transaction->step.id; });
+    return found == transactions.end() ? nullptr : found->get();
   }
 };
 
@@ -193,10 +199,10 @@ class PublishedAccessState {
   [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& seen_state) const {
     return last_ownership_change_version_ > seen_state.version;
   }
-  // Returns whether a key in `used` may have been locked since current() returned `seen_state`.
+  // Returns whether a key in `read_write_set` may have been locked since current() returned `seen_state`.
   [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& seen_state,
-                                              const ReadWriteSet& used) const {
-    return std::ranges::any_of(used.keys, [&](ReadWriteSet::LockId key) {
+                                              const ReadWriteSet& read_write_set) const {
+    return std::ranges::any_of(read_write_set.keys, [&](ReadWriteSet::LockId key) {
       return last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] >
              seen_state.version;
     });

@@ -29,10 +29,10 @@ class AccessStateWriter {
     if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, state) ||
         !read_transactions(map, state))
       return Error{"the locks and the ownership of a shard can't be read"};
-    const bool is_unused = ownership.move == 0 && state.prepared.empty() &&
-                           state.committed.empty() && state.max_aborted_stamp == 0 &&
-                           state.last_refused_index == ShardAccessState{}.last_refused_index;
-    if (is_unused && last_state_version_ == 0) return {};
+    const bool is_initial_state = ownership.move == 0 && state.prepared.empty() &&
+                                  state.committed.empty() && state.max_aborted_stamp == 0 &&
+                                  state.last_refused_index == ShardAccessState{}.last_refused_index;
+    if (is_initial_state && last_state_version_ == 0) return {};
     state.ownership = std::make_shared<const Ownership>(std::move(ownership));
     state.version = ++last_state_version_;
     state_ = std::make_shared<const ShardAccessState>(std::move(state));
@@ -68,11 +68,12 @@ class AccessStateWriter {
     write_abort_and_refusal_row(rows);
     return false;
   }
-  void set_ownership(Ownership next, Batch& rows) {
-    const Ownership& before = *state_->ownership;
-    const bool affects_readers = next.role != before.role || next.is_closed != before.is_closed;
-    rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(next));
-    mutable_state().ownership = std::make_shared<const Ownership>(std::move(next));
+  void set_ownership(Ownership new_ownership, Batch& rows) {
+    const Ownership& old_ownership = *state_->ownership;
+    const bool affects_readers = new_ownership.role != old_ownership.role ||
+                                 new_ownership.is_closed != old_ownership.is_closed;
+    rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(new_ownership));
+    mutable_state().ownership = std::make_shared<const Ownership>(std::move(new_ownership));
     if (affects_readers) published_state_.announce_ownership_change(last_state_version_);
   }
   // Stores a transaction that is prepared or committed, but not yet finished. For a committed
@@ -87,8 +88,8 @@ class AccessStateWriter {
   }
   // Deletes the records of these transactions and releases their key locks.
   void erase_open_transactions(std::span<const TransactionId> ids, Batch& rows) {
-    const auto is_listed = [&](const auto& each) {
-      return std::ranges::find(ids, each->step.id) != ids.end();
+    const auto is_listed = [&](const auto& transaction) {
+      return std::ranges::find(ids, transaction->step.id) != ids.end();
     };
     ShardAccessState& state = mutable_state();
     std::erase_if(state.prepared, is_listed);
@@ -117,9 +118,9 @@ class AccessStateWriter {
   static const OpenTransaction& add_transaction_to_state(ShardAccessState& state,
                                                          const CommitStep& step,
                                                          const Operation& operation, Index index) {
-    ShardAccessState::Transactions& list =
+    ShardAccessState::Transactions& transactions =
         step.kind == CommitStep::Kind::kPrepare ? state.prepared : state.committed;
-    return *list.emplace_back(std::make_shared<const OpenTransaction>(
+    return *transactions.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
   // Persists `max_aborted_stamp` and `last_refused_index`, because they affect how later log
@@ -146,7 +147,7 @@ class AccessStateWriter {
   [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& state) {
     bool ok = true;
     const Lookup lookup = map.scan(
-        std::string(1, kTransactionPrefix), kAbortAndRefusalRowKey,
+        std::string(1, kTransactionRowPrefix), kAbortAndRefusalRowKey,
         [&](std::string_view, std::string_view bytes) {
           TransactionRow row;
           Operation operation;

@@ -51,7 +51,7 @@ class DryRunBatch final : public Batch {
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return scan_with_changes_applied(base_map_, make_change_finder(changes_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
@@ -77,7 +77,7 @@ struct CommitStepApplier {
   AccessStateWriter& access_state_writer;  // the shard's key locks and key ownership
   std::function<Result<Outcome>(const Operation&, const DecodedTransaction&, Keyspace&)>
       run_commands;
-  std::function<Budget(const Operation&, std::size_t size_bytes)> budget_of;
+  std::function<Budget(const Operation&, std::size_t size_bytes)> budget_for_operation;
 
   // Applies one step of a two-phase commit to this shard.
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
@@ -100,15 +100,15 @@ struct CommitStepApplier {
       state.removals_since = keys.entry_index();
     if (step->kind == CommitStep::Kind::kCommit) return commit_transaction(*step, operation, *part);
     if (!has_scripts(operation.type)) return prepare_transaction(*step, operation, *part);
-    Scripts scripts;
-    const Operation inlined = with_inlined_scripts(operation, *part, scripts);
+    ScriptsBySha1 scripts;
+    const Operation inlined_operation = with_inlined_scripts(operation, *part, scripts);
     if (keys.failed() || keys.is_over_budget()) return Outcome{};
-    return prepare_transaction(*step, inlined,
-                               *decode_transaction(Args(inlined.arguments).subspan(1)));
+    return prepare_transaction(*step, inlined_operation,
+                               *decode_transaction(Args(inlined_operation.arguments).subspan(1)));
   }
 
  private:
-  using Scripts = std::map<std::string, std::string>;  // script bodies by SHA-1
+  using ScriptsBySha1 = std::map<std::string, std::string>;  // script bodies by SHA-1
 
   [[nodiscard]] static Error damaged_step_error() {
     return Error{"a step of a transaction is damaged"};
@@ -120,13 +120,13 @@ struct CommitStepApplier {
 
   // Returns whether all watched keys are unchanged and, for MSETNX, none of the keys exists.
   [[nodiscard]] bool preconditions_hold(const CommitStep& step, const DecodedTransaction& part) {
-    const auto is_unchanged = [this](const auto& watched) {
-      return keys.is_watched_key_unchanged(watched.first, watched.second);
+    const auto is_unchanged = [this](const auto& watched_key) {
+      return keys.is_watched_key_unchanged(watched_key.first, watched_key.second);
     };
     if (!std::ranges::all_of(part.watched, is_unchanged)) return false;
-    const auto exists = [this](std::string_view key) { return keys.get(key) != nullptr; };
+    const auto key_exists = [this](std::string_view key) { return keys.get(key) != nullptr; };
     return !step.needs_absent_keys || part.commands.empty() ||
-           std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
+           std::ranges::none_of(kv::keys_of(part.commands[0].args), key_exists);
   }
 
   // Returns `operation` with each EVALSHA turned into an EVAL. The commands then give the same
@@ -134,28 +134,31 @@ struct CommitStepApplier {
   // call of an unknown script gets an invalid SHA-1, so that it fails even if the script is loaded
   // in between.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
-                                               const DecodedTransaction& part, Scripts& scripts) {
-    Operation inlined = operation;
+                                               const DecodedTransaction& part,
+                                               ScriptsBySha1& scripts) {
+    Operation inlined_operation = operation;
     ScriptStore script_store(keys.rows());
-    std::uint64_t size_bytes = 0;
+    std::uint64_t inlined_bytes = 0;
     for (const auto& [database, args] : part.commands) {
-      const std::string name = args.size() > 1 ? to_lower(args[0]) : "";
-      if (name == "eval" || name == "eval_ro") scripts.try_emplace(sha1_hex(args[1]), args[1]);
-      if (!name.starts_with("evalsha")) continue;
+      const std::string command_name = args.size() > 1 ? to_lower(args[0]) : "";
+      if (command_name == "eval" || command_name == "eval_ro")
+        scripts.try_emplace(sha1_hex(args[1]), args[1]);
+      if (!command_name.starts_with("evalsha")) continue;
       std::string body;
       if (const auto sha1 = sha1_from_hex(args[1]);
           sha1 && script_store.find(*sha1, body) == Lookup::kFound)
         scripts.try_emplace(to_lower(args[1]), std::move(body));
       const auto found = scripts.find(to_lower(args[1]));
-      const auto words = inlined.arguments.begin() + (args.data() - operation.arguments.data());
-      if (found != scripts.end()) words[0] = name == "evalsha" ? "eval" : "eval_ro";
-      words[1] = found != scripts.end() ? found->second : std::string_view("unknown");
-      size_bytes += words[1].size();
-      if (size_bytes > operation.max_transaction_size_bytes) keys.rows().mark_over_budget();
+      const auto inlined_args =
+          inlined_operation.arguments.begin() + (args.data() - operation.arguments.data());
+      if (found != scripts.end()) inlined_args[0] = command_name == "evalsha" ? "eval" : "eval_ro";
+      inlined_args[1] = found != scripts.end() ? found->second : std::string_view("unknown");
+      inlined_bytes += inlined_args[1].size();
+      if (inlined_bytes > operation.max_transaction_size_bytes) keys.rows().mark_over_budget();
       if (keys.is_over_budget()) break;
     }
     if (script_store.failed()) keys.mark_read_failed();
-    return inlined;
+    return inlined_operation;
   }
 
   // Runs the prepare phase of a two-phase commit: tries this shard's commands without keeping their
@@ -171,12 +174,13 @@ struct CommitStepApplier {
     DryRunBatch rows(keys.unbudgeted_rows());
     MachineState dry_run_state = state;
     Keyspace::ScratchBuffers scratch;
-    Keyspace dry_run(rows, dry_run_state, keys.entry_index(), scratch, keys.rows().budget());
-    dry_run.set_collection_id_prefix(access_state_writer->ownership->id_tag);
-    Result<Outcome> outcome = run_commands(operation, part, dry_run);
-    (void)keys.rows().try_charge_work(dry_run.rows().used_work_units());
-    if (dry_run.is_over_budget()) keys.rows().mark_over_budget();
-    if (dry_run.failed()) keys.mark_read_failed();
+    Keyspace dry_run_keyspace(rows, dry_run_state, keys.entry_index(), scratch,
+                              keys.rows().budget());
+    dry_run_keyspace.set_collection_id_prefix(access_state_writer->ownership->id_tag);
+    Result<Outcome> outcome = run_commands(operation, part, dry_run_keyspace);
+    (void)keys.rows().try_charge_work(dry_run_keyspace.rows().used_work_units());
+    if (dry_run_keyspace.is_over_budget()) keys.rows().mark_over_budget();
+    if (dry_run_keyspace.failed()) keys.mark_read_failed();
     if (have_commands_succeeded(outcome))
       access_state_writer.store_open_transaction(step, operation, keys.entry_index(), state.time_ms,
                                                  keys.unbudgeted_rows());
@@ -233,27 +237,28 @@ struct CommitStepApplier {
   // store its script again. The commands therefore get much higher limits.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetHeadroomFactor = 64;
-    std::string bytes;
+    std::string encoded_row;
     TransactionRow row;
     Operation operation;
-    if (keys.unbudgeted_rows().get(transaction_row_key(id), bytes) != Lookup::kFound ||
-        !protobuf::decode<proto::TransactionRow>(bytes, row) ||
+    if (keys.unbudgeted_rows().get(transaction_row_key(id), encoded_row) != Lookup::kFound ||
+        !protobuf::decode<proto::TransactionRow>(encoded_row, row) ||
         !codec::decode_operation_into(operation, row.operation))
       return Error{"a prepared transaction can't be read"};
     const auto part = decode_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged_step_error();
-    const Budget budget = budget_of(operation, row.operation.size());
+    const Budget budget = budget_for_operation(operation, row.operation.size());
     if (!budget.must_finish_quickly)
       keys.rows().set_budget({kBudgetHeadroomFactor * budget.max_memory_bytes,
                               kBudgetHeadroomFactor * budget.max_work_units, false,
                               budget.changed_row_overhead_bytes});
     operation.max_transaction_size_bytes *= kBudgetHeadroomFactor;
     keys.seed_random_from(row.index);
-    const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
-    const ClusterVersion version = std::exchange(state.cluster_version, operation.cluster_version);
+    const std::uint64_t saved_time_ms = std::exchange(state.time_ms, row.time_ms);
+    const ClusterVersion saved_cluster_version =
+        std::exchange(state.cluster_version, operation.cluster_version);
     Result<Outcome> outcome = run_commands(operation, *part, keys);
-    state.time_ms = now_ms;
-    state.cluster_version = version;
+    state.time_ms = saved_time_ms;
+    state.cluster_version = saved_cluster_version;
     return outcome;
   }
 };

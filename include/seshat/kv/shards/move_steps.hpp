@@ -34,9 +34,9 @@ namespace seshat {
 // Applies one log entry of a move of keys between shards.
 class MoveStepApplier {
  public:
-  MoveStepApplier(Keyspace& keys, MachineState& state, AccessStateWriter& access_state_writer)
-      : keyspace_(keys),
-        rows_(keys.unbudgeted_rows()),
+  MoveStepApplier(Keyspace& keyspace, MachineState& state, AccessStateWriter& access_state_writer)
+      : keyspace_(keyspace),
+        rows_(keyspace.unbudgeted_rows()),
         machine_state_(state),
         access_state_writer_(access_state_writer),
         ownership_(*access_state_writer->ownership) {}
@@ -47,13 +47,13 @@ class MoveStepApplier {
     keyspace_.add_written_bytes(step->rows.size());
     Outcome outcome =
         step->kind == Kind::kFinish ? finish_move(*step) : Outcome{apply_non_finish_step(*step)};
-    const Ownership& before = *access_state_writer_->ownership;
-    raft::require(ownership_.move == before.move ||
-                      (ownership_.move > before.move && before.role == Role::kIdle),
+    const Ownership& old_ownership = *access_state_writer_->ownership;
+    raft::require(ownership_.move == old_ownership.move ||
+                      (ownership_.move > old_ownership.move && old_ownership.role == Role::kIdle),
                   "a shard has left a move that has not ended");
     raft::require(!ownership_.is_closed || ownership_.has_undecided_move(),
                   "keys stay closed after their move");
-    raft::require(ownership_.changed_in == before.changed_in || step->kind == Kind::kFinish,
+    raft::require(ownership_.changed_in == old_ownership.changed_in || step->kind == Kind::kFinish,
                   "keys have moved without a decision");
     if (!keyspace_.failed()) access_state_writer_.set_ownership(std::move(ownership_), rows_);
     return outcome;
@@ -75,7 +75,7 @@ class MoveStepApplier {
     if (step.kind == Kind::kRelease) return start_deleting_retained_rows();
     const bool is_undecided = ownership_.has_undecided_move();
     if (!is_undecided || step.token != ownership_.token ||
-        hash_moving_database_numbers() != ownership_.numbers)
+        hash_moving_storage_numbers() != ownership_.numbers)
       return kStepRefused;
     if (step.sequence <= ownership_.sequence) return kStepDone;
     // A gap in the sequence numbers means that log entries were lost in a disaster recovery.
@@ -106,7 +106,7 @@ class MoveStepApplier {
     ownership_.keys = step.keys;
     ownership_.token = step.token;
     ownership_.sequence = step.sequence;
-    ownership_.numbers = hash_moving_database_numbers();
+    ownership_.numbers = hash_moving_storage_numbers();
     ownership_.counts.clear();
     ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
     ownership_.rules_since = std::max(ownership_.rules_since, step.routing_epoch);
@@ -118,7 +118,7 @@ class MoveStepApplier {
   }
   // Returns a hash of the moving databases' storage numbers, to detect a flush during the move.
   // FLUSHDB and FLUSHALL assign new numbers, and so change the hash.
-  [[nodiscard]] std::uint64_t hash_moving_database_numbers() const {
+  [[nodiscard]] std::uint64_t hash_moving_storage_numbers() const {
     std::uint64_t hash = 0;
     for (const auto& [storage_number, database] :
          databases_containing(ownership_.keys, machine_state_))
@@ -157,64 +157,67 @@ class MoveStepApplier {
               .append(key_parts->key),
           row, storage_number);
     }
-    if (row.key[0] == kScriptPrefix && row.value) {
+    if (row.key[0] == kScriptRowPrefix && row.value) {
       ScriptStore scripts(rows_);
       scripts.add(row.key.substr(1), *row.value, static_cast<ScriptStore::Origin>(row.database));
       if (scripts.failed()) keyspace_.mark_read_failed();
       return;
     }
     if (is_collection_row(row.key))
-      row.key.replace(kDatabaseOffsetInPageKey, 4, to_big_endian(storage_number).data() + 4, 4);
+      row.key.replace(kStorageNumberOffsetInPageKey, 4, to_big_endian(storage_number).data() + 4,
+                      4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   // Stores or deletes the main row of a key that is moving to this shard. `storage_number` is this shard's
   // storage number for the key's database.
-  void apply_received_value_row(const std::string& key, const MovedRow& row,
+  void apply_received_value_row(const std::string& row_key, const MovedRow& row,
                                 std::uint32_t storage_number) {
-    KeyCount& count = moved_key_count_for(row.database);
+    KeyCount& moved_count = moved_key_count_for(row.database);
     StoredValue value;
-    const Lookup before =
-        keyspace_detail::read_and_decode_row(rows_, key, encoded_value_buffer_, value);
-    if (before != Lookup::kFound && before != Lookup::kAbsent) return keyspace_.mark_read_failed();
-    if (before == Lookup::kFound) update_counts_and_expiry_index(key, value, -1, count);
-    if (!row.value) return rows_.erase(key);
+    const Lookup old_row_lookup =
+        keyspace_detail::read_and_decode_row(rows_, row_key, encoded_value_buffer_, value);
+    if (old_row_lookup != Lookup::kFound && old_row_lookup != Lookup::kAbsent)
+      return keyspace_.mark_read_failed();
+    if (old_row_lookup == Lookup::kFound)
+      update_counts_and_expiry_index(row_key, value, -1, moved_count);
+    if (!row.value) return rows_.erase(row_key);
     if (decode_value_row(*row.value, value) != Lookup::kFound) return keyspace_.mark_read_failed();
-    update_counts_and_expiry_index(key, value, 1, count);
+    update_counts_and_expiry_index(row_key, value, 1, moved_count);
     const std::optional<std::string> renumbered_data =
-        data_with_database_number(value, storage_number);
+        data_with_storage_number(value, storage_number);
     if (renumbered_data) value.data = *renumbered_data;
     value.mod_index = keyspace_.entry_index();
     codec::encode(value, encoded_value_buffer_);
-    rows_.put(key, encoded_value_buffer_);
+    rows_.put(row_key, encoded_value_buffer_);
   }
-  // Updates the key counts and the expiry index for a key that is added (`change` is 1) or removed
-  // (`change` is -1).
-  void update_counts_and_expiry_index(std::string_view key, const StoredValue& value,
-                                      std::int64_t change, KeyCount& count) {
-    count.keys += static_cast<std::uint64_t>(change);
-    if (value.expires_at_ms) count.expiring += static_cast<std::uint64_t>(change);
+  // Updates the key counts and the expiry index for a key that is added (`count_delta` is 1) or removed
+  // (`count_delta` is -1).
+  void update_counts_and_expiry_index(std::string_view value_row_key, const StoredValue& value,
+                                      std::int64_t count_delta, KeyCount& moved_count) {
+    moved_count.keys += static_cast<std::uint64_t>(count_delta);
+    if (value.expires_at_ms) moved_count.expiring += static_cast<std::uint64_t>(count_delta);
     if (expiry_index_time_ms(value) == 0) return;
-    std::string row;
-    build_expiry_row_key(expiry_index_time_ms(value), key, row);
-    change > 0 ? rows_.put(row, {}) : rows_.erase(row);
+    std::string expiry_row_key;
+    build_expiry_row_key(expiry_index_time_ms(value), value_row_key, expiry_row_key);
+    count_delta > 0 ? rows_.put(expiry_row_key, {}) : rows_.erase(expiry_row_key);
   }
   // Copies the value's data and replaces the database number in its collection headers.
   // Returns nullopt for a plain string, which has no header.
-  [[nodiscard]] static std::optional<std::string> data_with_database_number(
+  [[nodiscard]] static std::optional<std::string> data_with_storage_number(
       const StoredValue& value, std::uint32_t storage_number) {
     if (value.type == ValueType::kString) return std::nullopt;
-    std::string_view rest = value.data;
-    std::string metadata(collections::collection_detail::consume_metadata_prefix(rest));
+    std::string_view remaining_data = value.data;
+    std::string metadata(collections::collection_detail::consume_metadata_prefix(remaining_data));
     if (has_field_expiry_times(value)) {
-      collections::FieldExpiryTimes times = field_expiry_times(value);
+      collections::FieldExpiryTimes field_expiries = field_expiry_times(value);
       const std::string sorted_set =
-          collections::replace_header_database_number(times.sorted_set, storage_number);
-      times.sorted_set = sorted_set;
-      metadata = times.encoded();
+          collections::replace_header_database_number(field_expiries.sorted_set, storage_number);
+      field_expiries.sorted_set = sorted_set;
+      metadata = field_expiries.encoded();
     }
     std::string data;
     collections::collection_detail::append_metadata(data, metadata);
-    return data + collections::replace_header_database_number(rest, storage_number);
+    return data + collections::replace_header_database_number(remaining_data, storage_number);
   }
 
   // ---- After the move was committed or cancelled
@@ -235,11 +238,11 @@ class MoveStepApplier {
       if (step.has_moved == is_source && ownership_.role != Role::kKeeping)
         start_deleting_unowned_rows();
     }
-    const UnownedRows old_rows =
+    const UnownedRows unowned_rows_state =
         ownership_.role == Role::kKeeping ? UnownedRows::kKept : UnownedRows::kPurging;
     return {.kind = Outcome::Kind::kReply,
             .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = ownership_.counts}),
-            .detail = ownership_.role == Role::kIdle ? UnownedRows::kGone : old_rows};
+            .detail = ownership_.role == Role::kIdle ? UnownedRows::kGone : unowned_rows_state};
   }
 
   // Records that the moved keys have left this shard (if `is_source`) or now belong to it.
@@ -254,16 +257,16 @@ class MoveStepApplier {
     } else if (step.target != GroupId{}) {
       ownership_.received = ownership_.received.value_or(KeySet{}) + ownership_.keys;
     }
-    for (const KeyCount& count : ownership_.counts) {
-      const DatabaseState counts_before = database_state_of(machine_state_, count.database);
-      keyspace_.select(count.database);
-      keyspace_.adjust_key_count(
-          is_source ? -static_cast<std::int64_t>(std::min(count.keys, counts_before.key_count))
-                    : static_cast<std::int64_t>(count.keys));
+    for (const KeyCount& moved_count : ownership_.counts) {
+      const DatabaseState counts_before = database_state_of(machine_state_, moved_count.database);
+      keyspace_.select(moved_count.database);
+      keyspace_.adjust_key_count(is_source ? -static_cast<std::int64_t>(std::min(
+                                                 moved_count.keys, counts_before.key_count))
+                                           : static_cast<std::int64_t>(moved_count.keys));
       keyspace_.adjust_expiring_key_count(
-          is_source
-              ? -static_cast<std::int64_t>(std::min(count.expiring, counts_before.expiring_count))
-              : static_cast<std::int64_t>(count.expiring));
+          is_source ? -static_cast<std::int64_t>(
+                          std::min(moved_count.expiring, counts_before.expiring_count))
+                    : static_cast<std::int64_t>(moved_count.expiring));
     }
     keyspace_.report_all_keys_changed();
     if (is_source) return;
@@ -284,13 +287,13 @@ class MoveStepApplier {
   // Starts deleting the rows that the move has left behind in this shard. A database that is now
   // empty is simply flushed. Other databases are purged row by row.
   void start_deleting_unowned_rows() {
-    for (const KeyCount& count : ownership_.counts) {
-      if (database_state_of(machine_state_, count.database).key_count != 0) {
+    for (const KeyCount& moved_count : ownership_.counts) {
+      if (database_state_of(machine_state_, moved_count.database).key_count != 0) {
         ownership_.role = Role::kPurging;
         continue;
       }
-      machine_state_.purged_rows += count.keys;
-      keyspace_.select(count.database);
+      machine_state_.purged_rows += moved_count.keys;
+      keyspace_.select(moved_count.database);
       keyspace_.assign_new_storage_number();
     }
   }

@@ -53,8 +53,8 @@ struct MovedRow {
   [[nodiscard]] bool decode_from(collections::ByteReader& in) {
     database = in.read_varint32();
     key = in.read_bytes(in.read_varint());
-    const std::uint64_t size = in.read_varint();
-    size == 0 ? value.reset() : void(value = in.read_bytes(size - 1));
+    const std::uint64_t value_size_plus_one = in.read_varint();
+    value_size_plus_one == 0 ? value.reset() : void(value = in.read_bytes(value_size_plus_one - 1));
     return !in.failed() && !key.empty() && database < kMaxDatabases;
   }
 };
@@ -74,15 +74,17 @@ using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 }
 
 // The byte offset of the database number within the row key of a collection's page.
-inline constexpr std::size_t kDatabaseOffsetInPageKey = 3;
+inline constexpr std::size_t kStorageNumberOffsetInPageKey = 3;
 
-[[nodiscard]] inline bool is_collection_row(std::string_view row) {
-  return row.size() >= collections::kRowKeyPrefixBytes &&
-         (row[0] == collections::kPageRowPrefix || row[0] == collections::kGarbageMarkerPrefix);
+[[nodiscard]] inline bool is_collection_row(std::string_view row_key) {
+  return row_key.size() >= collections::kRowKeyPrefixBytes &&
+         (row_key[0] == collections::kPageRowPrefix ||
+          row_key[0] == collections::kGarbageMarkerPrefix);
 }
 
-[[nodiscard]] inline std::uint32_t database_number_of_page(std::string_view row) {
-  return static_cast<std::uint32_t>(read_big_endian(row.substr(kDatabaseOffsetInPageKey, 4)));
+[[nodiscard]] inline std::uint32_t storage_number_of_page(std::string_view row_key) {
+  return static_cast<std::uint32_t>(
+      read_big_endian(row_key.substr(kStorageNumberOffsetInPageKey, 4)));
 }
 
 // Appends the row key prefixes of the value's pages to `prefixes`.
@@ -118,14 +120,14 @@ class MovedRowScanner {
   }
   // Queues the pages of a renamed collection for reading. The scan may already have passed the new
   // name, and would then miss the pages.
-  void queue_renamed_collection(const std::string& collection) {
-    if (renamed_collections_.insert(collection).second)
-      unread_collection_prefixes_.push_back(collection);
+  void queue_renamed_collection(const std::string& collection_prefix) {
+    if (renamed_collections_.insert(collection_prefix).second)
+      unread_collection_prefixes_.push_back(collection_prefix);
   }
 
-  // Reads about `size_bytes` from `map` and appends the result to `rows`. Queued pages of
+  // Reads about `target_bytes` from `map` and appends the result to `rows`. Queued pages of
   // collections are read before any further keys. Returns false if `map` can't be read.
-  [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t size_bytes,
+  [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t target_bytes,
                                      MovedRows& rows) {
     std::string row_buffer;
     MachineState state;
@@ -135,7 +137,7 @@ class MovedRowScanner {
     was_database_flushed_ = moving_databases_ != databases_containing(moving_keys_, state);
     if (was_database_flushed_) return true;
     if (next_row_key_.empty()) next_row_key_ = first_row_key_to_scan(0, 0);
-    remaining_chunk_bytes_ = static_cast<std::int64_t>(size_bytes);
+    remaining_chunk_bytes_ = static_cast<std::int64_t>(target_bytes);
     if (has_read_all_pages()) return read_values(map, rows);
     while (!has_read_all_pages() && remaining_chunk_bytes_ > 0) {
       if (!read_pages(map, rows)) return false;
@@ -152,8 +154,8 @@ class MovedRowScanner {
       const std::string prefix = collections::kGarbageMarkerPrefix +
                                  page.key.substr(1, collections::kRowKeyPrefixBytes - 1);
       if (std::exchange(last_prefix, prefix) == prefix) continue;
-      const auto visit = [&](std::string_view row, std::string_view value) {
-        append_row(row, value, page.database, rows);
+      const auto visit = [&](std::string_view row_key, std::string_view value) {
+        append_row(row_key, value, page.database, rows);
         return true;
       };
       if (map.scan(prefix, prefix + std::string(9, '\xff'), visit) != Lookup::kFound) return false;
@@ -165,9 +167,9 @@ class MovedRowScanner {
   // The fixed amount that each scanned row is charged against `remaining_chunk_bytes_`.
   static constexpr std::int64_t kPerRowOverheadBytes = 128;
 
-  void append_row(std::string_view row, std::string_view value, std::uint32_t database,
+  void append_row(std::string_view row_key, std::string_view value, std::uint32_t database,
                   MovedRows& rows) {
-    rows.push_back({std::string(row), std::string(value), database});
+    rows.push_back({std::string(row_key), std::string(value), database});
     remaining_chunk_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
   // Returns the first row key at or after the given slot and storage number that can belong to a
@@ -182,21 +184,22 @@ class MovedRowScanner {
       return {outbox::kProgressKeyPrefix};
     if (range->first > slot)
       return first_row_key_to_scan(range->first, std::min(storage_number, 1U));
-    const auto next = moving_databases_.lower_bound(storage_number);
-    return next == moving_databases_.end()
+    const auto next_database = moving_databases_.lower_bound(storage_number);
+    return next_database == moving_databases_.end()
                ? first_row_key_to_scan(slot + 1, 1)
-               : value_row_key_lower_bound(next->first, std::uint64_t{slot} << 48);
+               : value_row_key_lower_bound(next_database->first, std::uint64_t{slot} << 48);
   }
   // Continues the scan of stored values, and appends the values of moving keys to `rows`.
   [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
     bool ok = true;
-    const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
+    const auto visit = [&](std::string_view row_key, std::string_view encoded_value,
+                           std::string& skip_to) {
       if (remaining_chunk_bytes_ <= 0) {
-        next_row_key_ = row;
+        next_row_key_ = row_key;
         return false;
       }
       remaining_chunk_bytes_ -= kPerRowOverheadBytes;
-      if (const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row)) {
+      if (const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key)) {
         const auto slot = static_cast<KeyUnit>(key_parts->slot_and_hash >> 48);
         if (!slots_to_scan_.contains(slot) ||
             !moving_databases_.contains(key_parts->storage_number)) {
@@ -204,13 +207,13 @@ class MovedRowScanner {
           return true;
         }
         StoredValue value;
-        ok = decode_value_row(record, value) == Lookup::kFound;
+        ok = decode_value_row(encoded_value, value) == Lookup::kFound;
         append_page_key_prefixes(value, unread_collection_prefixes_);
-        append_row(row, record, moving_databases_.at(key_parts->storage_number), rows);
-      } else if (row[0] != outbox::kProgressKeyPrefix) {
+        append_row(row_key, encoded_value, moving_databases_.at(key_parts->storage_number), rows);
+      } else if (row_key[0] != outbox::kProgressKeyPrefix) {
         skip_to = outbox::kProgressKeyPrefix;
-      } else if (moving_keys_.contains(outbox::key_unit_of_progress_key(row))) {
-        append_row(row, record, 0, rows);
+      } else if (moving_keys_.contains(outbox::key_unit_of_progress_key(row_key))) {
+        append_row(row_key, encoded_value, 0, rows);
       }
       return ok;
     };
@@ -220,11 +223,11 @@ class MovedRowScanner {
   }
   [[nodiscard]] bool read_pages(const OrderedMap& map, MovedRows& rows) {
     const std::string prefix = unread_collection_prefixes_.front();
-    const auto database = moving_databases_.find(database_number_of_page(prefix));
-    if (database == moving_databases_.end()) return false;
-    const auto visit = [&](std::string_view row, std::string_view page) {
-      remaining_chunk_bytes_ > 0 ? append_row(row, page, database->second, rows)
-                                 : void(next_page_key_suffix_ = row.substr(prefix.size()));
+    const auto database_entry = moving_databases_.find(storage_number_of_page(prefix));
+    if (database_entry == moving_databases_.end()) return false;
+    const auto visit = [&](std::string_view row_key, std::string_view page) {
+      remaining_chunk_bytes_ > 0 ? append_row(row_key, page, database_entry->second, rows)
+                                 : void(next_page_key_suffix_ = row_key.substr(prefix.size()));
       return next_page_key_suffix_.empty();
     };
     const Lookup lookup = map.scan(prefix + std::exchange(next_page_key_suffix_, {}),
@@ -255,19 +258,19 @@ class LeftoverRowScanner {
   explicit LeftoverRowScanner(const KeySet& keys) : scanner_(keys) {}
 
   // Returns whether the scanner has read from the shard at least once.
-  [[nodiscard]] bool has_begun() const { return scanner_.last_seen_applied_index() != Index{}; }
+  [[nodiscard]] bool has_read_once() const { return scanner_.last_seen_applied_index() != Index{}; }
   [[nodiscard]] bool is_finished() const {
     return scanner_.was_database_flushed() ||
            (scanner_.has_read_all_values() && scanner_.has_read_all_pages());
   }
 
-  // Scans about `size_bytes` of `map` for leftover rows, and appends their row keys to `rows`.
+  // Scans about `target_bytes` of `map` for leftover rows, and appends their row keys to `rows`.
   // Returns false if `map` can't be read.
-  [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t size_bytes,
+  [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t target_bytes,
                                      MovedRows& rows) {
-    MovedRows found;
-    if (!scanner_.read_next_chunk(map, size_bytes, found)) return false;
-    for (MovedRow& row : found) {
+    MovedRows scanned_rows;
+    if (!scanner_.read_next_chunk(map, target_bytes, scanned_rows)) return false;
+    for (MovedRow& row : scanned_rows) {
       StoredValue value;
       const bool is_value_row =
           parse_value_row_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
@@ -331,16 +334,17 @@ class ScriptAndFunctionScanner {
     remaining_rows_.clear();
     for (const std::uint32_t origin : {0U, 1U}) {
       const std::string sha1_list =
-          read_row(map, {kScriptPrefix, static_cast<char>(origin)}).value_or("");
-      for (std::size_t at = 0; at < sha1_list.size(); at += kSha1Bytes)
-        remaining_rows_.push_back({kScriptPrefix + sha1_list.substr(at, kSha1Bytes), {}, origin});
+          read_row(map, {kScriptRowPrefix, static_cast<char>(origin)}).value_or("");
+      for (std::size_t offset = 0; offset < sha1_list.size(); offset += kSha1Bytes)
+        remaining_rows_.push_back(
+            {kScriptRowPrefix + sha1_list.substr(offset, kSha1Bytes), {}, origin});
     }
     if (!includes_functions_) return;
     std::vector<FunctionLibrary> libraries;
     all_reads_ok_ = all_reads_ok_ && read_libraries(map, libraries) != Lookup::kFailed;
     for (const FunctionLibrary& library : libraries)
-      remaining_rows_.push_back({kFunctionPrefix + library.sha1});
-    remaining_rows_.push_back({{kFunctionPrefix}});
+      remaining_rows_.push_back({kFunctionRowPrefix + library.sha1});
+    remaining_rows_.push_back({{kFunctionRowPrefix}});
   }
 
   const bool includes_functions_;
@@ -366,16 +370,16 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   };
 
   // ---- Called on the event loop
-  // Starts recording changes for the move with this number, or stops if `move` is 0. Must be called
+  // Starts recording changes for the move with this number, or stops if `move_number` is 0. Must be called
   // before proposing the log entry that starts the move.
-  void set_move_to_record(std::uint64_t move) {
+  void set_move_to_record(std::uint64_t move_number) {
     const std::lock_guard lock(mutex_);
-    restart_recording(move);
+    restart_recording(move_number);
   }
-  // Returns whether changes are being recorded for `move`. Recording stops when a snapshot is
+  // Returns whether changes are being recorded for `move_number`. Recording stops when a snapshot is
   // installed or too many changes accumulate.
-  [[nodiscard]] bool is_recording(std::uint64_t move) const {
-    return recorded_move_number_ == move;
+  [[nodiscard]] bool is_recording(std::uint64_t move_number) const {
+    return recorded_move_number_ == move_number;
   }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   // Removes and returns the row changes that have been published so far.
@@ -400,10 +404,10 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     if (size_bytes_ > kMaxRecordedBytes || has_dropped_rows_) restart_recording(0);
     if (recorded_move_number_ != move_number_of_batch_) return roll_back();
     for (MovedRow& row : unpublished_rows_) {
-      const auto [at, is_new] = published_changes_.rows.try_emplace(row.key);
+      const auto [row_entry, is_new] = published_changes_.rows.try_emplace(row.key);
       size_bytes_ +=
-          row.size_bytes() + (is_new ? 2 * sizeof(MovedRow) : 0 - at->second.size_bytes());
-      at->second = std::move(row);
+          row.size_bytes() + (is_new ? 2 * sizeof(MovedRow) : 0 - row_entry->second.size_bytes());
+      row_entry->second = std::move(row);
     }
     published_changes_.renamed_collections.insert(published_changes_.renamed_collections.end(),
                                                   renamed_collections_.begin(),
@@ -415,7 +419,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     return wrapped_batch_->get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const VisitOrSkip& visit) const override {
+                                       const ScanVisitor& visit) const override {
     return wrapped_batch_->scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
@@ -452,9 +456,9 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     unpublished_bytes_ += row.size_bytes() + sizeof(row);
     unpublished_rows_.push_back(std::move(row));
   }
-  // Discards the published changes, and starts recording for the key move `move` (0: none).
-  void restart_recording(std::uint64_t move) {
-    recorded_move_number_ = move;
+  // Discards the published changes, and starts recording for the key move `move_number` (0: none).
+  void restart_recording(std::uint64_t move_number) {
+    recorded_move_number_ = move_number;
     published_changes_ = {};
     size_bytes_ = 0;
   }
@@ -462,14 +466,14 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   // collection page counts as moving if the most recently accessed key is moving. That is safe,
   // because no command may transfer a value between a moving and a non-moving slot.
   [[nodiscard]] std::optional<std::uint32_t> find_database_of_moving_row(
-      std::string_view row) const {
-    if (row[0] == outbox::kProgressKeyPrefix)
-      return moving_keys_.contains(outbox::key_unit_of_progress_key(row)) ? std::optional(0U)
-                                                                          : std::nullopt;
-    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
-    if (!is_current_key_moving_ || (!key_parts && !is_collection_row(row))) return std::nullopt;
+      std::string_view row_key) const {
+    if (row_key[0] == outbox::kProgressKeyPrefix)
+      return moving_keys_.contains(outbox::key_unit_of_progress_key(row_key)) ? std::optional(0U)
+                                                                              : std::nullopt;
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
+    if (!is_current_key_moving_ || (!key_parts && !is_collection_row(row_key))) return std::nullopt;
     const auto found = moving_databases_.find(key_parts ? key_parts->storage_number
-                                                        : database_number_of_page(row));
+                                                        : storage_number_of_page(row_key));
     return found == moving_databases_.end() ? std::nullopt : std::optional(found->second);
   }
 

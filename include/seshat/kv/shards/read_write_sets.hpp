@@ -38,58 +38,60 @@ namespace seshat {
 namespace read_write_set_detail {
 
 // Marks all keys of `database` as used. For database 0, marks all keys of the shard.
-inline void add_whole_database(ReadWriteSet& used, std::uint32_t database) {
-  database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({key_unit_of(database, 0)});
+inline void add_whole_database(ReadWriteSet& read_write_set, std::uint32_t database) {
+  database == 0 ? void(read_write_set.uses_all_keys = true)
+                : read_write_set.keys.push_back({key_unit_of(database, 0)});
 }
 
-// Adds the keys of a command to `used`. For a script, adds its whole slot, database or shard,
+// Adds the keys of a command to `read_write_set`. For a script, adds its whole slot, database or shard,
 // because a script may use undeclared keys.
-inline void add_command_keys(ReadWriteSet& used, const Command& command, Args args,
+inline void add_command_keys(ReadWriteSet& read_write_set, const Command& command, Args args,
                              std::uint32_t database, KeyScope scope) {
-  used.may_write = used.may_write || command.is_write();
+  read_write_set.may_write = read_write_set.may_write || command.is_write();
   if (command.has_flag(kScripting) && command.access_scope == AccessScope::kKeys) {
     scope = key_scope_of_command(scope, database, args);
-    if (scope.kind == KeyScope::Kind::kAll) used.uses_all_keys = true;
-    if (scope.kind == KeyScope::Kind::kDatabase) add_whole_database(used, database);
-    if (scope.kind == KeyScope::Kind::kSlot) used.keys.push_back({scope.slot});
+    if (scope.kind == KeyScope::Kind::kAll) read_write_set.uses_all_keys = true;
+    if (scope.kind == KeyScope::Kind::kDatabase) add_whole_database(read_write_set, database);
+    if (scope.kind == KeyScope::Kind::kSlot) read_write_set.keys.push_back({scope.slot});
     return;
   }
-  for_each_key(command, args,
-               [&](std::string_view key) { used.keys.push_back(lock_id_of(database, key)); });
+  for_each_key(command, args, [&](std::string_view key) {
+    read_write_set.keys.push_back(lock_id_of(database, key));
+  });
   if (command.access_scope == AccessScope::kStoredScripts ||
       !key_scope::find_cross_shard_error(command, args, true).empty())
-    return void(used.uses_all_keys = true);
+    return void(read_write_set.uses_all_keys = true);
   if (command.access_scope == AccessScope::kSlot ||
       !key_scope::find_cross_shard_error(command, args, false).empty())
-    add_whole_database(used, database);
+    add_whole_database(read_write_set, database);
 }
 
-inline void add_command_keys(ReadWriteSet& used, Args args, std::uint32_t database,
+inline void add_command_keys(ReadWriteSet& read_write_set, Args args, std::uint32_t database,
                              KeyScope scope) {
   const Command* command = args.empty() ? nullptr : kv::find(args);
   if (command != nullptr && has_valid_arity(*command, args.size()))
-    add_command_keys(used, *command, args, database, scope);
+    add_command_keys(read_write_set, *command, args, database, scope);
 }
 
-// Adds the watched keys and the command keys of an encoded transaction to `used`.
-inline void add_transaction_keys(ReadWriteSet& used, Args arguments, KeyScope scope) {
+// Adds the watched keys and the command keys of an encoded transaction to `read_write_set`.
+inline void add_transaction_keys(ReadWriteSet& read_write_set, Args arguments, KeyScope scope) {
   const DecodedTransaction transaction =
       decode_transaction(arguments).value_or(DecodedTransaction{});
   for (const auto& [key, token] : transaction.watched)
-    used.keys.push_back(lock_id_of(token.database, key));
+    read_write_set.keys.push_back(lock_id_of(token.database, key));
   for (const auto& [database, args] : transaction.commands)
-    add_command_keys(used, args, database, scope);
+    add_command_keys(read_write_set, args, database, scope);
 }
 
-// Adds the keys of an outbox operation to `used`. Such an operation holds Redis commands queued by
+// Adds the keys of an outbox operation to `read_write_set`. Such an operation holds Redis commands queued by
 // SQL transactions.
-inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
+inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& operation) {
   const outbox::CommandBatch batch =
       outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});
-  used.may_write = true;
+  read_write_set.may_write = true;
   for (const auto& [id, database, args] : batch.rows) {
-    used.keys.push_back({outbox::key_unit_of_command(database, args)});
-    add_command_keys(used, args, database, operation.scope);
+    read_write_set.keys.push_back({outbox::key_unit_of_command(database, args)});
+    add_command_keys(read_write_set, args, database, operation.scope);
   }
 }
 
@@ -98,54 +100,55 @@ inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
 // Returns the keys that a command reads and writes.
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Command& command, Args args,
                                                     std::uint32_t database, KeyScope scope) {
-  ReadWriteSet used;
-  read_write_set_detail::add_command_keys(used, command, args, database, scope);
-  std::ranges::sort(used.keys);
-  return used;
+  ReadWriteSet read_write_set;
+  read_write_set_detail::add_command_keys(read_write_set, command, args, database, scope);
+  std::ranges::sort(read_write_set.keys);
+  return read_write_set;
 }
 
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const KeySet& keys) {
-  ReadWriteSet used{.may_write = true};
-  keys.for_each_unit([&](KeyUnit unit) { used.keys.push_back({unit}); });
-  return used;
+  ReadWriteSet read_write_set{.may_write = true};
+  keys.for_each_unit([&](KeyUnit unit) { read_write_set.keys.push_back({unit}); });
+  return read_write_set;
 }
 
 // Returns the keys that an operation uses. The result is empty for operations that move keys
 // between shards or remove expired keys. Those operations check locks and ownership themselves.
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Operation& operation) {
-  ReadWriteSet used;
+  ReadWriteSet read_write_set;
   const Args args = operation.arguments;
-  if (args.empty()) return used;
+  if (args.empty()) return read_write_set;
   switch (operation.type) {
     case OperationType::kSet:
       return {.keys = {lock_id_of(0, args[0])}, .may_write = true};
     case OperationType::kDelete:
-      used.may_write = true;
-      for (const std::string_view key : args) used.keys.push_back(lock_id_of(0, key));
+      read_write_set.may_write = true;
+      for (const std::string_view key : args) read_write_set.keys.push_back(lock_id_of(0, key));
       break;
     case OperationType::kCommand:
-      read_write_set_detail::add_command_keys(used, args, operation.database, operation.scope);
+      read_write_set_detail::add_command_keys(read_write_set, args, operation.database,
+                                              operation.scope);
       break;
     case OperationType::kTransaction:
     case OperationType::kScripts:
-      read_write_set_detail::add_transaction_keys(used, args, operation.scope);
+      read_write_set_detail::add_transaction_keys(read_write_set, args, operation.scope);
       break;
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
-      read_write_set_detail::add_outbox_keys(used, operation);
+      read_write_set_detail::add_outbox_keys(read_write_set, operation);
       break;
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
-      read_write_set_detail::add_transaction_keys(used, args.subspan(1), operation.scope);
+      read_write_set_detail::add_transaction_keys(read_write_set, args.subspan(1), operation.scope);
       // A backup locks the whole shard by preparing a transaction that has no commands and no
       // watched keys; see CommitStep::home.
-      used.uses_all_keys = used.uses_all_keys || args.size() == 2;
+      read_write_set.uses_all_keys = read_write_set.uses_all_keys || args.size() == 2;
       break;
     default:
       break;
   }
-  std::ranges::sort(used.keys);
-  return used;
+  std::ranges::sort(read_write_set.keys);
+  return read_write_set;
 }
 
 }  // namespace seshat

@@ -25,12 +25,12 @@
 
 namespace seshat {
 
-// Applies the log entries whose index is above `applied`, and writes their changes to `rows`.
+// Applies the log entries whose index is above `applied_index`, and writes their changes to `rows`.
 [[nodiscard]] inline Result<void> replay_log_entries(StateMachine& machine,
                                                      std::span<const raft::Entry> entries,
-                                                     Index applied, Batch& rows) {
+                                                     Index applied_index, Batch& rows) {
   for (const raft::Entry& entry : entries) {
-    if (entry.index <= applied) continue;
+    if (entry.index <= applied_index) continue;
     DryRunBatch batch(rows);
     if (const auto outcomes = machine.apply(batch, {entry}); !outcomes) return outcomes.error();
     for (const auto& [key, value] : batch.take_changes()) {
@@ -66,15 +66,15 @@ class ShardReconciler {
 
   // The working copy of one shard, on which the recovery replays the shard's log.
   struct ShardWorkingCopy {
-    explicit ShardWorkingCopy(const OrderedMap& disk) : rows(disk) {}
+    explicit ShardWorkingCopy(const OrderedMap& stored_rows) : rows(stored_rows) {}
 
     [[nodiscard]] Result<void> apply(std::span<const raft::Entry> entries) {
-      if (Result<void> done = replay_log_entries(machine, entries, state.applied_index, rows);
-          !done)
-        return done;
-      const Result<MachineState> after = detail::read_machine_state(rows, kMachineStateRowKey);
-      if (!after) return after.error();
-      state = *after;
+      if (Result<void> replayed = replay_log_entries(machine, entries, state.applied_index, rows);
+          !replayed)
+        return replayed;
+      const Result<MachineState> new_state = detail::read_machine_state(rows, kMachineStateRowKey);
+      if (!new_state) return new_state.error();
+      state = *new_state;
       ownership = *machine.access_state().current()->ownership;
       return {};
     }
@@ -85,9 +85,9 @@ class ShardReconciler {
     Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
     std::uint64_t log_start_time_ms = 0;
-    KeyUnitBitset stored_keys;    // slots and databases that have rows in this shard
-    KeyUnitBitset served_keys;    // slots and databases that the shard serves at the end of its log
-    KeyUnitBitset assigned_keys;  // slots and databases that the shard gets in the new cluster
+    KeyUnitBitset stored_units;  // slots and databases that have rows in this shard
+    KeyUnitBitset served_units;  // slots and databases that the shard serves at the end of its log
+    KeyUnitBitset assigned_units;  // slots and databases that the shard gets in the new cluster
   };
 
   // What the surviving shards know about one multi-shard transaction.
@@ -111,14 +111,14 @@ class ShardReconciler {
   // shards.
   void record_if_partly_lost(const RecoveredTransaction& transaction);
   // Computes which slots and databases the shard stores, and which it serves.
-  [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, ShardWorkingCopy& shard);
+  [[nodiscard]] Result<void> find_stored_and_served_units(GroupId id, ShardWorkingCopy& shard);
   // Returns the shard with the newest data of a slot or database, or null if there is none.
   [[nodiscard]] ShardWorkingCopy* shard_with_newest_copy(KeyUnit unit);
   // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`.
   [[nodiscard]] bool was_empty_when_moved(GroupId owner, KeyUnit unit) const;
   // Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
   [[nodiscard]] Result<void> rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
-                                               const KeyUnitBitset& lost);
+                                               const KeyUnitBitset& lost_units);
   // Recounts the keys that are assigned to the shard, and stores the counts in the shard's state.
   [[nodiscard]] static Result<void> recount_keys(ShardWorkingCopy& shard);
 
@@ -170,23 +170,23 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
   transaction.time_ms = operation.time_ms;
   transaction.shards.insert({id, step->home == GroupId{} ? id : step->home});
   transaction.shards.insert(step->others.begin(), step->others.end());
-  std::vector<std::string>& keys = transaction.surviving_parts[id];
+  std::vector<std::string>& first_keys = transaction.surviving_parts[id];
   const auto part = decode_transaction(Args(operation.arguments).subspan(1));
   if (!part || !read_write_set_of(operation).may_write) return;
   for (const auto& command : part->commands) {
     const std::vector<std::string_view> command_keys = kv::keys_of(command.args);
-    if (keys.empty() && !command_keys.empty()) keys.emplace_back(command_keys.front());
+    if (first_keys.empty() && !command_keys.empty()) first_keys.emplace_back(command_keys.front());
   }
 }
 
 inline Result<void> ShardReconciler::resolve_transactions() {
   for (auto& [id, shard] : shards_) {
-    for (const auto& decided : shard.machine.access_state().current()->committed)
-      transactions_[decided->step.id].is_committed = true;
+    for (const auto& committed_transaction : shard.machine.access_state().current()->committed)
+      transactions_[committed_transaction->step.id].is_committed = true;
   }
   for (auto& [id, shard] : shards_) {
     std::vector<raft::Entry> entries;
-    const auto add = [&, &state = shard.state](const CommitStep& step) {
+    const auto append_step_entry = [&, &state = shard.state](const CommitStep& step) {
       const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
       entries.push_back(
           {state.applied_term, state.applied_index + entries.size() + 1, raft::EntryType::kNormal,
@@ -195,16 +195,17 @@ inline Result<void> ShardReconciler::resolve_transactions() {
     };
     const std::shared_ptr<const ShardAccessState> access_state =
         shard.machine.access_state().current();
-    for (const auto& open : access_state->prepared) {
-      RecoveredTransaction& transaction = transactions_[open->step.id];
+    for (const auto& prepared_transaction : access_state->prepared) {
+      RecoveredTransaction& transaction = transactions_[prepared_transaction->step.id];
       transaction.surviving_parts.try_emplace(id);
-      add({.kind = CommitStep::Kind::kFinish,
-           .id = open->step.id,
-           .is_committed = transaction.is_committed});
+      append_step_entry({.kind = CommitStep::Kind::kFinish,
+                         .id = prepared_transaction->step.id,
+                         .is_committed = transaction.is_committed});
     }
-    for (const auto& decided : access_state->committed)
-      add({.kind = CommitStep::Kind::kForget, .forgotten = {decided->step.id}});
-    if (Result<void> done = shard.apply(entries); !done) return done;
+    for (const auto& committed_transaction : access_state->committed)
+      append_step_entry(
+          {.kind = CommitStep::Kind::kForget, .forgotten = {committed_transaction->step.id}});
+    if (Result<void> applied = shard.apply(entries); !applied) return applied;
   }
   for (const auto& [id, transaction] : transactions_) record_if_partly_lost(transaction);
   return {};
@@ -229,15 +230,15 @@ inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& t
 
 // Computes which slots and databases the shard stores and serves. The rows must be scanned, because
 // before version 1.1 a shard did not record which keys it had received.
-inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
-                                                                 ShardWorkingCopy& shard) {
-  const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
-    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
+inline Result<void> ShardReconciler::find_stored_and_served_units(GroupId id,
+                                                                  ShardWorkingCopy& shard) {
+  const auto visit = [&](std::string_view row_key, std::string_view, std::string& skip_to) {
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
     if (!key_parts) return true;
     const std::uint64_t slot = key_parts->slot_and_hash >> 48;
     if (const auto database =
             shard.state.databases.find_by_storage_number(key_parts->storage_number))
-      shard.stored_keys.set(key_unit_of(*database, static_cast<Slot>(slot)));
+      shard.stored_units.set(key_unit_of(*database, static_cast<Slot>(slot)));
     skip_to = key_parts->storage_number == 0
                   ? value_row_key_lower_bound(0, (slot + 1) << 48)
                   : value_row_key_lower_bound(key_parts->storage_number + 1, slot << 48);
@@ -248,21 +249,21 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
                                  visit) != Lookup::kFound)
     return unreadable_keys_error();
   const Ownership& ownership = shard.ownership;
-  KeyUnitBitset ever_owned = shard.stored_keys | ownership.keys.to_bitset() |
-                             ownership.received.value_or(KeySet{}).to_bitset();
+  KeyUnitBitset ever_owned_units = shard.stored_units | ownership.keys.to_bitset() |
+                                   ownership.received.value_or(KeySet{}).to_bitset();
   const RoutingTable initial_routing(
       initial_shard_map(initial_shard_count(routing_before_recovery_.shard_map())));
   for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
-    if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned.set(unit);
+    if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned_units.set(unit);
   }
-  shard.served_keys = ever_owned & ~ownership.absent.to_bitset();
+  shard.served_units = ever_owned_units & ~ownership.absent.to_bitset();
   const bool awaits_move_decision =
       shard_map_.move && shard_map_.move->number == ownership.move && ownership.is_closed;
   const GroupInfo& info = *routing_before_recovery_.find_group(id);
   const bool disagrees_with_map =
       ownership.changed_in < info.changed_in ||
       (ownership.absent.to_bitset() & info.owned_keys().to_bitset()).any() ||
-      (shard.served_keys & shard.stored_keys & ~info.owned_keys().to_bitset()).any();
+      (shard.served_units & shard.stored_units & ~info.owned_keys().to_bitset()).any();
   if (disagrees_with_map && !awaits_move_decision) recovery_plan_.lagging_shards.push_back(id);
   return {};
 }
@@ -271,22 +272,22 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
 // key move was interrupted, the move's target wins only if it has received all rows and the source
 // has not recorded a cancellation.
 inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
-  enum Stage : std::uint8_t { kOld, kComplete, kDecided };
-  ShardWorkingCopy* newest = nullptr;
-  std::pair<std::uint64_t, Stage> newest_move_and_stage;
+  enum CopyStage : std::uint8_t { kOld, kComplete, kDecided };
+  ShardWorkingCopy* newest_shard = nullptr;
+  std::pair<std::uint64_t, CopyStage> newest_move_and_stage;
   for (auto& [id, shard] : shards_) {
     const Role role = shard.ownership.keys.contains(unit) ? shard.ownership.role : Role::kIdle;
-    std::optional<Stage> stage;
-    if (shard.served_keys[unit]) stage = kDecided;
+    std::optional<CopyStage> stage;
+    if (shard.served_units[unit]) stage = kDecided;
     if (role == Role::kSending || role == Role::kKeeping) stage = kOld;
     if (role == Role::kReceiving && shard.ownership.is_closed) stage = kComplete;
-    if (!stage ||
-        (newest != nullptr && std::pair(shard.ownership.move, *stage) <= newest_move_and_stage))
+    if (!stage || (newest_shard != nullptr &&
+                   std::pair(shard.ownership.move, *stage) <= newest_move_and_stage))
       continue;
-    newest = &shard;
+    newest_shard = &shard;
     newest_move_and_stage = {shard.ownership.move, *stage};
   }
-  return newest;
+  return newest_shard;
 }
 
 // Returns whether a slot or database without rows is really empty, rather than lost. The answer
@@ -298,59 +299,62 @@ inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) c
   if (ownership.absent.contains(unit) || ownership.move == 0 ||
       ownership.changed_in < routing_before_recovery_.find_group(owner)->changed_in)
     return false;
-  return std::ranges::none_of(shards_, [&](const auto& other) {
-    return other.second.ownership.move > ownership.move &&
-           other.second.ownership.keys.contains(unit);
+  return std::ranges::none_of(shards_, [&](const auto& shard_entry) {
+    return shard_entry.second.ownership.move > ownership.move &&
+           shard_entry.second.ownership.keys.contains(unit);
   });
 }
 
 inline Result<void> ShardReconciler::assign_keys_to_shards() {
   for (auto& [id, shard] : shards_) {
-    if (Result<void> found = find_stored_and_served_keys(id, shard); !found) return found;
+    if (Result<void> scanned = find_stored_and_served_units(id, shard); !scanned) return scanned;
     shard_map_.epoch = std::max({shard_map_.epoch, shard.ownership.move + 1,
                                  shard.ownership.changed_in + 1, shard.ownership.rules_since + 1});
   }
-  KeyUnitBitset lost;
+  KeyUnitBitset lost_units;
   for (const GroupInfo& owner : routing_before_recovery_.shard_map().shards) {
     owner.owned_keys().for_each_unit([&](KeyUnit unit) {
       ShardWorkingCopy* shard = shard_with_newest_copy(unit);
       if (shard == nullptr && was_empty_when_moved(owner.id, unit)) shard = &shards_.at(owner.id);
-      (shard != nullptr ? shard->assigned_keys : lost).set(unit);
+      (shard != nullptr ? shard->assigned_units : lost_units).set(unit);
     });
-    if (!shards_.contains(owner.id) && (lost & owner.owned_keys().to_bitset()).any())
+    if (!shards_.contains(owner.id) && (lost_units & owner.owned_keys().to_bitset()).any())
       recovery_plan_.losses.missing_shards.push_back(owner.id);
   }
-  recovery_plan_.losses.keys = KeySet::of(lost);
-  std::ranges::max_element(shards_, {}, [](const auto& each) {
-    return each.second.assigned_keys.count();
-  })->second.assigned_keys |= lost;
+  recovery_plan_.losses.keys = KeySet::from_bitset(lost_units);
+  std::ranges::max_element(shards_, {}, [](const auto& shard_entry) {
+    return shard_entry.second.assigned_units.count();
+  })->second.assigned_units |= lost_units;
   for (const auto& [id, shard] : shards_) {
     if (routing_before_recovery_.find_group(id)->is_abandoned)
-      recovery_plan_.losses.outdated_keys =
-          recovery_plan_.losses.outdated_keys + KeySet::of(shard.assigned_keys & ~lost);
+      recovery_plan_.losses.outdated_keys = recovery_plan_.losses.outdated_keys +
+                                            KeySet::from_bitset(shard.assigned_units & ~lost_units);
   }
-  const bool has_moves =
-      shard_map_.plan || lost.any() || std::ranges::any_of(shards_, [](const auto& each) {
-        return each.second.ownership.move != 0;
-      });
-  if (has_moves) {
+  const bool must_rewrite_ownership = shard_map_.plan || lost_units.any() ||
+                                      std::ranges::any_of(shards_, [](const auto& shard_entry) {
+                                        return shard_entry.second.ownership.move != 0;
+                                      });
+  if (must_rewrite_ownership) {
     shard_map_.founding_shards = initial_shard_count(shard_map_);
     shard_map_.routing_epoch = shard_map_.rules_since = shard_map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
-    if (Result<void> done = has_moves ? rewrite_ownership(id, shard, lost) : Result<void>(); !done)
-      return done;
+    if (Result<void> rewritten =
+            must_rewrite_ownership ? rewrite_ownership(id, shard, lost_units) : Result<void>();
+        !rewritten)
+      return rewritten;
     recovery_plan_.recovered_groups[id] = {shard.state, shard.rows.take_changes()};
   }
   return {};
 }
 
 // Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
-// Deletes the leftover rows of `lost` slots. Rows of slots assigned to another shard stay until the
+// Deletes the leftover rows of `lost_units` slots. Rows of slots assigned to another shard stay until the
 // restarted node purges them.
 inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
-                                                       const KeyUnitBitset& lost) {
-  const KeySet leftover_keys{KeySet::of(shard.stored_keys & shard.assigned_keys & lost).slots};
+                                                       const KeyUnitBitset& lost_units) {
+  const KeySet leftover_keys{
+      KeySet::from_bitset(shard.stored_units & shard.assigned_units & lost_units).slots};
   for (LeftoverRowScanner scanner(leftover_keys);
        !leftover_keys.empty() && !scanner.is_finished();) {
     MovedRows rows;
@@ -359,40 +363,42 @@ inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingC
   }
   MachineState& state = shard.state;
   for (const std::uint32_t database :
-       KeySet::of(shard.stored_keys & (~shard.assigned_keys | lost)).databases)
+       KeySet::from_bitset(shard.stored_units & (~shard.assigned_units | lost_units)).databases)
     state.databases[database].number = state.next_database_number++;
-  if ((shard.stored_keys & (shard.served_keys ^ shard.assigned_keys)).any()) {
+  if ((shard.stored_units & (shard.served_units ^ shard.assigned_units)).any()) {
     if (Result<void> counted = recount_keys(shard); !counted) return counted;
   }
   Ownership ownership;
-  ownership.absent =
-      KeySet::of((shard.ownership.absent.to_bitset() | shard.served_keys) & ~shard.assigned_keys);
+  ownership.absent = KeySet::from_bitset((shard.ownership.absent.to_bitset() | shard.served_units) &
+                                         ~shard.assigned_units);
   ownership.move = ownership.changed_in = ownership.rules_since = shard_map_.epoch;
   ownership.id_tag = id.value;
-  ownership.keys.slots = KeySet::of(shard.stored_keys & ~shard.assigned_keys).slots;
+  ownership.keys.slots = KeySet::from_bitset(shard.stored_units & ~shard.assigned_units).slots;
   if (!ownership.keys.empty()) ownership.role = Role::kPurging;
   if (state.cluster_version >= ClusterVersion::k1_1)
-    ownership.received = KeySet::of(shard.assigned_keys);
+    ownership.received = KeySet::from_bitset(shard.assigned_units);
   shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(ownership));
-  move_plans::set_shard_keys(shard_map_, id, KeySet::of(shard.assigned_keys), shard_map_.epoch);
+  move_plans::set_shard_keys(shard_map_, id, KeySet::from_bitset(shard.assigned_units),
+                             shard_map_.epoch);
   return {};
 }
 
 inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
-  std::map<std::uint32_t, KeyCount> counts;
+  std::map<std::uint32_t, KeyCount> counts_by_database;
   MachineState& state = shard.state;
-  state.databases.for_each([&](std::uint32_t database, const DatabaseState&) { counts[database]; });
+  state.databases.for_each(
+      [&](std::uint32_t database, const DatabaseState&) { counts_by_database[database]; });
   bool ok = true;
-  const auto visit = [&](std::string_view row, std::string_view record) {
-    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
+  const auto visit = [&](std::string_view row_key, std::string_view encoded_value) {
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
     StoredValue value;
-    ok = key_parts && decode_value_row(record, value) == Lookup::kFound;
+    ok = key_parts && decode_value_row(encoded_value, value) == Lookup::kFound;
     const auto database =
         ok ? state.databases.find_by_storage_number(key_parts->storage_number) : std::nullopt;
-    if (!database || !shard.assigned_keys[key_unit_of(*database, slot_of(key_parts->key))])
+    if (!database || !shard.assigned_units[key_unit_of(*database, slot_of(key_parts->key))])
       return ok;
-    ++counts[*database].keys;
-    if (value.expires_at_ms) ++counts[*database].expiring;
+    ++counts_by_database[*database].keys;
+    if (value.expires_at_ms) ++counts_by_database[*database].expiring;
     return true;
   };
   if (shard.rows.scan(std::string(1, kValueRowPrefix), std::string(1, kDatabaseValueRowPrefix + 1),
@@ -400,7 +406,7 @@ inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
       !ok)
     return unreadable_keys_error();
   state.key_count = state.expiring_count = 0;
-  for (const auto& [database, count] : counts) {
+  for (const auto& [database, count] : counts_by_database) {
     state.key_count += count.keys;
     state.expiring_count += count.expiring;
     if (database != 0)

@@ -31,19 +31,21 @@ class SplitCommand {
   // split goes to the shard of its first key.
   SplitCommand(const Command& command, Args args, const RoutingTable& routing)
       : merge_policy_(command.reply_merge_policy) {
-    const auto add = [&](std::string_view key, Args words) {
+    const auto add_to_shard_of_key = [&](std::string_view key, Args words) {
       const GroupId shard = shards_in_key_order_.emplace_back(routing.shard_of(0, slot_of(key)));
-      Words& part = commands_by_shard_.try_emplace(shard, 1, std::string(args[0])).first->second;
-      part.insert(part.end(), words.begin(), words.end());
+      Words& shard_command =
+          commands_by_shard_.try_emplace(shard, 1, std::string(args[0])).first->second;
+      shard_command.insert(shard_command.end(), words.begin(), words.end());
     };
     const auto step = static_cast<std::size_t>(command.keys.step);
     if (!key_scope::can_split_by_shard(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
-      add(keys.empty() ? "" : keys.front(), args.subspan(1));
+      add_to_shard_of_key(keys.empty() ? "" : keys.front(), args.subspan(1));
     } else if ((args.size() - 1) % step != 0) {  // MSET lacks a value: let one shard refuse it
-      add(args[1], std::array{args[1], args[2], args[1]});
+      add_to_shard_of_key(args[1], std::array{args[1], args[2], args[1]});
     } else {
-      for (std::size_t at = 1; at < args.size(); at += step) add(args[at], args.subspan(at, step));
+      for (std::size_t position = 1; position < args.size(); position += step)
+        add_to_shard_of_key(args[position], args.subspan(position, step));
     }
   }
 
@@ -86,9 +88,9 @@ class SplitCommand {
     switch (merge_policy_) {
       case ReplyMergePolicy::kAllSucceeded:
       case ReplyMergePolicy::kOneSucceeded: {
-        const auto found = std::ranges::find_if(
-            replies, [](const auto& each) { return !each.second.starts_with('-'); });
-        return out.raw((found != replies.end() ? found : replies.begin())->second);
+        const auto first_success = std::ranges::find_if(
+            replies, [](const auto& shard_reply) { return !shard_reply.second.starts_with('-'); });
+        return out.raw((first_success != replies.end() ? first_success : replies.begin())->second);
       }
       case ReplyMergePolicy::kSum:
         return out.integer(take_and_sum_leading_numbers(replies));
@@ -128,21 +130,21 @@ class SplitCommand {
 
   // Merges the shards' arrays of 0s and 1s. An element is 1 only if it is 1 in every array.
   static void merge_with_logical_and(Replies& replies, resp::Writer& out) {
-    const std::int64_t count = take_and_sum_leading_numbers(replies) / std::ssize(replies);
-    out.array(static_cast<std::size_t>(count));
-    for (std::int64_t i = 0; i < count; ++i)
+    const std::int64_t element_count = take_and_sum_leading_numbers(replies) / std::ssize(replies);
+    out.array(static_cast<std::size_t>(element_count));
+    for (std::int64_t i = 0; i < element_count; ++i)
       out.integer(take_and_sum_leading_numbers(replies) == std::ssize(replies) ? 1 : 0);
   }
 
   // Merges the shards' replies to RANDOMKEY: writes one of the returned keys at random, or null if
   // there is none.
   static void pick_random_reply(const Replies& replies, resp::Writer& out) {
-    std::vector<std::string_view> keys;
+    std::vector<std::string_view> key_replies;
     for (const auto& [shard, reply] : replies) {
-      if (reply.starts_with('$') && !reply.starts_with("$-")) keys.push_back(reply);
+      if (reply.starts_with('$') && !reply.starts_with("$-")) key_replies.push_back(reply);
     }
-    if (keys.empty()) return out.null();
-    out.raw(keys[system_random() % keys.size()]);
+    if (key_replies.empty()) return out.null();
+    out.raw(key_replies[system_random() % key_replies.size()]);
   }
 
   ReplyMergePolicy merge_policy_;

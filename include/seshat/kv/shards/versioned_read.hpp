@@ -24,19 +24,20 @@ namespace seshat::versioned_read {
 // key, the version includes the log index of the last removal of any key in its hash bucket. The
 // key is looked up first and that index second, so that a concurrent removal is not missed.
 [[nodiscard]] inline Lookup compute_version_of_keys(const ReadCall& call, std::uint64_t& version) {
-  const auto add = [&](std::uint64_t number) {
+  const auto mix_into_version = [&](std::uint64_t number) {
     version += number;
     version = splitmix64(version);
   };
   ReadScratch scratch;
   std::optional<MachineState> state;
-  add(call.database_storage_number);
+  mix_into_version(call.database_storage_number);
   for (const std::string_view key : call.args.subspan(2)) {
     StoredValue value;
     Lookup lookup =
         read_value(call.map, call.database_storage_number, slot_of(key), key, scratch, value);
-    add(value.mod_index.value);
-    if (lookup == Lookup::kFound && has_expiry(value)) lookup = check_expiry(value, call.times());
+    mix_into_version(value.mod_index.value);
+    if (lookup == Lookup::kFound && has_expiry(value))
+      lookup = check_expiry(value, call.expiry_check_times());
     if (lookup == Lookup::kFound) continue;
     if (lookup == Lookup::kAbsent && !state)
       lookup = read_machine_state(call.map, scratch.encoded_row, state.emplace());
@@ -44,8 +45,8 @@ namespace seshat::versioned_read {
       lookup = call.map.get(last_removal_row_key(call.database_storage_number, scratch.row_key),
                             scratch.encoded_row);
     if (ReadCall::treat_absent_as_found(lookup) != Lookup::kFound) return lookup;
-    add(state->removals_since.value);
-    add(lookup == Lookup::kFound ? read_big_endian(scratch.encoded_row) : 0);
+    mix_into_version(state->removals_since.value);
+    mix_into_version(lookup == Lookup::kFound ? read_big_endian(scratch.encoded_row) : 0);
   }
   version = state && state->removals_since == Index{} ? 0 : version >> 1 | 1;
   return Lookup::kFound;
@@ -57,17 +58,17 @@ inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = compute_version_of_keys(call, version); lookup != Lookup::kFound)
     return lookup;
-  ReadCall inner = call;
-  inner.args = call.args.subspan(1);
-  inner.first_key_position = kNoKeyPosition;
-  const Command* command = kv::find(inner.args);
-  const bool has_values =
+  ReadCall wrapped_call = call;
+  wrapped_call.args = call.args.subspan(1);
+  wrapped_call.first_key_position = kNoKeyPosition;
+  const Command* command = kv::find(wrapped_call.args);
+  const bool is_per_key_read =
       command != nullptr && command->access_scope == AccessScope::kEachKey && command->is_read();
-  const std::size_t begin = reply.size();
-  reply.array(has_values ? 2 : 1);
+  const std::size_t reply_start = reply.size();
+  reply.array(is_per_key_read ? 2 : 1);
   reply.integer(static_cast<std::int64_t>(version));
-  const Lookup lookup = has_values ? command->read(inner, reply) : Lookup::kFound;
-  if (lookup != Lookup::kFound) reply.cut_back(begin);
+  const Lookup lookup = is_per_key_read ? command->read(wrapped_call, reply) : Lookup::kFound;
+  if (lookup != Lookup::kFound) reply.cut_back(reply_start);
   return lookup;
 }
 

@@ -40,30 +40,30 @@ inline void reject_user_change(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
 
-// Translates ACL SETUSER or DELUSER into the `arguments` of a log entry. Replaces passwords with
+// Translates ACL SETUSER or DELUSER into the `entry_arguments` of a log entry. Replaces passwords with
 // their hashes. Returns an error message, or "" on success.
 //
 // The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
 // changes to the user may be applied first.
 inline std::string try_build_user_change_args(Args args, const Users& users, CommandTable commands,
-                                              std::vector<std::string>& arguments) {
+                                              std::vector<std::string>& entry_arguments) {
   const Args names = args.subspan(2);
-  const bool is_set = equals_ignoring_case(args[1], "setuser");
-  if (is_set && acl::has_whitespace_or_nul(names[0])) {
+  const bool is_setuser = equals_ignoring_case(args[1], "setuser");
+  if (is_setuser && acl::has_whitespace_or_nul(names[0])) {
     return "ERR Usernames can't contain spaces or null characters";
   }
-  if (!is_set && std::ranges::find(names, acl::kDefaultUserName) != names.end()) {
+  if (!is_setuser && std::ranges::find(names, acl::kDefaultUserName) != names.end()) {
     return "ERR The 'default' user cannot be removed";
   }
-  for (const std::string_view name : is_set ? names.first(1) : names) {
+  for (const std::string_view name : is_setuser ? names.first(1) : names) {
     if (!users.is_from_acl_file(name)) continue;
     return "ERR the user '" + std::string(name) +
            "' is defined in client.acl_file of this node: change the file, and send ACL LOAD";
   }
-  arguments = {is_set ? "set" : "delete"};
-  if (!is_set) {
-    arguments.insert(arguments.end(), names.begin(), names.end());
+  entry_arguments = {is_setuser ? "set" : "delete"};
+  if (!is_setuser) {
+    entry_arguments.insert(entry_arguments.end(), names.begin(), names.end());
     return {};
   }
   std::size_t unmatched_index = 0;
@@ -80,8 +80,8 @@ inline std::string try_build_user_change_args(Args args, const Users& users, Com
           acl::apply_user_rules(user, rule_views, make_command_name_validator(commands))) {
     return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->reason);
   }
-  arguments.emplace_back(names[0]);
-  for (const std::string& rule : *rules) arguments.push_back(acl::with_hashed_password(rule));
+  entry_arguments.emplace_back(names[0]);
+  for (const std::string& rule : *rules) entry_arguments.push_back(acl::with_hashed_password(rule));
   return {};
 }
 
@@ -95,17 +95,20 @@ inline void write_bulk_strings(std::span<const std::string> texts, resp::Writer&
 
 // Writes the fields "commands", "keys" and "channels" of an ACL selector, for ACL GETUSER.
 inline void write_selector_fields(const acl::Selector& selector, resp::Writer& reply) {
-  std::vector<std::string> keys;
-  std::vector<std::string> channels;
-  std::vector<std::string> commands;
+  std::vector<std::string> key_rules;
+  std::vector<std::string> channel_rules;
+  std::vector<std::string> command_rules;
   for (const std::string& rule : acl::rules_of(selector)) {
     if (rule == "resetchannels") continue;
-    const char first = rule[0];
-    (first == '&' ? channels : first == '+' || first == '-' ? commands : keys).push_back(rule);
+    const char rule_prefix = rule[0];
+    (rule_prefix == '&'                         ? channel_rules
+     : rule_prefix == '+' || rule_prefix == '-' ? command_rules
+                                                : key_rules)
+        .push_back(rule);
   }
-  reply.field("commands", join_strings(commands, " "));
-  reply.field("keys", join_strings(keys, " "));
-  reply.field("channels", join_strings(channels, " "));
+  reply.field("commands", join_strings(command_rules, " "));
+  reply.field("keys", join_strings(key_rules, " "));
+  reply.field("channels", join_strings(channel_rules, " "));
 }
 
 }  // namespace detail
@@ -173,41 +176,41 @@ inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
 inline void gen_pass(const LocalCall& call) {
   constexpr std::int64_t kMaxPasswordBits = 4096;
   if (call.args.size() > 3) return call.reply_arity_error();
-  const std::optional<std::int64_t> bits =
+  const std::optional<std::int64_t> bit_count =
       call.args.size() == 3 ? resp::parse_integer(call.args[2]) : 256;
-  if (!bits) return call.reply().error("ERR value is not an integer or out of range");
-  if (*bits <= 0 || *bits > kMaxPasswordBits) {
+  if (!bit_count) return call.reply().error("ERR value is not an integer or out of range");
+  if (*bit_count <= 0 || *bit_count > kMaxPasswordBits) {
     return call.reply().error(
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
         "number up to " +
         std::to_string(kMaxPasswordBits));
   }
-  call.reply().bulk(random_hex(static_cast<std::size_t>((*bits + 3) / 4)));
+  call.reply().bulk(random_hex(static_cast<std::size_t>((*bit_count + 3) / 4)));
 }
 
 // ---- LOG ----------------------------------------------------------------------------------------
 
 // Implements ACL LOG [count | RESET].
-inline void log(const LocalCall& call) {
-  AclLog& log = call.server.access.acl_log;
+inline void show_log(const LocalCall& call) {
+  AclLog& acl_log = call.server.access.acl_log;
   resp::Writer reply = call.reply();
   if (call.args.size() > 3) return call.reply_arity_error();
-  std::int64_t count = 10;
+  std::int64_t max_entry_count = 10;
   if (call.args.size() == 3) {
     if (equals_ignoring_case(call.args[2], "reset")) {
-      log.clear();
+      acl_log.clear();
       return reply.simple_string("OK");
     }
-    const std::optional<std::int64_t> given = resp::parse_integer(call.args[2]);
-    if (!given) return reply.error("ERR value is not an integer or out of range");
-    count = std::max<std::int64_t>(*given, 0);
+    const std::optional<std::int64_t> requested_count = resp::parse_integer(call.args[2]);
+    if (!requested_count) return reply.error("ERR value is not an integer or out of range");
+    max_entry_count = std::max<std::int64_t>(*requested_count, 0);
   }
   const std::size_t shown_count =
-      std::min<std::size_t>(static_cast<std::size_t>(count), log.entries().size());
+      std::min<std::size_t>(static_cast<std::size_t>(max_entry_count), acl_log.entries().size());
   const std::uint64_t now_ms = call.server.now_ms();
   reply.array(shown_count);
   for (std::size_t i = 0; i < shown_count; ++i) {
-    const AclLog::Entry& entry = log.entries()[i];
+    const AclLog::Entry& entry = acl_log.entries()[i];
     reply.map(10);
     reply.field("count", entry.count);
     reply.field("reason", entry.reason);
@@ -218,17 +221,17 @@ inline void log(const LocalCall& call) {
     reply.double_number(static_cast<double>(now_ms - std::min(entry.last_denied_at_ms, now_ms)) /
                         1000);
     reply.field("client-info", entry.client_info);
-    const std::uint64_t wall_ms = call.server.unix_time_us() / 1000;
+    const std::uint64_t unix_time_ms = call.server.unix_time_us() / 1000;
     reply.field("entry-id", entry.id);
-    reply.field("timestamp-created", wall_ms - (now_ms - entry.first_denied_at_ms));
-    reply.field("timestamp-last-updated", wall_ms - (now_ms - entry.last_denied_at_ms));
+    reply.field("timestamp-created", unix_time_ms - (now_ms - entry.first_denied_at_ms));
+    reply.field("timestamp-last-updated", unix_time_ms - (now_ms - entry.last_denied_at_ms));
   }
 }
 
 // ---- CAT, DRYRUN --------------------------------------------------------------------------------
 
 // Implements ACL CAT [category].
-inline void cat(const LocalCall& call) {
+inline void list_categories(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
   std::vector<std::string_view> names;
@@ -263,20 +266,20 @@ inline void dry_run(const LocalCall& call) {
   }
   if (!has_valid_arity(*command, request.size()))
     return reply.error(wrong_arity_error(command->name));
-  const AclCheckResult verdict =
+  const AclCheckResult check_result =
       account->permissions ? account->permissions->check(*command, request) : AclCheckResult{};
   const std::string prefix = "User " + std::string(args[2]) + " has no permissions to ";
-  switch (verdict.denial_reason) {
+  switch (check_result.denial_reason) {
     case DenialReason::kNone:
       return reply.simple_string("OK");
     case DenialReason::kCommand:
       return reply.bulk(prefix + "run the '" + std::string(command->name) + "' command");
     case DenialReason::kKey:
-      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument_index]) +
-                        "' key");
+      return reply.bulk(prefix + "access the '" +
+                        std::string(request[check_result.argument_index]) + "' key");
     case DenialReason::kChannel:
-      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument_index]) +
-                        "' channel");
+      return reply.bulk(prefix + "access the '" +
+                        std::string(request[check_result.argument_index]) + "' channel");
   }
 }
 
@@ -291,12 +294,14 @@ inline std::string_view denial_reason_name(DenialReason denial) {
 // Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If
 // `context` is empty, "multi" or "toplevel" is used, depending on the session's state.
 inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
-                                  const AclCheckResult& verdict, const Command& command, Args args,
-                                  std::string_view context = {}) {
-  const std::string_view object =
-      verdict.denial_reason == DenialReason::kCommand ? command.name : args[verdict.argument_index];
-  connection_commands::add_denial_to_acl_log(
-      server, session, denial_reason_name(verdict.denial_reason), object, session.user, context);
+                                  const AclCheckResult& check_result, const Command& command,
+                                  Args args, std::string_view context = {}) {
+  const std::string_view denied_object = check_result.denial_reason == DenialReason::kCommand
+                                             ? command.name
+                                             : args[check_result.argument_index];
+  connection_commands::add_denial_to_acl_log(server, session,
+                                             denial_reason_name(check_result.denial_reason),
+                                             denied_object, session.user, context);
 }
 
 // Adds an entry to ACL LOG if a script failed for lack of permission. The entry names the command
@@ -310,21 +315,21 @@ inline void log_if_script_was_denied(ServerControl& server, const Session& sessi
                                              command.name, session.user, "lua");
 }
 
-// Returns the NOPERM error message for a denied request. `command` is the command's name.
-inline std::string format_noperm_error(const Session& session, const AclCheckResult& verdict,
-                                       std::string_view command) {
-  if (verdict.denial_reason == DenialReason::kCommand)
+// Returns the NOPERM error message for a denied request. `command_name` is the command's name.
+inline std::string format_noperm_error(const Session& session, const AclCheckResult& check_result,
+                                       std::string_view command_name) {
+  if (check_result.denial_reason == DenialReason::kCommand)
     return "NOPERM User " + session.user + " has no permissions to run the '" +
-           std::string(command) + "' command";
+           std::string(command_name) + "' command";
   return std::string("NOPERM No permissions to access a ") +
-         (verdict.denial_reason == DenialReason::kKey ? "key" : "channel");
+         (check_result.denial_reason == DenialReason::kKey ? "key" : "channel");
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
 inline constexpr auto kAclSubcommands = std::to_array<Command>({
-    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
+    {.name = "acl|cat", .local = &list_categories, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
      .arguments = "[categoryname]"},
@@ -352,7 +357,7 @@ inline constexpr auto kAclSubcommands = std::to_array<Command>({
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users in the file",
      .summary = "Reads client.acl_file of this node again"},
-    {.name = "acl|log", .local = &log, .arity = -2, .flags = kNoScript | kAdminCommandFlags,
+    {.name = "acl|log", .local = &show_log, .arity = -2, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of entries",
      .summary = "Lists what clients of this node were refused",
      .arguments = "[operation: count | RESET]"},

@@ -69,11 +69,11 @@ inline void write_boolean_field(resp::Writer& reply, std::string_view name, bool
 
 // Handles SESHAT.MEMBERS: replies with one map for each member. "incarnation" is the random id of
 // the member's data directory. Times are Unix times in milliseconds.
-inline void members(const LocalCall& call) {
-  const ClusterStatus cluster = call.server.cluster_status();
+inline void list_members(const LocalCall& call) {
+  const ClusterStatus cluster_status = call.server.cluster_status();
   resp::Writer reply = call.reply();
-  reply.array(cluster.members.size());
-  for (const MemberStatus& member : cluster.members) {
+  reply.array(cluster_status.members.size());
+  for (const MemberStatus& member : cluster_status.members) {
     reply.map(13);
     reply.field("id", member.info.id.value);
     reply.field("addr", member.info.addr);
@@ -85,7 +85,7 @@ inline void members(const LocalCall& call) {
     // Despite its name, this field holds the capability bits. The name is kept for compatibility
     // with release 1.0.
     reply.field("max-operation-version", member.info.capabilities);
-    detail::write_boolean_field(reply, "connected", member.connected);
+    detail::write_boolean_field(reply, "connected", member.is_connected);
     detail::write_boolean_field(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
     reply.field(
@@ -114,38 +114,38 @@ namespace detail {
 
 // Returns the commit index of the group's leader. Without a leader, returns the highest commit
 // index that any member has reported.
-inline Index group_commit_index(const ClusterStatus& cluster, GroupId group) {
-  Index commit;
-  Index leader_commit;
+inline Index group_commit_index(const ClusterStatus& cluster_status, GroupId group) {
+  Index max_commit_index;
+  Index leader_commit_index;
   Term term_of_leader;
-  for (const MemberStatus& member : cluster.members) {
+  for (const MemberStatus& member : cluster_status.members) {
     if (!member.status) continue;
     for (const GroupStatus& status : member.status->groups) {
       if (status.group != group) continue;
-      commit = std::max(commit, status.commit_index);
-      if (!member.connected || status.role != raft::Role::kLeader) continue;
+      max_commit_index = std::max(max_commit_index, status.commit_index);
+      if (!member.is_connected || status.role != raft::Role::kLeader) continue;
       if (status.term < term_of_leader) continue;
       term_of_leader = status.term;
-      leader_commit = status.commit_index;
+      leader_commit_index = status.commit_index;
     }
   }
-  return term_of_leader == Term{} ? commit : leader_commit;
+  return term_of_leader == Term{} ? max_commit_index : leader_commit_index;
 }
 
 // Returns the Raft role that SESHAT.STATUS shows. The role of a disconnected node is "unknown",
 // because its last report may be out of date.
 inline std::string_view displayed_role_name(const MemberStatus& member, const GroupStatus& status) {
-  if (!member.connected) return "unknown";
+  if (!member.is_connected) return "unknown";
   const bool is_joining = member.info.state == MemberState::kJoining;
   if (is_joining && status.role == raft::Role::kFollower) return "learner";
   return raft::role_name(status.role);
 }
 
-// Returns the SESHAT.STATUS row for `group` on `member`. `commit` is the Raft group's commit index,
+// Returns the SESHAT.STATUS row for `group` on `member`. `commit_index` is the Raft group's commit index,
 // from which the member's lag is computed.
-inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Index commit) {
+inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Index commit_index) {
   StatusRow row{&member, group};
-  row.state = member.connected ? member_state_name(member.info.state) : "down";
+  row.state = member.is_connected ? member_state_name(member.info.state) : "down";
   if (!member.status) return row;
   const std::vector<GroupStatus>& groups = member.status->groups;
   const auto found = std::find_if(groups.begin(), groups.end(),
@@ -153,9 +153,9 @@ inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Inde
   if (found == groups.end()) return row;
   row.status = *found;
   row.apply_lag_entries =
-      commit > found->applied_index ? commit.value - found->applied_index.value : 0;
+      commit_index > found->applied_index ? commit_index.value - found->applied_index.value : 0;
   row.role = displayed_role_name(member, *found);
-  if (member.connected && found->restoring) row.state = "restoring";
+  if (member.is_connected && found->restoring) row.state = "restoring";
   return row;
 }
 
@@ -171,7 +171,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
                              resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
-  const auto status_field = [&](auto value_of) {
+  const auto optional_status_value = [&](auto value_of) {
     return status ? std::optional<std::uint64_t>(value_of(*status)) : std::nullopt;
   };
   reply.map(16);
@@ -180,23 +180,27 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
   reply.field("group", row.group.value);
   reply.field("role", row.role);
-  write_optional_number_field(reply, "term",
-                              status_field([](const GroupStatus& s) { return s.term.value; }));
-  write_optional_number_field(reply, "leader",
-                              status_field([](const GroupStatus& s) { return s.leader.value; }));
   write_optional_number_field(
-      reply, "commit", status_field([](const GroupStatus& s) { return s.commit_index.value; }));
+      reply, "term", optional_status_value([](const GroupStatus& s) { return s.term.value; }));
   write_optional_number_field(
-      reply, "applied", status_field([](const GroupStatus& s) { return s.applied_index.value; }));
+      reply, "leader", optional_status_value([](const GroupStatus& s) { return s.leader.value; }));
+  write_optional_number_field(reply, "commit", optional_status_value([](const GroupStatus& s) {
+                                return s.commit_index.value;
+                              }));
+  write_optional_number_field(reply, "applied", optional_status_value([](const GroupStatus& s) {
+                                return s.applied_index.value;
+                              }));
   write_optional_number_field(reply, "lag", row.apply_lag_entries);
   write_optional_number_field(
-      reply, "log-entries", status_field([](const GroupStatus& s) {
+      reply, "log-entries", optional_status_value([](const GroupStatus& s) {
         return s.last_index < s.first_index ? 0 : s.last_index.value - s.first_index.value + 1;
       }));
-  write_optional_number_field(reply, "log-bytes",
-                              status_field([](const GroupStatus& s) { return s.log_size_bytes; }));
-  write_optional_number_field(
-      reply, "snapshot", status_field([](const GroupStatus& s) { return s.snapshot_index.value; }));
+  write_optional_number_field(reply, "log-bytes", optional_status_value([](const GroupStatus& s) {
+                                return s.log_size_bytes;
+                              }));
+  write_optional_number_field(reply, "snapshot", optional_status_value([](const GroupStatus& s) {
+                                return s.snapshot_index.value;
+                              }));
   reply.field("state", row.state);
   reply.field("version", member.status ? member.status->version : "");
   write_optional_number_field(reply, "heard-ms-ago",
@@ -208,21 +212,24 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
 
 // Returns the rows of SESHAT.STATUS, one for each Raft group on each member. The rows are sorted by
 // node and then by group.
-inline std::vector<StatusRow> make_status_rows(const ClusterStatus& cluster) {
-  std::map<GroupId, Index> commits;
-  for (const MemberStatus& member : cluster.members) {
+inline std::vector<StatusRow> make_status_rows(const ClusterStatus& cluster_status) {
+  std::map<GroupId, Index> commit_index_by_group;
+  for (const MemberStatus& member : cluster_status.members) {
     if (!member.status) continue;
-    for (const GroupStatus& status : member.status->groups) commits[status.group] = {};
+    for (const GroupStatus& status : member.status->groups)
+      commit_index_by_group[status.group] = {};
   }
   // If no node has reported its groups yet, list the system group and the first data group.
   // Otherwise, the table would be empty.
-  if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
-  for (auto& [group, commit] : commits) commit = detail::group_commit_index(cluster, group);
+  if (commit_index_by_group.empty())
+    commit_index_by_group = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
+  for (auto& [group, commit_index] : commit_index_by_group)
+    commit_index = detail::group_commit_index(cluster_status, group);
   std::vector<StatusRow> rows;
-  for (const MemberStatus& member : cluster.members) {
+  for (const MemberStatus& member : cluster_status.members) {
     if (member.info.state == MemberState::kRemoved) continue;
-    for (const auto& [group, commit] : commits) {
-      const StatusRow row = detail::make_status_row(member, group, commit);
+    for (const auto& [group, commit_index] : commit_index_by_group) {
+      const StatusRow row = detail::make_status_row(member, group, commit_index);
       if (!row.status || !row.status->lacks_replica || row.status->restoring) rows.push_back(row);
     }
   }
@@ -231,9 +238,9 @@ inline std::vector<StatusRow> make_status_rows(const ClusterStatus& cluster) {
 
 // Handles SESHAT.STATUS: replies with one map for each Raft group on each member. Unknown values
 // are null. Later releases may add fields, but must never remove one.
-inline void status(const LocalCall& call) {
-  const ClusterStatus cluster = call.server.cluster_status();
-  const std::vector<StatusRow> rows = make_status_rows(cluster);
+inline void show_status(const LocalCall& call) {
+  const ClusterStatus cluster_status = call.server.cluster_status();
+  const std::vector<StatusRow> rows = make_status_rows(cluster_status);
   resp::Writer reply = call.reply();
   reply.array(rows.size());
   for (const StatusRow& row : rows) detail::write_status_row(row, call.server.routing(), reply);
@@ -244,7 +251,7 @@ inline void status(const LocalCall& call) {
 // Handles SESHAT.SHARDS: replies with one map for each shard. The counts of keys, bytes and writes
 // come from this node's replica of the shard. Without a local replica, the counts come from the
 // shard's leader. If there is no leader either, the counts are null.
-inline void shards(const LocalCall& call) {
+inline void list_shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto id_if_known = [](NodeId node) {
     return node == NodeId{} ? std::nullopt : std::optional(node.value);
@@ -296,22 +303,22 @@ inline void shards(const LocalCall& call) {
 }
 
 // Replies with the progress of the last SESHAT.RESHARD or SESHAT.MOVE; see MoveStatus.
-inline void moves(const LocalCall& call) {
+inline void show_moves(const LocalCall& call) {
   const MoveStatus status = call.server.topology().moves;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("plan", status.plan_number);
   reply.field("goal", status.goal);
   reply.field("state", status.is_active ? "active" : status.is_cancelled ? "cancelled" : "done");
-  reply.field("percent", status.percent);
-  reply.field("step", status.step);
+  reply.field("percent", status.percent_done);
+  reply.field("step", status.current_step);
   reply.field("sent-bytes", status.sent_bytes);
   reply.field("problem", status.problem);
 }
 
 // Handles SESHAT.FORWARD: from now on, this node forwards each of the client's requests to the
 // leader of its shard, instead of replying MOVED.
-inline void forward(const LocalCall& call) {
+inline void enable_forwarding(const LocalCall& call) {
   call.session.wants_forwarding = true;
   call.reply().simple_string("OK");
 }
@@ -320,10 +327,10 @@ inline void forward(const LocalCall& call) {
 
 namespace detail {
 
-// Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `may_force` is set. Returns an
+// Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `allows_force` is set. Returns an
 // error text, or nullopt on success.
 inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAction action,
-                                                             bool may_force,
+                                                             bool allows_force,
                                                              AdminRequest& request) {
   request.action = action;
   const auto id = resp::parse_integer(args[1]);
@@ -334,11 +341,12 @@ inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAct
   }
   request.node = NodeId{static_cast<std::uint64_t>(*id)};
   if (args.size() == 2) return std::nullopt;
-  request.force = may_force && args.size() == 3 && equals_ignoring_case(args[2], "force");
+  request.force = allows_force && args.size() == 3 && equals_ignoring_case(args[2], "force");
   if (request.force) return std::nullopt;
-  const bool forced = equals_ignoring_case(args[2], "force");
-  return "ERR syntax error at " + quote_for_error(args[forced && args.size() > 3 ? 3 : 2]) + ": " +
-         to_upper(args[0]) + (may_force ? " node-id [FORCE]" : " node-id");
+  const bool is_force_option = equals_ignoring_case(args[2], "force");
+  return "ERR syntax error at " +
+         quote_for_error(args[is_force_option && args.size() > 3 ? 3 : 2]) + ": " +
+         to_upper(args[0]) + (allows_force ? " node-id [FORCE]" : " node-id");
 }
 
 }  // namespace detail
@@ -356,8 +364,8 @@ inline std::optional<std::string> parse_promote(Args args, AdminRequest& request
 inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
     return detail::parse_request_with_node_id(args, AdminAction::kTransferLeader, false, request);
-  const bool names_shard = args.size() == 4 && equals_ignoring_case(args[2], "shard");
-  const auto shard = names_shard ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
+  const bool has_shard_option = args.size() == 4 && equals_ignoring_case(args[2], "shard");
+  const auto shard = has_shard_option ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
   if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
   request.shard = GroupId{*shard};
   return detail::parse_request_with_node_id(args.first(2), AdminAction::kPreferLeader, false,
@@ -371,10 +379,10 @@ inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request
   if (request.action == AdminAction::kCancelMoves) return std::nullopt;
   request.shards = parse_number<std::uint32_t>(args[1]).value_or(0);
   for (const std::string_view word : args.subspan(2)) {
-    const bool forces = equals_ignoring_case(word, "force");
-    if (!forces && !equals_ignoring_case(word, "keepdb0"))
+    const bool is_force_option = equals_ignoring_case(word, "force");
+    if (!is_force_option && !equals_ignoring_case(word, "keepdb0"))
       return "ERR syntax error: SESHAT.RESHARD shards [KEEPDB0] [FORCE] | CANCEL";
-    (forces ? request.force : request.keeps_database_0) = true;
+    (is_force_option ? request.force : request.keeps_database_0) = true;
   }
   return std::nullopt;
 }
@@ -390,12 +398,14 @@ inline std::optional<std::string> parse_move(Args args, AdminRequest& request) {
            "[FORCE]";
   if (request.shard == GroupId{} && !equals_ignoring_case(args[3], "new"))
     return "ERR invalid shard " + quote_for_error(args[3]) + ": must be its number, or new";
-  const std::size_t dash = moves_slots ? args[2].find('-') : std::string_view::npos;
-  const Slot first = parse_number<Slot>(args[2].substr(0, dash)).value_or(kSlotCount);
-  const Slot last = parse_number<Slot>(args[2].substr(dash + 1)).value_or(kSlotCount);
-  request.keys = moves_slots  ? KeySet{{{first, last}}}
-                 : first == 0 ? KeySet{{{0, kSlotCount - 1}}}
-                              : KeySet{{}, {first}};
+  const std::size_t dash_position = moves_slots ? args[2].find('-') : std::string_view::npos;
+  const Slot first_number =
+      parse_number<Slot>(args[2].substr(0, dash_position)).value_or(kSlotCount);
+  const Slot last_number =
+      parse_number<Slot>(args[2].substr(dash_position + 1)).value_or(kSlotCount);
+  request.keys = moves_slots         ? KeySet{{{first_number, last_number}}}
+                 : first_number == 0 ? KeySet{{{0, kSlotCount - 1}}}
+                                     : KeySet{{}, {first_number}};
   if (request.keys->is_valid()) return std::nullopt;
   return moves_slots ? "ERR invalid slots " + quote_for_error(args[2]) +
                            ": must be one, or a range within 0-16383"
@@ -472,7 +482,7 @@ inline std::optional<std::string> check_admin_access(const Command& command,
                                                      const Session& session) {
   const bool is_admin_command =
       command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
-  if (!is_admin_command || session.gave_password) return std::nullopt;
+  if (!is_admin_command || session.has_sent_correct_password) return std::nullopt;
   if (is_local_client(session.address, session.local_address)) return std::nullopt;
   return "DENIED " + to_upper(command.name) +
          " is allowed from this machine only while no password is set: log in to the machine of "
@@ -543,17 +553,17 @@ inline void get_traces(const LocalCall& call) {
     id = resp::parse_integer(call.args[2]);
     if (!id) return call.reply().error("ERR value is not an integer or out of range");
   }
-  const RequestTracer& traces = call.server.tracer;
-  std::vector<const RequestTrace*> found;
-  for (const RequestTrace& trace : traces.recent_traces()) {
-    if (!id || trace.id == static_cast<std::uint64_t>(*id)) found.push_back(&trace);
+  const RequestTracer& tracer = call.server.tracer;
+  std::vector<const RequestTrace*> matching_traces;
+  for (const RequestTrace& trace : tracer.recent_traces()) {
+    if (!id || trace.id == static_cast<std::uint64_t>(*id)) matching_traces.push_back(&trace);
   }
   resp::Writer reply = call.reply();
-  if (id && found.empty() && !traces.is_trace_pending(static_cast<std::uint64_t>(*id))) {
+  if (id && matching_traces.empty() && !tracer.is_trace_pending(static_cast<std::uint64_t>(*id))) {
     return reply.null();
   }
-  reply.array(found.size());
-  for (const RequestTrace* trace : found) detail::write_trace(*trace, reply);
+  reply.array(matching_traces.size());
+  for (const RequestTrace* trace : matching_traces) detail::write_trace(*trace, reply);
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
@@ -579,7 +589,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
      .summary = "Frees the disk space of deleted data on this node"},
-    {.name = "seshat.forward", .local = &forward, .arity = 1,
+    {.name = "seshat.forward", .local = &enable_forwarding, .arity = 1,
      .flags = kConnectionCommandFlags | kNoScript | kFast, .group = "connection", .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
@@ -587,7 +597,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Removes a member from the cluster", .arguments = "node-id [FORCE]"},
-    {.name = "seshat.members", .local = &members, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.members", .local = &list_members, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0", .complexity = "O(N) where N is the number of members",
      .summary = "Lists the members of the cluster"},
     {.name = "seshat.move", .admin = &parse_move, .arity = -4, .flags = kClusterAdminFlags,
@@ -595,7 +605,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to move slots or a database to another shard",
      .arguments = "(keys: SLOTS range | DATABASE db) (to: shard=integer | NEW) [FORCE]"},
-    {.name = "seshat.moves", .local = &moves, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.moves", .local = &show_moves, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the progress of the last SESHAT.RESHARD or SESHAT.MOVE"},
     {.name = "seshat.promote", .admin = &parse_promote, .arity = -2, .flags = kClusterAdminFlags,
@@ -607,7 +617,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to change the number of shards, or cancels all moves",
      .arguments = "(goal: shards=integer | CANCEL) [KEEPDB0] [FORCE]"},
-    {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.shards", .local = &list_shards, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of shards",
      .summary = "Lists the shards with their leaders, sizes and load"},
     {.name = "seshat.snapshot", .admin = &parse_snapshot, .arity = 1, .flags = kClusterAdminFlags,
@@ -618,7 +628,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "1.0.0", .complexity = "Depends on the action",
      .summary = "Shows and administers the PostgreSQL servers of the cluster",
      .arguments = "action [argument...]", .kind = CommandKind::kSql},
-    {.name = "seshat.status", .local = &status, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.status", .local = &show_status, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of members and groups",
      .summary = "Shows the state of every group on every member"},

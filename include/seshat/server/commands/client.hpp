@@ -40,8 +40,8 @@ inline std::optional<ClientType> parse_client_type(std::string_view name) {
       {"replica", ClientType::kMasterOrReplica},
       {"master", ClientType::kMasterOrReplica},
   }};
-  for (const auto& [known, type] : kClientTypesByName) {
-    if (equals_ignoring_case(name, known)) return type;
+  for (const auto& [type_name, type] : kClientTypesByName) {
+    if (equals_ignoring_case(name, type_name)) return type;
   }
   return std::nullopt;
 }
@@ -97,7 +97,7 @@ struct KillFilter {
   std::uint64_t min_age_secs = 0;  // the MAXAGE option: younger connections are not killed
   bool skip_me = true;
 
-  [[nodiscard]] bool matches(const Session& session, const Session& self,
+  [[nodiscard]] bool matches(const Session& session, const Session& calling_session,
                              std::uint64_t now_ms) const {
     if ((now_ms - session.connected_at_ms) / 1000 < min_age_secs) return false;
     if (id && session.id != *id) return false;
@@ -105,38 +105,38 @@ struct KillFilter {
     if (local_address && session.local_address != *local_address) return false;
     if (type && client_type_of(session) != *type) return false;
     if (user && session.user != *user) return false;
-    return !skip_me || &session != &self;
+    return !skip_me || &session != &calling_session;
   }
 };
 
 // Parses an option and its value into `filter`. Returns an error text, or "" on success.
 inline std::string parse_kill_option(std::string_view option, std::string_view value,
                                      const Users& users, KillFilter& filter) {
-  const auto is = [&](std::string_view name) { return equals_ignoring_case(option, name); };
-  if (is("id")) {
+  const auto is_option = [&](std::string_view name) { return equals_ignoring_case(option, name); };
+  if (is_option("id")) {
     const auto id = resp::parse_integer(value);
     if (!id || *id < 1) return "ERR client-id should be greater than 0";
     filter.id = static_cast<std::uint64_t>(*id);
-  } else if (is("maxage")) {
-    const auto age = resp::parse_integer(value);
-    if (!age) return "ERR maxage is not an integer or out of range";
-    if (*age < 1) return "ERR maxage should be greater than 0";
-    filter.min_age_secs = static_cast<std::uint64_t>(*age);
-  } else if (is("type")) {
+  } else if (is_option("maxage")) {
+    const auto age_secs = resp::parse_integer(value);
+    if (!age_secs) return "ERR maxage is not an integer or out of range";
+    if (*age_secs < 1) return "ERR maxage should be greater than 0";
+    filter.min_age_secs = static_cast<std::uint64_t>(*age_secs);
+  } else if (is_option("type")) {
     filter.type = parse_client_type(value);
     if (!filter.type) return unknown_client_type_error(value);
-  } else if (is("addr")) {
+  } else if (is_option("addr")) {
     filter.address = value;
-  } else if (is("laddr")) {
+  } else if (is_option("laddr")) {
     filter.local_address = value;
-  } else if (is("user")) {
+  } else if (is_option("user")) {
     if (users.find(value) == nullptr) {
       return "ERR No such user '" + std::string(value.substr(0, 128)) + "'";
     }
     filter.user = value;
-  } else if (is("skipme") && equals_ignoring_case(value, "yes")) {
+  } else if (is_option("skipme") && equals_ignoring_case(value, "yes")) {
     filter.skip_me = true;
-  } else if (is("skipme") && equals_ignoring_case(value, "no")) {
+  } else if (is_option("skipme") && equals_ignoring_case(value, "no")) {
     filter.skip_me = false;
   } else {
     return "ERR syntax error";
@@ -179,16 +179,16 @@ inline void kill(const LocalCall& call) {
 
 // Handles CLIENT REPLY ON | OFF | SKIP. Only ON gets a reply. OFF and SKIP set flags that make
 // Connection drop later replies.
-inline void reply(const LocalCall& call) {
+inline void set_reply_mode(const LocalCall& call) {
   Session& session = call.session;
   if (equals_ignoring_case(call.args[2], "on")) {
-    session.replies_off = session.skips_reply = false;
+    session.are_replies_off = session.skips_current_reply = false;
     return call.reply().simple_string("OK");
   }
   if (equals_ignoring_case(call.args[2], "off")) {
-    session.replies_off = true;
+    session.are_replies_off = true;
   } else if (equals_ignoring_case(call.args[2], "skip")) {
-    session.skips_next_reply = !session.replies_off;
+    session.skips_next_reply = !session.are_replies_off;
   } else {
     call.reply().error("ERR syntax error");
   }
@@ -200,11 +200,11 @@ inline void capa(const LocalCall& call) { call.reply().simple_string("OK"); }
 // Handles CLIENT NO-EVICT and CLIENT NO-TOUCH: turns the session's flag `kFlag` on or off.
 template <bool Session::* kFlag>
 void set_session_flag(const LocalCall& call) {
-  const bool on = equals_ignoring_case(call.args[2], "on");
-  if (!on && !equals_ignoring_case(call.args[2], "off")) {
+  const bool is_on = equals_ignoring_case(call.args[2], "on");
+  if (!is_on && !equals_ignoring_case(call.args[2], "off")) {
     return call.reply().error("ERR syntax error");
   }
-  call.session.*kFlag = on;
+  call.session.*kFlag = is_on;
   call.reply().simple_string("OK");
 }
 
@@ -219,15 +219,15 @@ inline void pause(const LocalCall& call) {
   } else if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "all")) {
     return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
   }
-  const auto length_ms = resp::parse_integer(call.args[2]);
+  const auto duration_ms = resp::parse_integer(call.args[2]);
   // Limit the pause so that its end time can't overflow. The limit is over 100,000 years.
   constexpr std::int64_t kMaxPauseMs = std::int64_t{1} << 52;
-  if (!length_ms || *length_ms > kMaxPauseMs) {
+  if (!duration_ms || *duration_ms > kMaxPauseMs) {
     return call.reply().error("ERR timeout is not an integer or out of range");
   }
-  if (*length_ms < 0) return call.reply().error("ERR timeout is negative");
+  if (*duration_ms < 0) return call.reply().error("ERR timeout is negative");
   const std::uint64_t now_ms = call.server.now_ms();
-  call.server.access.pause_clients(mode, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
+  call.server.access.pause_clients(mode, now_ms + static_cast<std::uint64_t>(*duration_ms), now_ms);
   call.server.on_pause_changed();
   call.reply().simple_string("OK");
 }
@@ -250,9 +250,9 @@ inline void unblock(const LocalCall& call) {
   const auto id = resp::parse_integer(call.args[2]);
   if (!id) return call.reply().error("ERR value is not an integer or out of range");
   const bool with_error = call.args.size() == 4 && equals_ignoring_case(call.args[3], "error");
-  const bool was_waiting =
+  const bool was_blocked =
       *id > 0 && call.server.unblock_client(static_cast<std::uint64_t>(*id), with_error);
-  call.reply().integer(was_waiting ? 1 : 0);
+  call.reply().integer(was_blocked ? 1 : 0);
 }
 
 // ---- ID, INFO, GETNAME and others: the caller's connection --------------------------------------
@@ -282,17 +282,17 @@ inline void set_name(const LocalCall& call) {
 // Libraries send this command when they connect.
 inline void set_info(const LocalCall& call) {
   const std::string_view attribute = call.args[2];
-  const bool is_name = equals_ignoring_case(attribute, "lib-name");
-  if (!is_name && !equals_ignoring_case(attribute, "lib-ver")) {
+  const bool is_lib_name = equals_ignoring_case(attribute, "lib-name");
+  if (!is_lib_name && !equals_ignoring_case(attribute, "lib-ver")) {
     return call.reply().error("ERR Unrecognized option '" + std::string(attribute.substr(0, 128)) +
                               "'");
   }
-  const std::string_view what = is_name ? "lib-name" : "lib-ver";
-  if (const auto error = connection_commands::check_client_name(what, call.args[3]);
+  const std::string_view attribute_name = is_lib_name ? "lib-name" : "lib-ver";
+  if (const auto error = connection_commands::check_client_name(attribute_name, call.args[3]);
       !error.empty()) {
     return call.reply().error(error);
   }
-  (is_name ? call.session.lib_name : call.session.lib_version) = call.args[3];
+  (is_lib_name ? call.session.lib_name : call.session.lib_version) = call.args[3];
   call.reply().simple_string("OK");
 }
 
@@ -324,11 +324,11 @@ inline std::string parse_redirect_client_id(const LocalCall& call, std::string_v
     return "ERR A client can only redirect to a single other client";
   const auto id = resp::parse_integer(text);
   if (!id) return "ERR value is not an integer or out of range";
-  bool is_known = false;
+  bool client_exists = false;
   call.server.for_each_session([&](const Session& session) {
-    is_known = is_known || (*id > 0 && session.id == static_cast<std::uint64_t>(*id));
+    client_exists = client_exists || (*id > 0 && session.id == static_cast<std::uint64_t>(*id));
   });
-  if (!is_known) return "ERR The client ID you want redirect to does not exist";
+  if (!client_exists) return "ERR The client ID you want redirect to does not exist";
   options.redirect_client_id = static_cast<std::uint64_t>(*id);
   return {};
 }
@@ -337,20 +337,22 @@ inline std::string parse_redirect_client_id(const LocalCall& call, std::string_v
 inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions& options) {
   const Args args = call.args;
   for (std::size_t i = 3; i < args.size(); ++i) {
-    const auto is = [&](std::string_view name) { return equals_ignoring_case(args[i], name); };
-    const bool has_next = i + 1 < args.size();
-    if (is("redirect") && has_next) {
+    const auto is_option = [&](std::string_view name) {
+      return equals_ignoring_case(args[i], name);
+    };
+    const bool has_next_argument = i + 1 < args.size();
+    if (is_option("redirect") && has_next_argument) {
       std::string problem = parse_redirect_client_id(call, args[++i], options);
       if (!problem.empty()) return problem;
-    } else if (is("prefix") && has_next) {
+    } else if (is_option("prefix") && has_next_argument) {
       options.prefixes.push_back(args[++i]);
-    } else if (is("bcast")) {
+    } else if (is_option("bcast")) {
       options.has_broadcast = true;
-    } else if (is("optin")) {
+    } else if (is_option("optin")) {
       options.has_opt_in = true;
-    } else if (is("optout")) {
+    } else if (is_option("optout")) {
       options.has_opt_out = true;
-    } else if (is("noloop")) {
+    } else if (is_option("noloop")) {
       options.has_no_loop = true;
     } else {
       return "ERR syntax error";
@@ -362,12 +364,13 @@ inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions
 // Checks the options against each other and against the client's current tracking mode. Returns an
 // error text, or "" if there is no conflict.
 inline std::string_view check_tracking_options(const TrackingOptions& options,
-                                               const ClientTracking& current) {
+                                               const ClientTracking& current_tracking) {
   using Mode = ClientTracking::Mode;
   if (!options.prefixes.empty() && !options.has_broadcast) {
     return "ERR PREFIX option requires BCAST mode to be enabled";
   }
-  if (current.is_on() && (current.mode == Mode::kBroadcast) != options.has_broadcast) {
+  if (current_tracking.is_on() &&
+      (current_tracking.mode == Mode::kBroadcast) != options.has_broadcast) {
     return "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and "
            "then re-enabling it with a different mode.";
   }
@@ -377,8 +380,8 @@ inline std::string_view check_tracking_options(const TrackingOptions& options,
   if (options.has_opt_in && options.has_opt_out) {
     return "ERR You can't specify both OPTIN mode and OPTOUT mode";
   }
-  const bool switches_opt_mode = (options.has_opt_in && current.mode == Mode::kOptOut) ||
-                                 (options.has_opt_out && current.mode == Mode::kOptIn);
+  const bool switches_opt_mode = (options.has_opt_in && current_tracking.mode == Mode::kOptOut) ||
+                                 (options.has_opt_out && current_tracking.mode == Mode::kOptIn);
   return switches_opt_mode
              ? "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this "
                "client, and then re-enabling it with a different mode."
@@ -392,10 +395,10 @@ inline void tracking(const LocalCall& call) {
   detail::TrackingOptions options;
   const std::string problem = detail::parse_tracking_options(call, options);
   if (!problem.empty()) return call.reply().error(problem);
-  TrackedKeys& tracked = call.server.tracked_keys;
+  TrackedKeys& tracked_keys = call.server.tracked_keys;
   Session& session = call.session;
   if (equals_ignoring_case(call.args[2], "off")) {
-    tracked.disable_tracking(session.id, session.tracking);
+    tracked_keys.disable_tracking(session.id, session.tracking);
     return call.reply().simple_string("OK");
   }
   if (!equals_ignoring_case(call.args[2], "on")) return call.reply().error("ERR syntax error");
@@ -411,10 +414,10 @@ inline void tracking(const LocalCall& call) {
   new_tracking.prefixes = session.tracking.prefixes;
   new_tracking.memory_bytes = session.tracking.memory_bytes;
   if (options.has_broadcast) {
-    const std::string overlap = try_add_bcast_prefixes(options.prefixes, new_tracking);
-    if (!overlap.empty()) return call.reply().error(overlap);
+    const std::string overlap_error = try_add_bcast_prefixes(options.prefixes, new_tracking);
+    if (!overlap_error.empty()) return call.reply().error(overlap_error);
   }
-  tracked.update_client_options(session.id, session.tracking, new_tracking);
+  tracked_keys.update_client_options(session.id, session.tracking, new_tracking);
   session.tracking = std::move(new_tracking);
   call.reply().simple_string("OK");
 }
@@ -523,7 +526,7 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
      .group = "connection", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Delays the commands of all clients, or only their writes",
      .arguments = "timeout [mode@6.2.0: WRITE | ALL]"},
-    {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClientCommandFlags,
+    {.name = "client|reply", .local = &set_reply_mode, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "3.2.0", .complexity = "O(1)",
      .summary = "Turns replies on or off, or skips one",
      .arguments = "(on_off_skip: ON | OFF | SKIP)"},

@@ -53,20 +53,21 @@ inline std::string format_client_flags(const Session& session) {
 
 // Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
 inline std::string format_client_list_line(const Session& session, std::uint64_t now_ms) {
-  const auto secs_since = [&](std::uint64_t since_ms) {
+  const auto format_secs_since = [&](std::uint64_t since_ms) {
     return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
   };
-  const auto count = [&](SubscriptionKind kind) {
+  const auto format_subscription_count = [&](SubscriptionKind kind) {
     return std::to_string(session.subscriber.subscription_count(kind));
   };
   return "id=" + std::to_string(session.id) + " addr=" + session.address +
          " laddr=" + session.local_address + " name=" + session.name +
-         " age=" + secs_since(session.connected_at_ms) +
-         " idle=" + secs_since(session.last_active_at_ms) +
+         " age=" + format_secs_since(session.connected_at_ms) +
+         " idle=" + format_secs_since(session.last_active_at_ms) +
          " flags=" + detail::format_client_flags(session) +
-         " db=" + std::to_string(session.database) + " sub=" + count(SubscriptionKind::kChannel) +
-         " psub=" + count(SubscriptionKind::kPattern) +
-         " ssub=" + count(SubscriptionKind::kShardChannel) +
+         " db=" + std::to_string(session.database) +
+         " sub=" + format_subscription_count(SubscriptionKind::kChannel) +
+         " psub=" + format_subscription_count(SubscriptionKind::kPattern) +
+         " ssub=" + format_subscription_count(SubscriptionKind::kShardChannel) +
          " multi=-1 watch=" + std::to_string(session.transaction.watched_keys().size()) +
          " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
          " events=r cmd=" + std::string(session.last_command) + " user=" + session.user +
@@ -78,14 +79,14 @@ inline std::string format_client_list_line(const Session& session, std::uint64_t
 // Adds an entry to ACL LOG. See AclLog::Entry for `reason` and `context`. An empty `context`
 // defaults to "multi" inside a transaction and to "toplevel" outside.
 inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
-                                  std::string_view reason, std::string_view object,
+                                  std::string_view reason, std::string_view denied_object,
                                   std::string_view user, std::string_view context = {}) {
   const std::uint64_t now_ms = server.now_ms();
   if (context.empty()) context = session.transaction.is_in_multi() ? "multi" : "toplevel";
-  std::string client = format_client_list_line(session, now_ms);
-  client.pop_back();  // remove the newline
-  server.access.acl_log.add(
-      {reason, context, std::string(object), std::string(user), std::move(client), now_ms});
+  std::string client_info = format_client_list_line(session, now_ms);
+  client_info.pop_back();  // remove the newline
+  server.access.acl_log.add({reason, context, std::string(denied_object), std::string(user),
+                             std::move(client_info), now_ms});
 }
 
 // ---- Users --------------------------------------------------------------------------------------
@@ -112,11 +113,12 @@ inline bool try_refresh_permissions(Session& session, const AccessControl& acces
 // client.requirepass.
 inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
-  const bool knows_password = session.gave_password && !access.default_user_password.empty() &&
+  const bool knows_password = session.has_sent_correct_password &&
+                              !access.default_user_password.empty() &&
                               access.users.default_account().user.is_enabled;
   reset_to_default_user(session, access);
   session.authenticated = session.authenticated || knows_password;
-  session.gave_password = knows_password;
+  session.has_sent_correct_password = knows_password;
 }
 
 // ---- AUTH, HELLO --------------------------------------------------------------------------------
@@ -130,7 +132,8 @@ inline void log_in_as(Session& session, const AccessControl& access, std::string
                                                        : !account.user.accepts_any_password;
   const bool is_same_user = session.authenticated && session.user == user;
   session.authenticated = true;
-  session.gave_password = needs_password || (is_same_user && session.gave_password);
+  session.has_sent_correct_password =
+      needs_password || (is_same_user && session.has_sent_correct_password);
   session.user = user;
   session.user_id = account.id;
   session.permissions = account.permissions;
@@ -167,15 +170,15 @@ inline void auth(const LocalCall& call) {
 inline constexpr std::size_t kMaxClientNameBytes = 1024;
 
 // Validates a client or library name. Returns an error text, or "" if the name is valid. The
-// parameter `what` is a label for the error text, such as "lib-name". As in Redis, names must be
+// parameter `label` is a label for the error text, such as "lib-name". As in Redis, names must be
 // printable and have no spaces.
-inline std::string check_client_name(std::string_view what, std::string_view name) {
+inline std::string check_client_name(std::string_view label, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), is_printable)) {
-    return "ERR " + std::string(what) + " cannot contain spaces, newlines or special characters.";
+    return "ERR " + std::string(label) + " cannot contain spaces, newlines or special characters.";
   }
   if (name.size() <= kMaxClientNameBytes) return {};
-  return "ERR " + std::string(what) + " cannot be longer than " +
+  return "ERR " + std::string(label) + " cannot be longer than " +
          std::to_string(kMaxClientNameBytes) + " bytes";
 }
 
@@ -292,7 +295,8 @@ inline void reset(const LocalCall& call) {
   call.session.protocol = resp::Protocol::kResp2;
   call.session.name.clear();
   reset_to_default_user(call.session, call.server.access);
-  call.session.gave_password = call.session.no_evict = call.session.replies_off = false;
+  call.session.has_sent_correct_password = call.session.no_evict = call.session.are_replies_off =
+      false;
   call.session.is_monitor = call.session.no_touch = false;
   call.session.read_only = call.session.is_cluster_aware = call.session.wants_forwarding = false;
   call.session.database = 0;

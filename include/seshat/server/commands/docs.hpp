@@ -31,7 +31,7 @@ inline void write_argument_docs(const std::vector<ArgumentSpec>& arguments, resp
   for (const ArgumentSpec& argument : arguments) {
     const bool is_key = argument.type == "key";
     const bool has_flags = argument.is_optional || argument.is_repeatable;
-    const auto one_if = [](bool is_shown) { return is_shown ? 1U : 0U; };
+    const auto one_if = [](bool condition) { return condition ? 1U : 0U; };
     reply.map(2 + one_if(is_key) + one_if(!argument.token.empty()) +
               one_if(!argument.since.empty()) + one_if(has_flags) +
               one_if(!argument.arguments.empty()));
@@ -79,11 +79,11 @@ inline void write_command_docs(const Command& command, resp::Writer& reply) {
 }
 
 // Writes the reply to HELP, which every command with subcommands supports.
-inline void write_help(const Command& container, resp::Writer& reply) {
-  reply.array(3 + 2 * container.subcommands.size());
-  reply.simple_string(to_upper(container.name) +
+inline void write_help(const Command& parent_command, resp::Writer& reply) {
+  reply.array(3 + 2 * parent_command.subcommands.size());
+  reply.simple_string(to_upper(parent_command.name) +
                       " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-  for (const Command& subcommand : container.subcommands) {
+  for (const Command& subcommand : parent_command.subcommands) {
     const std::string usage = format_usage(parse_syntax(subcommand.arguments));
     reply.simple_string(to_upper(subcommand.short_name) + (usage.empty() ? "" : " ") + usage);
     reply.simple_string("    " + std::string(subcommand.summary) + ".");
@@ -129,18 +129,18 @@ void run_command_info_handler(const LocalCall& call) {
 
 // Handles COMMAND DOCS.
 inline void docs(const LocalCall& call) {
-  const Args names = call.args.subspan(2);
-  std::vector<const Command*> found;
+  const Args command_names = call.args.subspan(2);
+  std::vector<const Command*> matching_commands;
   for (const Command& command : all_commands()) {
-    if (names.empty()) found.push_back(&command);
+    if (command_names.empty()) matching_commands.push_back(&command);
   }
-  for (const std::string_view name : names) {
+  for (const std::string_view name : command_names) {
     const Command* command = find_command_by_full_name(all_commands(), name);
-    if (command != nullptr) found.push_back(command);
+    if (command != nullptr) matching_commands.push_back(command);
   }
   resp::Writer reply = call.reply();
-  reply.map(found.size());
-  for (const Command* command : found) write_command_docs(*command, reply);
+  reply.map(matching_commands.size());
+  for (const Command* command : matching_commands) write_command_docs(*command, reply);
 }
 
 // ---- Tables -------------------------------------------------------------------------------------

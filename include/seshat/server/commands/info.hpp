@@ -38,14 +38,15 @@ namespace detail {
 
 // Returns whether the arguments of INFO select `section`. No argument, or "default", selects every
 // section except commandstats and latencystats. "all" and "everything" select those two as well.
-inline bool is_section_requested(Args wanted, std::string_view section) {
+inline bool is_section_requested(Args requested_sections, std::string_view section) {
   const bool is_default_section = section != "commandstats" && section != "latencystats";
-  if (wanted.empty()) return is_default_section;
-  return std::any_of(wanted.begin(), wanted.end(), [&](std::string_view name) {
-    return equals_ignoring_case(name, section) || equals_ignoring_case(name, "all") ||
-           equals_ignoring_case(name, "everything") ||
-           (is_default_section && equals_ignoring_case(name, "default"));
-  });
+  if (requested_sections.empty()) return is_default_section;
+  return std::any_of(
+      requested_sections.begin(), requested_sections.end(), [&](std::string_view name) {
+        return equals_ignoring_case(name, section) || equals_ignoring_case(name, "all") ||
+               equals_ignoring_case(name, "everything") ||
+               (is_default_section && equals_ignoring_case(name, "default"));
+      });
 }
 
 // Appends the INFO lines that identify the server: its versions, and standalone or cluster mode.
@@ -79,11 +80,11 @@ inline void append_server_section(std::string_view run_id, std::uint16_t port, b
   append_field(out, "uptime_in_days", uptime_secs / 86'400);
 }
 
-inline void append_stats_section(const ServerControl& server, std::uint64_t keys_expired,
+inline void append_stats_section(const ServerControl& server, std::uint64_t expired_key_count,
                                  std::string& out) {
   using node_info::append_field;
   const ServerStats& stats = server.stats;
-  const AclLog& denials = server.access.acl_log;
+  const AclLog& acl_log = server.access.acl_log;
   const std::uint64_t now_ms = server.now_ms();
   append_field(out, "total_connections_received", stats.connections_received);
   append_field(out, "rejected_connections", stats.connections_rejected);
@@ -96,10 +97,10 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t keys
   append_field(out, "io_threaded_reads_processed", stats.threaded_reads);
   append_field(out, "io_threaded_writes_processed", stats.threaded_writes);
   append_field(out, "total_error_replies", stats.error_count());
-  append_field(out, "acl_access_denied_auth", denials.denial_count("auth"));
-  append_field(out, "acl_access_denied_cmd", denials.denial_count("command"));
-  append_field(out, "acl_access_denied_key", denials.denial_count("key"));
-  append_field(out, "acl_access_denied_channel", denials.denial_count("channel"));
+  append_field(out, "acl_access_denied_auth", acl_log.denial_count("auth"));
+  append_field(out, "acl_access_denied_cmd", acl_log.denial_count("command"));
+  append_field(out, "acl_access_denied_key", acl_log.denial_count("key"));
+  append_field(out, "acl_access_denied_channel", acl_log.denial_count("channel"));
   append_field(out, "keyspace_hits", stats.keyspace_hits);
   append_field(out, "keyspace_misses", stats.keyspace_misses);
   append_field(out, "cross_slot_commands", stats.cross_slot_commands);
@@ -114,7 +115,7 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t keys
   append_field(out, "tracking_total_keys", server.tracked_keys.key_count());
   append_field(out, "tracking_total_items", server.tracked_keys.key_client_pair_count());
   append_field(out, "tracking_total_prefixes", server.tracked_keys.prefix_count());
-  append_field(out, "expired_keys", keys_expired);
+  append_field(out, "expired_keys", expired_key_count);
   append_field(out, "evicted_keys", std::uint64_t{0});
   append_field(out, "evicted_clients", stats.clients_evicted);
   append_field(out, "client_output_buffer_limit_disconnections", stats.clients_over_output_limit);
@@ -131,10 +132,10 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t keys
 
 // Handles INFO [section ...].
 inline void info(const LocalCall& call) {
-  const Args wanted = call.args.subspan(1);
+  const Args requested_sections = call.args.subspan(1);
   std::string text;
   for (const std::string_view section : kInfoSections) {
-    if (!detail::is_section_requested(wanted, section)) continue;
+    if (!detail::is_section_requested(requested_sections, section)) continue;
     if (!text.empty()) text += "\r\n";
     std::string title = section == "cpu" ? "CPU" : std::string(section);
     title[0] = to_upper(title.substr(0, 1))[0];
@@ -160,11 +161,11 @@ inline void cluster_info(const LocalCall& call) {
           range.last - range.first + 1U;
     }
   }
-  const std::string assigned = std::to_string(slots_with_leader + slots_without_leader);
+  const std::string assigned_slot_count = std::to_string(slots_with_leader + slots_without_leader);
   const std::string size = std::to_string(redis_cluster_view(topology).shards.size());
   call.reply().verbatim(
       "txt", "cluster_state:" + std::string(topology.has_any_leader ? "ok" : "fail") +
-                 "\r\ncluster_slots_assigned:" + assigned + "\r\ncluster_slots_ok:" +
+                 "\r\ncluster_slots_assigned:" + assigned_slot_count + "\r\ncluster_slots_ok:" +
                  std::to_string(slots_with_leader) + "\r\ncluster_slots_pfail:0\r\n" +
                  "cluster_slots_fail:" + std::to_string(slots_without_leader) +
                  "\r\ncluster_known_nodes:" + std::to_string(topology.nodes.size()) +
@@ -240,18 +241,18 @@ inline std::string format_cluster_nodes_line(const Topology& topology, const Clu
   const bool is_master =
       !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_on_selected_nodes);
   const bool self = node.id == topology.self;
-  const bool up = self || node.connected;
+  const bool is_up = self || node.connected;
   std::string line = redis_cluster_node_name(node.id) + " " + node.host + ":" +
                      std::to_string(node.client_port(session.uses_tls)) + "@" +
                      std::to_string(node.peer_port) + " ";
   line += self ? "myself," : "";
   line += is_master ? "master" : "slave";
-  line += up ? " " : ",fail? ";
+  line += is_up ? " " : ",fail? ";
   line += is_master || shard == nullptr || shard->leader == NodeId{}
               ? "-"
               : redis_cluster_node_name(shard->leader);
   line += " 0 0 " + std::to_string(topology.epoch.value);
-  line += up ? " connected" : " disconnected";
+  line += is_up ? " connected" : " disconnected";
   return line + slots + "\n";
 }
 
@@ -269,20 +270,20 @@ inline void write_node_for_cluster_slots(const ClusterNode& node, const Session&
 inline std::vector<const ClusterNode*> reachable_nodes_of_shard(const Topology& topology,
                                                                 const ClusterShard& shard) {
   std::vector<const ClusterNode*> nodes;
-  const auto add = [&](NodeId id) {
+  const auto add_if_addressable = [&](NodeId id) {
     const ClusterNode* node = topology.find_node(id);
     if (node != nullptr && !node->host.empty()) nodes.push_back(node);
   };
-  add(shard.leader);
+  add_if_addressable(shard.leader);
   for (const NodeId id : shard.replicas) {
     const ClusterNode* node = topology.find_node(id);
-    const bool up = node != nullptr && (node->connected || id == topology.self);
-    if (id != shard.leader && up) add(id);
+    const bool is_up = node != nullptr && (node->connected || id == topology.self);
+    if (id != shard.leader && is_up) add_if_addressable(id);
   }
   return nodes;
 }
 
-inline void write_node_for_cluster_shards(const ClusterNode& node, bool is_master, bool up,
+inline void write_node_for_cluster_shards(const ClusterNode& node, bool is_master, bool is_up,
                                           std::uint64_t offset, resp::Writer& reply) {
   reply.map(node.tls_port != 0 ? 8 : 7);
   reply.field("id", redis_cluster_node_name(node.id));
@@ -294,7 +295,7 @@ inline void write_node_for_cluster_shards(const ClusterNode& node, bool is_maste
   reply.field("endpoint", node.host);
   reply.field("role", is_master ? "master" : "replica");
   reply.field("replication-offset", offset);
-  reply.field("health", up ? "online" : "fail");
+  reply.field("health", is_up ? "online" : "fail");
 }
 
 inline bool has_client_address(const Topology& topology, NodeId id) {
@@ -327,7 +328,8 @@ inline void cluster_slots(const LocalCall& call) {
     if (!detail::has_client_address(topology, shard.leader)) continue;
     for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
   }
-  std::ranges::sort(ranges, {}, [](const auto& each) { return each.first.first; });
+  std::ranges::sort(ranges, {},
+                    [](const auto& range_and_shard) { return range_and_shard.first.first; });
   resp::Writer reply = call.reply();
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
@@ -362,8 +364,8 @@ inline void cluster_shards(const LocalCall& call) {
     reply.bulk("nodes");
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
-      const bool up = node->connected || node->id == topology.self;
-      detail::write_node_for_cluster_shards(*node, node->id == shard.leader, up,
+      const bool is_up = node->connected || node->id == topology.self;
+      detail::write_node_for_cluster_shards(*node, node->id == shard.leader, is_up,
                                             replication_offset(status, node->id, shard.id), reply);
     }
   }

@@ -29,29 +29,29 @@ namespace seshat::operator_commands {
 // ---- CONFIG -------------------------------------------------------------------------------------
 
 inline void config_get(const LocalCall& call) {
-  std::vector<std::pair<std::string, std::string>> found;
+  std::vector<std::pair<std::string, std::string>> matching_settings;
   GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
   for (auto& setting : call.server.settings()) {
     const bool is_standalone = call.server.acts_as_standalone(call.session);
     if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
       if (!glob.matches(pattern, setting.first, CaseSensitivity::kInsensitive)) continue;
-      found.push_back(std::move(setting));
+      matching_settings.push_back(std::move(setting));
       break;
     }
     if (glob.is_over_step_limit()) return call.reply().error(kPatternTooSlowError);
   }
   resp::Writer reply = call.reply();
-  reply.map(found.size());
-  for (const auto& [name, value] : found) {
+  reply.map(matching_settings.size());
+  for (const auto& [name, value] : matching_settings) {
     reply.field(name, value);
   }
 }
 
 inline void config_set(const LocalCall& call) {
-  const Args pairs = call.args.subspan(2);
-  if (pairs.size() % 2 != 0) return call.reply().error("ERR syntax error");
-  const std::optional<std::string> problem = call.server.change_settings(pairs);
+  const Args name_value_pairs = call.args.subspan(2);
+  if (name_value_pairs.size() % 2 != 0) return call.reply().error("ERR syntax error");
+  const std::optional<std::string> problem = call.server.change_settings(name_value_pairs);
   if (problem) return call.reply().error(*problem);
   call.reply().simple_string("OK");
 }
@@ -72,18 +72,19 @@ inline void config_rewrite(const LocalCall& call) {
 // Handles SLOWLOG GET [count]: replies with the newest `count` entries. The default count is 10,
 // and -1 selects all entries.
 inline void slow_log_get(const LocalCall& call) {
-  std::int64_t count = 10;
+  std::int64_t max_entry_count = 10;
   if (call.args.size() > 3) return call.reply_arity_error();
   if (call.args.size() == 3) {
-    const auto given = resp::parse_integer(call.args[2]);
-    if (!given || *given < -1) {
+    const auto requested_count = resp::parse_integer(call.args[2]);
+    if (!requested_count || *requested_count < -1) {
       return call.reply().error("ERR count should be greater than or equal to -1");
     }
-    count = *given;
+    max_entry_count = *requested_count;
   }
   const auto& entries = call.server.stats.slow_log.entries();
   const std::size_t shown_count =
-      count < 0 ? entries.size() : std::min(entries.size(), static_cast<std::size_t>(count));
+      max_entry_count < 0 ? entries.size()
+                          : std::min(entries.size(), static_cast<std::size_t>(max_entry_count));
   resp::Writer reply = call.reply();
   reply.array(shown_count);
   for (std::size_t i = 0; i < shown_count; ++i) {
@@ -94,8 +95,8 @@ inline void slow_log_get(const LocalCall& call) {
     reply.integer(entry.took_us);
     reply.array(entry.arguments.size());
     for (const std::string& argument : entry.arguments) reply.bulk(argument);
-    reply.bulk(entry.address);
-    reply.bulk(entry.name);
+    reply.bulk(entry.client_address);
+    reply.bulk(entry.client_name);
   }
 }
 
@@ -143,20 +144,22 @@ inline void latency_history(const LocalCall& call) {
 inline void latency_histogram(const LocalCall& call) {
   const Args requested_names = call.args.subspan(2);
   const auto is_requested = [&](std::string_view name) {
-    const std::string_view container = name.substr(0, std::min(name.find('|'), name.size()));
+    const std::string_view parent_name = name.substr(0, std::min(name.find('|'), name.size()));
     return requested_names.empty() ||
-           std::any_of(requested_names.begin(), requested_names.end(), [&](std::string_view given) {
-             return equals_ignoring_case(given, name) || equals_ignoring_case(given, container);
-           });
+           std::any_of(requested_names.begin(), requested_names.end(),
+                       [&](std::string_view requested_name) {
+                         return equals_ignoring_case(requested_name, name) ||
+                                equals_ignoring_case(requested_name, parent_name);
+                       });
   };
-  std::vector<std::pair<std::string_view, const Histogram*>> shown;
+  std::vector<std::pair<std::string_view, const Histogram*>> histograms;
   for (const auto& [name, stats] : call.server.stats.stats_by_command()) {
     if (stats.latencies.count() > 0 && is_requested(name))
-      shown.emplace_back(name, &stats.latencies);
+      histograms.emplace_back(name, &stats.latencies);
   }
   resp::Writer reply = call.reply();
-  reply.map(shown.size());
-  for (const auto& [name, latencies] : shown) {
+  reply.map(histograms.size());
+  for (const auto& [name, latencies] : histograms) {
     // For each bucket: its upper bound in µs, and the cumulative count.
     std::vector<std::pair<std::uint64_t, std::uint64_t>> buckets;
     for (std::size_t exponent = 0; exponent < Histogram::kBucketCount; ++exponent) {
@@ -171,8 +174,8 @@ inline void latency_histogram(const LocalCall& call) {
     reply.integer(latencies->count());
     reply.bulk("histogram_usec");
     reply.map(buckets.size());
-    for (const auto& [limit_us, cumulative_count] : buckets) {
-      reply.integer(limit_us);
+    for (const auto& [upper_bound_us, cumulative_count] : buckets) {
+      reply.integer(upper_bound_us);
       reply.integer(cumulative_count);
     }
   }
@@ -180,28 +183,28 @@ inline void latency_histogram(const LocalCall& call) {
 
 // Handles LATENCY RESET [event ...]: replies with the number of events that were reset.
 inline void latency_reset(const LocalCall& call) {
-  LatencyMonitor& latency = call.server.stats.latency_monitor;
+  LatencyMonitor& latency_monitor = call.server.stats.latency_monitor;
   std::vector<std::string> names(call.args.begin() + 2, call.args.end());
   if (names.empty()) {
-    for (const auto& [name, event] : latency.history_by_event()) names.push_back(name);
+    for (const auto& [name, event] : latency_monitor.history_by_event()) names.push_back(name);
   }
   resp::Writer reply = call.reply();
-  reply.integer(static_cast<std::uint64_t>(
-      std::count_if(names.begin(), names.end(),
-                    [&](const std::string& name) { return latency.reset_event_history(name); })));
+  reply.integer(static_cast<std::uint64_t>(std::count_if(
+      names.begin(), names.end(),
+      [&](const std::string& name) { return latency_monitor.reset_event_history(name); })));
 }
 
 inline void latency_doctor(const LocalCall& call) {
-  const LatencyMonitor& latency = call.server.stats.latency_monitor;
+  const LatencyMonitor& latency_monitor = call.server.stats.latency_monitor;
   std::string text;
-  if (latency.threshold_ms == 0) {
+  if (latency_monitor.threshold_ms == 0) {
     text =
         "Latency monitoring is disabled on this node. \"CONFIG SET latency-monitor-threshold "
         "<milliseconds>\" enables it.\n";
-  } else if (latency.history_by_event().empty()) {
-    text = "Nothing took " + std::to_string(latency.threshold_ms) + " ms or longer.\n";
+  } else if (latency_monitor.history_by_event().empty()) {
+    text = "Nothing took " + std::to_string(latency_monitor.threshold_ms) + " ms or longer.\n";
   }
-  for (const auto& [name, event] : latency.history_by_event()) {
+  for (const auto& [name, event] : latency_monitor.history_by_event()) {
     std::uint64_t sum_ms = 0;
     for (const LatencyMonitor::Sample& sample : event.samples) sum_ms += sample.took_ms;
     text += name + ": " + std::to_string(event.samples.size()) + " seconds with a spike, mean " +
@@ -238,7 +241,7 @@ inline void time(const LocalCall& call) {
 // majority. Returns nullopt on a follower of an unsharded cluster.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
-  std::optional<std::size_t> lowest;
+  std::optional<std::size_t> min_replica_count;
   const std::uint64_t written_shards_mask =
       call.session.written_groups_mask >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
@@ -249,17 +252,17 @@ inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call
     if (!is_relevant) continue;
     const std::size_t count =
         call.server.caught_up_replica_count(shard.id).value_or(shard.replicas.size() / 2);
-    lowest = std::min(lowest.value_or(count), count);
+    min_replica_count = std::min(min_replica_count.value_or(count), count);
   }
-  return lowest;
+  return min_replica_count;
 }
 
 // Handles WAIT numreplicas timeout: replies with the number of other voters that are known to have
 // every committed entry. This function never blocks. It runs after the client's earlier writes were
 // acknowledged, so a majority already has these writes on disk.
 inline void wait(const LocalCall& call) {
-  const std::optional<std::size_t> replicas = count_caught_up_replicas(call);
-  if (!replicas) {
+  const std::optional<std::size_t> replica_count = count_caught_up_replicas(call);
+  if (!replica_count) {
     return call.reply().error(
         "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "
         "a replica is configured to be writable (which is not the default) writes to replicas are "
@@ -271,27 +274,27 @@ inline void wait(const LocalCall& call) {
   const auto timeout_ms = resp::parse_integer(call.args[2]);
   if (!timeout_ms) return call.reply().error("ERR timeout is not an integer or out of range");
   if (*timeout_ms < 0) return call.reply().error("ERR timeout is negative");
-  call.reply().integer(*replicas);
+  call.reply().integer(*replica_count);
 }
 
 // Handles WAITAOF numlocal numreplicas timeout, without blocking. The reply is 1 (for the leader's
 // disk), followed by the number of other voters that have every committed entry on disk.
 inline void wait_aof(const LocalCall& call) {
   resp::Writer reply = call.reply();
-  const auto local = arguments::parse_integer_or_reply(reply, call.args[1]);
-  if (!local) return;
-  if (*local < 0 || *local > 1)
+  const auto required_local_count = arguments::parse_integer_or_reply(reply, call.args[1]);
+  if (!required_local_count) return;
+  if (*required_local_count < 0 || *required_local_count > 1)
     return reply.error("ERR value is out of range, value must between 0 and 1");
   if (!arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositiveError))
     return;
   const auto timeout_ms = resp::parse_integer(call.args[3]);
   if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
   if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
-  const std::optional<std::size_t> replicas = count_caught_up_replicas(call);
-  if (!replicas) return reply.error("ERR WAITAOF cannot be used with replica instances.");
+  const std::optional<std::size_t> replica_count = count_caught_up_replicas(call);
+  if (!replica_count) return reply.error("ERR WAITAOF cannot be used with replica instances.");
   reply.array(2);
   reply.integer(1);
-  reply.integer(*replicas);
+  reply.integer(*replica_count);
 }
 
 inline void module_list(const LocalCall& call) { call.reply().array(0); }
@@ -300,21 +303,24 @@ inline void module_list(const LocalCall& call) { call.reply().array(0); }
 // no effect, because acknowledged writes are already on disk and requests in flight are always
 // finished. As in Redis, success has no reply: the connection closes when the node stops.
 inline void shutdown(const LocalCall& call) {
-  bool save = false;
-  bool no_save = false;
-  bool abort = false;
+  bool has_save = false;
+  bool has_no_save = false;
+  bool has_abort = false;
   for (const std::string_view option : call.args.subspan(1)) {
-    const auto is = [&](std::string_view name) { return equals_ignoring_case(option, name); };
-    save = save || is("save");
-    no_save = no_save || is("nosave");
-    abort = abort || is("abort");
-    const bool known = is("save") || is("nosave") || is("now") || is("force") || is("abort");
-    if (!known) return call.reply().error("ERR syntax error");
+    const auto is_option = [&](std::string_view name) {
+      return equals_ignoring_case(option, name);
+    };
+    has_save = has_save || is_option("save");
+    has_no_save = has_no_save || is_option("nosave");
+    has_abort = has_abort || is_option("abort");
+    const bool is_known_option = is_option("save") || is_option("nosave") || is_option("now") ||
+                                 is_option("force") || is_option("abort");
+    if (!is_known_option) return call.reply().error("ERR syntax error");
   }
-  if ((save && no_save) || (abort && call.args.size() > 2)) {
+  if ((has_save && has_no_save) || (has_abort && call.args.size() > 2)) {
     return call.reply().error("ERR syntax error");
   }
-  if (!abort) {
+  if (!has_abort) {
     call.session.has_sent_shutdown = true;
     return call.server.shut_down();
   }

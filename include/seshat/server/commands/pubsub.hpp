@@ -74,8 +74,9 @@ inline bool are_in_same_slot(Args names) {
 // Otherwise returns "".
 inline std::string_view check_channel_or_pattern(SubscriptionKind kind, std::string_view name) {
   if (name.size() > kMaxChannelNameBytes) return kChannelTooLargeError;
-  const bool is_slow = kind == SubscriptionKind::kPattern && !is_cheap_to_match(name);
-  return is_slow ? "ERR pattern too slow: it may have at most 256 bytes after its first *" : "";
+  const bool is_slow_pattern = kind == SubscriptionKind::kPattern && !is_cheap_to_match(name);
+  return is_slow_pattern ? "ERR pattern too slow: it may have at most 256 bytes after its first *"
+                         : "";
 }
 
 inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
@@ -114,15 +115,15 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
 
 inline void publish(const LocalCall& call, bool is_sharded) {
   if (call.args[1].size() > kMaxChannelNameBytes) return call.reply().error(kChannelTooLargeError);
-  const std::size_t receivers =
+  const std::size_t receiver_count =
       call.server.publish({call.args[1], call.args[2], is_sharded, {}, call.session.database});
-  call.reply().integer(receivers);
+  call.reply().integer(receiver_count);
 }
 
 // A subcommand of PUBSUB. If `takes_glob_pattern` is set, an optional glob pattern selects the
 // channels. Otherwise, the request lists the channels by name.
 struct PubSubSubcommand {
-  std::string_view subcommand;
+  std::string_view name;
   SubscriptionKind kind;
   bool takes_glob_pattern;
 };
@@ -136,8 +137,8 @@ inline constexpr std::array kSubcommandSpecs = {
 };
 
 inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
-  const auto found = std::ranges::find_if(kSubcommandSpecs, [&](const PubSubSubcommand& query) {
-    return args.size() > 1 && equals_ignoring_case(args[1], query.subcommand);
+  const auto found = std::ranges::find_if(kSubcommandSpecs, [&](const PubSubSubcommand& candidate) {
+    return args.size() > 1 && equals_ignoring_case(args[1], candidate.name);
   });
   return found == kSubcommandSpecs.end() ? nullptr : &*found;
 }
@@ -150,9 +151,9 @@ inline void add_remote_subscriber_counts(std::string_view text, SubscriberCounts
   if (parser.parse(text) != resp::Status::kComplete) return;
   const resp::Value value = parser.take();
   for (std::size_t i = 0; i + 1 < value.elements.size(); i += 2) {
-    const std::int64_t subscribers = value.elements[i + 1].integer;
-    if (subscribers > 0) {
-      counts[value.elements[i].text] += static_cast<std::uint64_t>(subscribers);
+    const std::int64_t subscriber_count = value.elements[i + 1].integer;
+    if (subscriber_count > 0) {
+      counts[value.elements[i].text] += static_cast<std::uint64_t>(subscriber_count);
     }
   }
 }
@@ -185,8 +186,8 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 
 // Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
 inline bool is_subscriber_count_query(Args args) {
-  const detail::PubSubSubcommand* query = detail::find_pubsub_subcommand(args);
-  return query != nullptr && !(query->takes_glob_pattern && args.size() > 3);
+  const detail::PubSubSubcommand* subcommand = detail::find_pubsub_subcommand(args);
+  return subcommand != nullptr && !(subcommand->takes_glob_pattern && args.size() > 3);
 }
 
 // Returns this node's subscriber count for each channel or pattern that the PUBSUB request `args`
@@ -194,41 +195,42 @@ inline bool is_subscriber_count_query(Args args) {
 inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptions& subscriptions,
                                                                Args args) {
   SubscriberCounts counts;
-  const detail::PubSubSubcommand* query = detail::find_pubsub_subcommand(args);
-  if (query == nullptr) return counts;
-  const auto add = [&](std::string_view name) {
-    counts.emplace(name, subscriptions.subscriber_count(query->kind, name));
+  const detail::PubSubSubcommand* subcommand = detail::find_pubsub_subcommand(args);
+  if (subcommand == nullptr) return counts;
+  const auto add_subscriber_count = [&](std::string_view name) {
+    counts.emplace(name, subscriptions.subscriber_count(subcommand->kind, name));
   };
-  if (query->takes_glob_pattern) {
+  if (subcommand->takes_glob_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
     // Allow the glob matcher this many extra steps for each subscribed name. That is about the cost
     // of listing the name anyway.
     constexpr std::uint64_t kGlobStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
-                     kGlobStepsPerName * subscriptions.subscribed_name_count(query->kind));
+                     kGlobStepsPerName * subscriptions.subscribed_name_count(subcommand->kind));
     const std::vector<std::string_view> names =
-        subscriptions.subscribed_names(query->kind, pattern, glob);
+        subscriptions.subscribed_names(subcommand->kind, pattern, glob);
     if (glob.is_over_step_limit()) return std::nullopt;
-    std::ranges::for_each(names, add);
+    std::ranges::for_each(names, add_subscriber_count);
   } else {
-    std::ranges::for_each(args.subspan(2), add);
+    std::ranges::for_each(args.subspan(2), add_subscriber_count);
   }
   return counts;
 }
 
-// Writes the reply to PUBSUB, adding up this node's counts and the other nodes' `answers`.
+// Writes the reply to PUBSUB, adding up this node's counts and the other nodes' `remote_replies`.
 inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> local_counts,
-                                    std::span<const std::string> answers, resp::Writer reply) {
+                                    std::span<const std::string> remote_replies,
+                                    resp::Writer reply) {
   if (!local_counts) return reply.error(kPatternTooSlowError);
   SubscriberCounts& counts = *local_counts;
-  for (const std::string& text : answers) detail::add_remote_subscriber_counts(text, counts);
-  const detail::PubSubSubcommand& query = *detail::find_pubsub_subcommand(args);
-  if (query.kind == SubscriptionKind::kPattern) {
+  for (const std::string& text : remote_replies) detail::add_remote_subscriber_counts(text, counts);
+  const detail::PubSubSubcommand& subcommand = *detail::find_pubsub_subcommand(args);
+  if (subcommand.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
   }
-  if (query.takes_glob_pattern) {
+  if (subcommand.takes_glob_pattern) {
     reply.array(counts.size());
-    for (const auto& [name, subscribers] : counts) reply.bulk(name);
+    for (const auto& [name, subscriber_count] : counts) reply.bulk(name);
     return;
   }
   reply.array(2 * (args.size() - 2));
@@ -240,18 +242,18 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
 
 // Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
-  const detail::PubSubSubcommand& query = *detail::find_pubsub_subcommand(call.args);
-  if (query.takes_glob_pattern && call.args.size() > 3) return call.reply_arity_error();
+  const detail::PubSubSubcommand& subcommand = *detail::find_pubsub_subcommand(call.args);
+  if (subcommand.takes_glob_pattern && call.args.size() > 3) return call.reply_arity_error();
   reply_subscriber_counts(call.args, count_local_subscribers(call.server.subscriptions, call.args),
                           {}, call.reply());
 }
 
-// Returns this node's subscriber counts for another node's PUBSUB request. `rpc` is that request,
+// Returns this node's subscriber counts for another node's PUBSUB request. `encoded_request` is that request,
 // encoded by append_command().
 inline std::string handle_subscriber_count_rpc(const Subscriptions& subscriptions,
-                                               std::string_view rpc) {
+                                               std::string_view encoded_request) {
   resp::ReplyParser parser;
-  if (parser.parse(rpc) != resp::Status::kComplete) return {};
+  if (parser.parse(encoded_request) != resp::Status::kComplete) return {};
   const resp::Value request = parser.take();
   std::vector<std::string_view> args;
   args.reserve(request.elements.size());
@@ -261,9 +263,9 @@ inline std::string handle_subscriber_count_rpc(const Subscriptions& subscription
   std::string text;
   resp::Writer writer(text, resp::Protocol::kResp2);
   writer.array(2 * counts.size());
-  for (const auto& [name, subscribers] : counts) {
+  for (const auto& [name, subscriber_count] : counts) {
     writer.bulk(name);
-    writer.integer(subscribers);
+    writer.integer(subscriber_count);
   }
   return text;
 }

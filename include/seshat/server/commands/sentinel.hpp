@@ -46,10 +46,10 @@ using Fields = std::vector<std::pair<std::string_view, std::string>>;
 // Returns the shard for a master name such as "mymaster" or "db3".
 inline const ClusterShard& shard_for_master_name(const LocalCall& call, const Topology& topology,
                                                  std::string_view name) {
-  static const ClusterShard kNone;
+  static const ClusterShard kUnknownShard;
   const GroupId id = SwitchMasterAnnouncer::shard_for_master_name(call.server.routing(), name);
   const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
-  return found == topology.shards.end() ? kNone : *found;
+  return found == topology.shards.end() ? kUnknownShard : *found;
 }
 
 // Returns the shard's leader. During an election, returns the previous leader. Returns nullptr if
@@ -68,12 +68,12 @@ inline bool is_node_reachable(const Topology& topology, const ClusterNode& node)
   return node.connected || node.id == topology.self;
 }
 
-// Returns all members whose client address is known. `except` is the id of a node to leave out.
+// Returns all members whose client address is known. `excluded_id` is the id of a node to leave out.
 inline std::vector<const ClusterNode*> addressable_nodes_except(const Topology& topology,
-                                                                NodeId except) {
+                                                                NodeId excluded_id) {
   std::vector<const ClusterNode*> nodes;
   for (const ClusterNode& node : topology.nodes) {
-    if (node.id != except && !node.host.empty()) nodes.push_back(&node);
+    if (node.id != excluded_id && !node.host.empty()) nodes.push_back(&node);
   }
   return nodes;
 }
@@ -103,27 +103,27 @@ inline Fields common_instance_fields(const LocalCall& call, const ClusterNode* n
           {"down-after-milliseconds", "0"}};
 }
 
-inline void append_fields(Fields& fields, Fields more) {
-  std::ranges::move(more, std::back_inserter(fields));
+inline void append_fields(Fields& fields, Fields extra_fields) {
+  std::ranges::move(extra_fields, std::back_inserter(fields));
 }
 
 // Writes the fields that SENTINEL MASTER reports for the master `name`.
 inline void write_master_info(const LocalCall& call, const Topology& topology,
                               std::string_view name, resp::Writer& reply) {
   const ClusterShard& shard = shard_for_master_name(call, topology, name);
-  const ClusterNode* node = last_known_leader(topology, shard);
-  const std::size_t followers =
-      addressable_nodes_except(topology, node == nullptr ? NodeId{} : node->id).size();
-  const std::size_t sentinels = addressable_nodes_except(topology, topology.self).size();
+  const ClusterNode* leader = last_known_leader(topology, shard);
+  const std::size_t follower_count =
+      addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id).size();
+  const std::size_t other_sentinel_count = addressable_nodes_except(topology, topology.self).size();
   const bool has_leader = current_leader(topology, shard) != nullptr;
-  Fields fields = common_instance_fields(call, node, std::string(name),
+  Fields fields = common_instance_fields(call, leader, std::string(name),
                                          has_leader ? "master" : "master,s_down,o_down");
   append_fields(fields, {{"info-refresh", "0"},
                          {"role-reported", "master"},
                          {"role-reported-time", "0"},
                          {"config-epoch", std::to_string(topology.epoch.value)},
-                         {"num-slaves", std::to_string(followers)},
-                         {"num-other-sentinels", std::to_string(sentinels)},
+                         {"num-slaves", std::to_string(follower_count)},
+                         {"num-other-sentinels", std::to_string(other_sentinel_count)},
                          {"quorum", std::to_string(topology.nodes.size() / 2 + 1)},
                          {"failover-timeout", "0"},
                          {"parallel-syncs", "1"}});
@@ -253,17 +253,17 @@ inline void sentinels(const LocalCall& call) {
 // Handles SENTINEL CKQUORUM: replies OK if a majority of the nodes is up.
 inline void check_quorum(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const auto usable =
+  const auto reachable_count =
       static_cast<std::size_t>(std::ranges::count_if(topology.nodes, [&](const ClusterNode& node) {
         return detail::is_node_reachable(topology, node);
       }));
-  const std::string count = std::to_string(usable) + " usable Sentinels. ";
-  if (usable > topology.nodes.size() / 2) {
-    return call.reply().simple_string("OK " + count +
+  const std::string count_text = std::to_string(reachable_count) + " usable Sentinels. ";
+  if (reachable_count > topology.nodes.size() / 2) {
+    return call.reply().simple_string("OK " + count_text +
                                       "Quorum and failover authorization can be reached");
   }
   call.reply().error(
-      "NOQUORUM " + count +
+      "NOQUORUM " + count_text +
       "Not enough available Sentinels to reach the majority and authorize a failover");
 }
 

@@ -75,8 +75,8 @@ namespace detail {
 // Returns the type of the command argument called `name`. The default type is "string".
 inline std::string_view argument_type_of(std::string_view name) {
   for (const auto& [type, names] : kArgumentNamesByType) {
-    const std::vector<std::string_view> all = split(names, " ");
-    if (std::ranges::find(all, name) != all.end()) return type;
+    const std::vector<std::string_view> argument_names = split(names, " ");
+    if (std::ranges::find(argument_names, name) != argument_names.end()) return type;
   }
   return "string";
 }
@@ -84,7 +84,9 @@ inline std::string_view argument_type_of(std::string_view name) {
 // Parses a command's syntax string, such as "key value [NX | XX]", into a tree of arguments.
 class SyntaxParser {
  public:
-  explicit SyntaxParser(std::string_view syntax) : unparsed_text_(syntax) { advance(); }
+  explicit SyntaxParser(std::string_view syntax) : unparsed_text_(syntax) {
+    advance_to_next_word();
+  }
 
   // Parses arguments up to a closing bracket, a "|" or the end.
   std::vector<ArgumentSpec> parse_sequence() {
@@ -101,7 +103,7 @@ class SyntaxParser {
   }
 
   // Reads the next word. Spaces and brackets end a word, and each bracket is a word of its own.
-  void advance() {
+  void advance_to_next_word() {
     unparsed_text_.remove_prefix(
         std::min(unparsed_text_.find_first_not_of(' '), unparsed_text_.size()));
     const std::size_t end = std::min(unparsed_text_.find_first_of(" []()"), unparsed_text_.size());
@@ -111,73 +113,73 @@ class SyntaxParser {
 
   // Parses the next argument of the syntax text, including any enclosing brackets.
   ArgumentSpec parse_argument() {
-    ArgumentSpec parsed;
+    ArgumentSpec argument;
     const bool is_group = next_word_is("(");
     if (next_word_is("[") || is_group) {
       const bool is_optional = next_word_is("[");
-      advance();
-      parsed = parse_argument();
-      parsed.is_optional = parsed.is_optional || is_optional;
-      advance();  // skip the closing bracket
+      advance_to_next_word();
+      argument = parse_argument();
+      argument.is_optional = argument.is_optional || is_optional;
+      advance_to_next_word();  // skip the closing bracket
     } else {
-      parsed = parse_unbracketed_argument();
+      argument = parse_unbracketed_argument();
     }
     if (next_word_is("...")) {
-      parsed.is_repeatable = true;
-      parsed.repeats_token = is_group && !parsed.token.empty();
-      advance();
+      argument.is_repeatable = true;
+      argument.repeats_token = is_group && !argument.token.empty();
+      advance_to_next_word();
     }
-    return parsed;
+    return argument;
   }
 
   ArgumentSpec parse_unbracketed_argument() {
-    ArgumentSpec parsed;
+    ArgumentSpec argument;
     if (is_next_char_between('A', 'Z')) {
-      parsed.token = take_word_and_version(parsed);
+      argument.token = take_word_and_version(argument);
       if (!is_next_char_between('a', 'z')) {
-        for (const char c : parsed.token) parsed.name += to_lower(c);
-        parsed.type = "pure-token";
-        return parsed;
+        for (const char c : argument.token) argument.name += to_lower(c);
+        argument.type = "pure-token";
+        return argument;
       }
     }
     const bool is_group = next_word_.ends_with(':');
-    const std::string_view word = take_word_and_version(parsed);
+    const std::string_view word = take_word_and_version(argument);
     if (is_group) {
-      parsed.name = word;
-      parse_nested_arguments(parsed);
-      return parsed;
+      argument.name = word;
+      parse_nested_arguments(argument);
+      return argument;
     }
-    const std::size_t equals = word.find('=');
-    parsed.name = word.substr(0, equals);
-    parsed.type =
-        equals == std::string_view::npos ? argument_type_of(word) : word.substr(equals + 1);
-    if (parsed.type.starts_with('\'')) {
-      parsed.token = parsed.type.substr(1, parsed.type.size() - 2);
-      parsed.type = "pure-token";
+    const std::size_t equals_position = word.find('=');
+    argument.name = word.substr(0, equals_position);
+    argument.type = equals_position == std::string_view::npos ? argument_type_of(word)
+                                                              : word.substr(equals_position + 1);
+    if (argument.type.starts_with('\'')) {
+      argument.token = argument.type.substr(1, argument.type.size() - 2);
+      argument.type = "pure-token";
     }
-    return parsed;
+    return argument;
   }
 
-  // Parses the nested arguments of `parsed`: a sequence, or alternatives separated by "|".
-  void parse_nested_arguments(ArgumentSpec& parsed) {
-    parsed.arguments = parse_sequence();
-    parsed.type = next_word_is("|") ? "oneof" : "block";
+  // Parses the nested arguments of `argument`: a sequence, or alternatives separated by "|".
+  void parse_nested_arguments(ArgumentSpec& argument) {
+    argument.arguments = parse_sequence();
+    argument.type = next_word_is("|") ? "oneof" : "block";
     while (next_word_is("|")) {
-      advance();
-      std::ranges::move(parse_sequence(), std::back_inserter(parsed.arguments));
+      advance_to_next_word();
+      std::ranges::move(parse_sequence(), std::back_inserter(argument.arguments));
     }
   }
 
   // Consumes the next word and returns it without a trailing ":" or "@version". Stores the version
-  // in `parsed.since`.
-  std::string_view take_word_and_version(ArgumentSpec& parsed) {
+  // in `argument.since`.
+  std::string_view take_word_and_version(ArgumentSpec& argument) {
     const std::string_view word =
         next_word_.substr(0, next_word_.size() - (next_word_.ends_with(':') ? 1 : 0));
-    advance();
-    const std::size_t at = word.find('@');
-    if (at == std::string_view::npos) return word;
-    parsed.since = word.substr(at + 1);
-    return word.substr(0, at);
+    advance_to_next_word();
+    const std::size_t at_sign_position = word.find('@');
+    if (at_sign_position == std::string_view::npos) return word;
+    argument.since = word.substr(at_sign_position + 1);
+    return word.substr(0, at_sign_position);
   }
 
   std::string_view unparsed_text_;
@@ -206,14 +208,14 @@ inline std::string format_usage(const ArgumentSpec& argument) {
   const bool can_omit_parentheses =
       argument.is_optional && !argument.is_repeatable && argument.token.empty();
   if (is_choice && !can_omit_parentheses) text = "(" + text + ")";
-  const auto repeat = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
-  if (argument.is_repeatable && !argument.repeats_token) repeat();
+  const auto append_repetition = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
+  if (argument.is_repeatable && !argument.repeats_token) append_repetition();
   if (argument.type == "pure-token") {
     text = argument.token;
   } else if (!argument.token.empty()) {
     text = std::string(argument.token) + " " + text;
   }
-  if (argument.repeats_token) repeat();
+  if (argument.repeats_token) append_repetition();
   return argument.is_optional ? "[" + text + "]" : text;
 }
 

@@ -49,27 +49,27 @@ class AdmissionControl {
     refusal_reply_.clear();
     resp::Writer reply(refusal_reply_, session_.protocol);
     admitted_command_ = lookup_and_validate_command(args, requests_.host.limits(), session_, reply);
-    delay_reason_ = DelayReason::kNothing;
+    delay_reason_ = DelayReason::kNone;
     if (admitted_command_ != nullptr && session_.permissions != nullptr) {
-      if (requests_.session_changes_in_flight > 0) {
+      if (requests_.pending_session_change_count > 0) {
         // Delay the permission check, because a pending ACL SETUSER may permit this request.
-        delay_reason_ = DelayReason::kReplies;
+        delay_reason_ = DelayReason::kEarlierReplies;
       } else if (must_wait_for_acl_users(*admitted_command_, args)) {
         delay_reason_ = DelayReason::kPause;
       } else if (!authorize_or_write_error(*admitted_command_, args)) {
         admitted_command_ = nullptr;
       }
     }
-    if (admitted_command_ != nullptr && delay_reason_ == DelayReason::kNothing) {
+    if (admitted_command_ != nullptr && delay_reason_ == DelayReason::kNone) {
       delay_reason_ = find_delay_reason(*admitted_command_, args);
       const bool may_publish = admitted_command_->has_flag(kPublishes) ||
                                admitted_command_->has_flag(kScripting) ||
                                admitted_command_->kind == CommandKind::kExec;
-      if (may_publish && delay_reason_ == DelayReason::kNothing)
+      if (may_publish && delay_reason_ == DelayReason::kNone)
         delay_reason_ = enforce_publish_order(*admitted_command_);
     }
     if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
-    if (delay_reason_ != DelayReason::kNothing) return Decision::kWait;
+    if (delay_reason_ != DelayReason::kNone) return Decision::kWait;
     return admitted_command_ != nullptr ? Decision::kRun : Decision::kRefuse;
   }
   // Returns the command that decide_admission() accepted, or null if the request was refused.
@@ -80,11 +80,11 @@ class AdmissionControl {
   // Returns whether the request must still wait. Call it after decide_admission() returned kWait.
   [[nodiscard]] bool must_wait() const {
     switch (delay_reason_) {
-      case DelayReason::kNothing:
+      case DelayReason::kNone:
         return false;
-      case DelayReason::kReads:
-        return requests_.reads_in_flight > 0;
-      case DelayReason::kReplies:
+      case DelayReason::kEarlierReads:
+        return requests_.running_read_count > 0;
+      case DelayReason::kEarlierReplies:
         return !requests_.replies.empty();
       case DelayReason::kSlowWrites:
         return !requests_.slow_write_limiter.can_start(*admitted_command_);
@@ -95,42 +95,48 @@ class AdmissionControl {
   }
   [[nodiscard]] bool is_paused() const { return delay_reason_ == DelayReason::kPause; }
   void end_pause() {
-    if (is_paused()) delay_reason_ = DelayReason::kNothing;
+    if (is_paused()) delay_reason_ = DelayReason::kNone;
   }
 
  private:
   // The reason why the connection's next request is held back.
-  enum class DelayReason : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
+  enum class DelayReason : std::uint8_t {
+    kNone,
+    kEarlierReads,
+    kEarlierReplies,
+    kSlowWrites,
+    kPause
+  };
 
   // Refuses a paused request during shutdown. The node might exit before the pause ends, and the
   // client would then get no reply.
   [[nodiscard]] Decision refuse_while_stopping() {
-    delay_reason_ = DelayReason::kNothing;
+    delay_reason_ = DelayReason::kNone;
     admitted_command_ = nullptr;
     requests_.refuse_while_stopping(resp::Writer(refusal_reply_, session_.protocol));
     return Decision::kRefuse;
   }
-  // Returns what the request must wait for before it may run, or kNothing.
+  // Returns what the request must wait for before it may run, or kNone.
   [[nodiscard]] DelayReason find_delay_reason(const Command& command, Args args) const {
-    const bool depends_on_reply = requests_.must_wait_for_earlier_requests() ||
-                                  requests_.session_changes_in_flight > 0 ||
-                                  requests_.has_blocking_request();
-    if (depends_on_reply) return DelayReason::kReplies;
+    const bool must_wait_for_replies = requests_.must_wait_for_earlier_requests() ||
+                                       requests_.pending_session_change_count > 0 ||
+                                       requests_.has_blocking_request();
+    if (must_wait_for_replies) return DelayReason::kEarlierReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
-    if (requests_.reads_in_flight > 0) {
+    if (requests_.running_read_count > 0) {
       // A read waits for an earlier WATCH. Otherwise a key could change between the read and the
       // WATCH, and EXEC would not notice.
-      const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
+      const bool follows_watch = command.is_read() && requests_.running_watch_count > 0;
       if (may_write || command.has_flag(kClearsWatches) || follows_watch)
-        return DelayReason::kReads;
+        return DelayReason::kEarlierReads;
     }
     if (command.has_flag(kWaitsForReplies) && !requests_.replies.empty())
-      return DelayReason::kReplies;
+      return DelayReason::kEarlierReplies;
     if (may_write && !requests_.slow_write_limiter.can_start(command) &&
         !session_.should_queue(command)) {
       return DelayReason::kSlowWrites;
     }
-    const bool is_delayed =
+    const bool must_pause =
         (access_control_.is_command_paused(may_write) &&
          access_control_.is_command_paused(is_subject_to_write_pause(command))) ||
         ((may_write || access_control_.should_wait_for_leader) &&
@@ -140,7 +146,7 @@ class AdmissionControl {
         (command.has_flag(kPublishes) && !server_.can_publish_now()) ||
         (adds_subscription(command) && !server_.try_subscribe_to_peers()) ||
         (command.has_flag(kNeedsChangeReports) && !try_start_key_tracking());
-    return is_delayed ? DelayReason::kPause : DelayReason::kNothing;
+    return must_pause ? DelayReason::kPause : DelayReason::kNone;
   }
   // Returns whether CLIENT PAUSE WRITE treats the command as a write.
   [[nodiscard]] bool is_subject_to_write_pause(const Command& command) const {
@@ -160,7 +166,7 @@ class AdmissionControl {
   struct PublishStages {
     bool on_apply = false;  // when the log entry is applied (PUBLISH in a script)
     bool on_reply = false;  // when the reply is built (PUBLISH in a transaction)
-    bool at_once = false;   // as soon as the request runs (plain PUBLISH)
+    bool on_start = false;  // as soon as the request runs (plain PUBLISH)
   };
   // Returns at which stages of its execution `command` may publish Pub/Sub messages.
   [[nodiscard]] PublishStages publish_stages_of(const Command& command) const {
@@ -170,27 +176,27 @@ class AdmissionControl {
               command.has_flag(kPublishes)};
     }
     bool has_script = false;
-    bool publishes = false;
+    bool has_publish = false;
     bool needs_log_entry = false;
-    for (const auto& [queued, words] : session_.transaction.commands()) {
-      has_script = has_script || queued->has_flag(kScripting);
-      publishes = publishes || queued->has_flag(kPublishes);
-      needs_log_entry = needs_log_entry || queued->accesses_keys();
+    for (const auto& [queued_command, queued_args] : session_.transaction.commands()) {
+      has_script = has_script || queued_command->has_flag(kScripting);
+      has_publish = has_publish || queued_command->has_flag(kPublishes);
+      needs_log_entry = needs_log_entry || queued_command->accesses_keys();
     }
-    return {has_script, publishes, publishes && !needs_log_entry};
+    return {has_script, has_publish, has_publish && !needs_log_entry};
   }
-  // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
+  // Keeps the Pub/Sub messages of a pipeline in order. Returns kEarlierReplies if the messages of
   // `command` could overtake those of an earlier request.
   [[nodiscard]] DelayReason enforce_publish_order(const Command& command) {
     if (requests_.replies.empty()) pending_publish_stages_ = {};
-    const PublishStages next = publish_stages_of(command);
-    const bool overtakes =
-        (next.at_once && (pending_publish_stages_.on_apply || pending_publish_stages_.on_reply)) ||
-        (next.on_apply && pending_publish_stages_.on_reply);
-    if (overtakes) return DelayReason::kReplies;
-    pending_publish_stages_.on_apply = pending_publish_stages_.on_apply || next.on_apply;
-    pending_publish_stages_.on_reply = pending_publish_stages_.on_reply || next.on_reply;
-    return DelayReason::kNothing;
+    const PublishStages command_stages = publish_stages_of(command);
+    const bool would_overtake = (command_stages.on_start && (pending_publish_stages_.on_apply ||
+                                                             pending_publish_stages_.on_reply)) ||
+                                (command_stages.on_apply && pending_publish_stages_.on_reply);
+    if (would_overtake) return DelayReason::kEarlierReplies;
+    pending_publish_stages_.on_apply = pending_publish_stages_.on_apply || command_stages.on_apply;
+    pending_publish_stages_.on_reply = pending_publish_stages_.on_reply || command_stages.on_reply;
+    return DelayReason::kNone;
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
   // electing a leader.
@@ -210,11 +216,11 @@ class AdmissionControl {
         return must_wait_for_group({.group = group, .must_forward = true});
       });
     }
-    RouteBuilder router(routing, session_);
-    command.kind == CommandKind::kExec ? router.add(session_.transaction)
-                                       : router.add(command, args);
-    const Route route = router.route();
-    return router.error().empty() && route.any_group_matches([&](GroupId group) {
+    RouteBuilder route_builder(routing, session_);
+    command.kind == CommandKind::kExec ? route_builder.add(session_.transaction)
+                                       : route_builder.add(command, args);
+    const Route route = route_builder.route();
+    return route_builder.error().empty() && route.any_group_matches([&](GroupId group) {
       return must_wait_for_group({.group = group, .must_forward = route.must_forward});
     });
   }
@@ -230,12 +236,13 @@ class AdmissionControl {
   // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard is
   // not reporting yet. Such a shard must first finish the log entries that it is applying.
   [[nodiscard]] bool try_start_key_tracking() const {
-    bool all_enabled = true;
+    bool are_all_shards_tracking = true;
     for (const GroupId shard : requests_.routing.shards()) {
-      all_enabled = store_.key_change_tracker().start_tracking_changed_keys(shard) && all_enabled;
+      are_all_shards_tracking =
+          store_.key_change_tracker().start_tracking_changed_keys(shard) && are_all_shards_tracking;
     }
-    if (!all_enabled) server_.tracked_keys.awaits_key_change_reports = true;
-    return all_enabled;
+    if (!are_all_shards_tracking) server_.tracked_keys.awaits_key_change_reports = true;
+    return are_all_shards_tracking;
   }
   // Returns whether the request must wait until this node has loaded the cluster's ACL users. Until
   // they are loaded, only users from the local client.acl_file can log in.
@@ -243,30 +250,31 @@ class AdmissionControl {
     if (!access_control_.should_wait_for_acl_users ||
         access_control_.users.is_from_acl_file(session_.user))
       return false;
-    const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
-    return logs_in || !session_.permissions->check(command, args).is_allowed();
+    const bool is_login = command.name == "auth" || (command.name == "hello" && args.size() > 2);
+    return is_login || !session_.permissions->check(command, args).is_allowed();
   }
   // Returns whether the user may run the command. If not, writes the error to refusal_reply_.
   [[nodiscard]] bool authorize_or_write_error(const Command& command, Args args) {
-    const AclCheckResult verdict = session_.permissions->check(command, args);
-    if (verdict.is_allowed()) return true;
+    const AclCheckResult acl_result = session_.permissions->check(command, args);
+    if (acl_result.is_allowed()) return true;
     if (access_control_.users.is_awaiting_cluster_users() &&
         !access_control_.users.is_from_acl_file(session_.user)) {
       resp::Writer(refusal_reply_, session_.protocol).error(acl_not_loaded_error());
       return false;
     }
     resp::Writer(refusal_reply_, session_.protocol)
-        .error(acl_commands::format_noperm_error(session_, verdict, command.name));
-    acl_commands::add_denial_to_acl_log(server_, session_, verdict, command, args);
+        .error(acl_commands::format_noperm_error(session_, acl_result, command.name));
+    acl_commands::add_denial_to_acl_log(server_, session_, acl_result, command, args);
     return false;
   }
   // Returns the error for a request that arrives before this node has loaded the cluster's ACL
   // users. If the cluster has no leader, returns the error about the missing leader instead.
   [[nodiscard]] std::string acl_not_loaded_error() const {
-    std::string text =
+    std::string refusal_text =
         store_.format_refusal_error(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.uses_tls);
-    return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersNotLoadedError)
-                                      : text;
+    return refusal_text.starts_with("MOVED ")
+               ? std::string(connection_commands::kUsersNotLoadedError)
+               : refusal_text;
   }
 
   InFlightRequests& requests_;
@@ -277,7 +285,7 @@ class AdmissionControl {
   const Command* admitted_command_ = nullptr;
   std::string refusal_reply_;  // error or HELP text for the last request
   // What the last checked request must wait for before it may run.
-  DelayReason delay_reason_ = DelayReason::kNothing;
+  DelayReason delay_reason_ = DelayReason::kNone;
   PublishStages pending_publish_stages_;  // when pending requests may send Pub/Sub messages
 };
 

@@ -45,14 +45,14 @@ class SyncRdbEncoder {
 
   // Converts `records` and returns the next bytes to send. Pass an empty string to end the file.
   [[nodiscard]] Result<std::string> encode_records(std::string_view records) {
-    const bool is_end = records.empty();
+    const bool is_end_of_file = records.empty();
     for (backup::Record record; !records.empty();) {
       if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
       if (Result<void> added = rdb_writer_.add(record); !added) return added.error();
     }
-    if (is_end) {
+    if (is_end_of_file) {
       if (Result<void> finished = rdb_writer_.finish(); !finished) return finished.error();
       pending_output_ += eof_marker_;
     }
@@ -72,13 +72,14 @@ class BackupSession {
  public:
   // A callback that runs when a reply is complete. It may run synchronously. The caller must keep
   // the QueuedReply alive until the callback has run.
-  using Done = std::function<void()>;
+  using DoneCallback = std::function<void()>;
 
   explicit BackupSession(ReplicatedStore& store) : store_(store) {}
 
   // Executes one subcommand of SESHAT.BACKUP.
-  void run_subcommand(admin_commands::BackupSubcommand step, QueuedReply& reply, const Done& done) {
-    switch (step) {
+  void run_subcommand(admin_commands::BackupSubcommand subcommand, QueuedReply& reply,
+                      const DoneCallback& on_done) {
+    switch (subcommand) {
       case admin_commands::BackupSubcommand::kBegin:
         return begin_backup(
             reply,
@@ -86,51 +87,51 @@ class BackupSession {
               resp::Writer writer = reply.writer();
               admin_commands::write_backup_info(info, writer, store_.has_sql());
             },
-            done);
+            on_done);
       case admin_commands::BackupSubcommand::kRead:
         return store_.backup_source().read_next_records(
-            backup_id_, [&reply, done](const Result<std::string>& records) {
+            backup_id_, [&reply, on_done](const Result<std::string>& records) {
               records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
-              done();
+              on_done();
             });
       case admin_commands::BackupSubcommand::kUsers:
         store_.backup_source().include_acl_users(backup_id_);
         reply.writer().simple_string("OK");
-        return done();
+        return on_done();
       case admin_commands::BackupSubcommand::kDone:
-        return record_completed_backup(reply, done);
+        return record_completed_backup(reply, on_done);
       case admin_commands::BackupSubcommand::kEnd:
         end_backup();
         reply.writer().simple_string("OK");
-        return done();
+        return on_done();
     }
   }
 
   // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call
   // send_next_rdb_chunk() for as long as is_sending_rdb() returns true.
-  void begin_rdb_transfer(QueuedReply& reply, const Done& done) {
+  void begin_rdb_transfer(QueuedReply& reply, const DoneCallback& on_done) {
     begin_backup(
         reply,
         [this](const backup::BackupInfo& info) {
           rdb_encoder_ = std::make_unique<SyncRdbEncoder>(info);
         },
-        done);
+        on_done);
   }
   // Returns whether the SYNC command is sending an RDB file to the client.
   [[nodiscard]] bool is_sending_rdb() const { return rdb_encoder_ != nullptr; }
   // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
   // end-of-file marker, so that the client notices.
-  void send_next_rdb_chunk(QueuedReply& reply, const Done& done) {
+  void send_next_rdb_chunk(QueuedReply& reply, const DoneCallback& on_done) {
     store_.backup_source().read_next_records(
-        backup_id_, [this, &reply, done](const Result<std::string>& records) {
-          Result<std::string> bytes =
+        backup_id_, [this, &reply, on_done](const Result<std::string>& records) {
+          Result<std::string> rdb_chunk =
               records ? rdb_encoder_->encode_records(*records) : records.error();
-          if (!bytes || records->empty()) {
+          if (!rdb_chunk || records->empty()) {
             end_backup();
             rdb_encoder_.reset();
           }
-          if (bytes) reply.reply = *std::move(bytes);
-          done();
+          if (rdb_chunk) reply.reply = *std::move(rdb_chunk);
+          on_done();
         });
   }
 
@@ -144,38 +145,40 @@ class BackupSession {
   using BeginCallback = std::function<void(const backup::BackupInfo&)>;
 
   // Ends the connection's current backup and starts a new one. Calls `on_begin` on success, or
-  // writes an error to `reply`. Then calls `done`.
-  void begin_backup(QueuedReply& reply, const BeginCallback& on_begin, const Done& done) {
+  // writes an error to `reply`. Then calls `on_done`.
+  void begin_backup(QueuedReply& reply, const BeginCallback& on_begin,
+                    const DoneCallback& on_done) {
     end_backup();
     store_.backup_source().begin_backup(
-        [this, &reply, on_begin, done](const Result<StartedBackup>& start) {
-          if (start) {
+        [this, &reply, on_begin, on_done](const Result<StartedBackup>& started_backup) {
+          if (started_backup) {
             end_backup();  // another request may have begun a backup in the meantime
-            backup_id_ = start->id;
-            backup_taken_at_ms_ = start->info.taken_at_ms;
-            on_begin(start->info);
+            backup_id_ = started_backup->id;
+            backup_taken_at_ms_ = started_backup->info.taken_at_ms;
+            on_begin(started_backup->info);
           } else {
-            reply.writer().error(start.error().text);
+            reply.writer().error(started_backup.error().text);
           }
           if (is_connection_closed_) end_backup();
-          done();
+          on_done();
         });
   }
   // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the
   // backup was taken.
-  void record_completed_backup(QueuedReply& reply, const Done& done) {
-    const auto answer = [&reply, done](const CallReply& response) {
+  void record_completed_backup(QueuedReply& reply, const DoneCallback& on_done) {
+    const auto write_reply = [&reply, on_done](const CallReply& response) {
       resp::Writer writer = reply.writer();
       admin_commands::write_admin_reply(response, writer);
-      done();
+      on_done();
     };
     if (backup_taken_at_ms_ == 0)
-      return answer({CallStatus::kRefused, "this connection has begun no backup"});
+      return write_reply({CallStatus::kRefused, "this connection has begun no backup"});
     end_backup();
-    if (store_.cluster_version() < ClusterVersion::k1_1) return answer({CallStatus::kAccepted});
+    if (store_.cluster_version() < ClusterVersion::k1_1)
+      return write_reply({CallStatus::kAccepted});
     store_.send_admin_request(
         {.action = AdminAction::kRecordBackup, .node = {}, .backup_ms = backup_taken_at_ms_},
-        answer);
+        write_reply);
   }
 
   // Ends this connection's current backup, if there is one.

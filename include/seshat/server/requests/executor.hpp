@@ -46,7 +46,7 @@ class AclChangeRequest final : public ReplicatedRequest {
  public:
   AclChangeRequest(InFlightRequests& connection_requests, const Command* request_command)
       : ReplicatedRequest(connection_requests, request_command) {
-    ++requests.session_changes_in_flight;
+    ++requests.pending_session_change_count;
   }
 
   // Finishes the request, now that this node has applied the ACL change.
@@ -55,7 +55,7 @@ class AclChangeRequest final : public ReplicatedRequest {
     is_applied_on_leader_ ? reload_users_and_finish() : ReplicatedRequest::on_failed(refusal);
   }
   void on_finish() override {
-    --requests.session_changes_in_flight;
+    --requests.pending_session_change_count;
     ReplicatedRequest::on_finish();
   }
 
@@ -84,8 +84,8 @@ class RequestExecutor {
  public:
   explicit RequestExecutor(InFlightRequests& requests)
       : requests_(requests), backup_session_(requests.host.store()) {
-    requests.rerun_as_multi_shard = [this](Request& replaced, Args args) {
-      run_multi_shard(*replaced.command, args, &replaced);
+    requests.rerun_as_multi_shard = [this](Request& replaced_request, Args args) {
+      run_multi_shard(*replaced_request.command, args, &replaced_request);
     };
   }
   RequestExecutor(const RequestExecutor&) = delete;
@@ -120,8 +120,8 @@ class RequestExecutor {
         audit_transaction();
         return transaction_executor_.run_exec(command);
       case CommandKind::kBackup:
-        if (const auto step = admin_commands::parse_backup_subcommand(args))
-          return run_backup_subcommand(command, *step);
+        if (const auto subcommand = admin_commands::parse_backup_subcommand(args))
+          return run_backup_subcommand(command, *subcommand);
         break;
       case CommandKind::kSync:
         if (session.wants_rdb_only) return run_sync_command(command);
@@ -152,10 +152,12 @@ class RequestExecutor {
       transaction.mark_for_abort();
       ServerStats& stats = requests_.host.control().stats;
       stats.record_error(reply.substr(1));
-      const Command* refused = lookup_command(args);
-      stats.record_refused_request(refused == nullptr ? std::string_view() : refused->name);
-      if (refused != nullptr)
-        requests_.host.control().record_limit_error(requests_.session, refused->name, reply);
+      const Command* refused_command = lookup_command(args);
+      stats.record_refused_request(refused_command == nullptr ? std::string_view()
+                                                              : refused_command->name);
+      if (refused_command != nullptr)
+        requests_.host.control().record_limit_error(requests_.session, refused_command->name,
+                                                    reply);
     }
     if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
       return requests_.add_complete_reply([&](std::string& out) { out += reply; });
@@ -189,46 +191,51 @@ class RequestExecutor {
     ServerControl& server = requests_.host.control();
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
-    const auto show_one = [&](const Command& shown, Args words) {
-      if (!shown.has_flag(kAdmin))
-        server.monitor_feed.record_request(server.unix_time_us(), session.address, words, database);
+    const auto send_to_monitors = [&](const Command& monitored_command, Args monitored_args) {
+      if (!monitored_command.has_flag(kAdmin))
+        server.monitor_feed.record_request(server.unix_time_us(), session.address, monitored_args,
+                                           database);
     };
     if (command.kind == CommandKind::kExec && session.transaction.has_work_for_exec()) {
-      for (const auto& [queued, words] : session.transaction.commands()) {
-        if (queued->has_flag(kSelectsDatabase))
-          database =
-              connection_commands::parse_select_argument(session, words[1]).value_or(database);
-        show_one(*queued, std::vector<std::string_view>(words.begin(), words.end()));
+      for (const auto& [queued_command, queued_args] : session.transaction.commands()) {
+        if (queued_command->has_flag(kSelectsDatabase))
+          database = connection_commands::parse_select_argument(session, queued_args[1])
+                         .value_or(database);
+        send_to_monitors(*queued_command,
+                         std::vector<std::string_view>(queued_args.begin(), queued_args.end()));
       }
     }
-    show_one(command, args);
+    send_to_monitors(command, args);
   }
 
   // Passes the commands queued after MULTI to the audit log, if they are subject to auditing.
   void audit_transaction() const {
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
-    for (const auto& [queued, words] : session.transaction.commands()) {
-      if (queued->has_flag(kSelectsDatabase))
-        database = connection_commands::parse_select_argument(session, words[1]).value_or(database);
-      if (!is_audit_candidate(*queued) || queued->keys.numkeys_at != 0) continue;
-      log_if_audited(requests_.host.control(), session, database, *queued,
-                     std::vector<std::string_view>(words.begin(), words.end()));
+    for (const auto& [queued_command, queued_args] : session.transaction.commands()) {
+      if (queued_command->has_flag(kSelectsDatabase))
+        database =
+            connection_commands::parse_select_argument(session, queued_args[1]).value_or(database);
+      if (!is_audit_candidate(*queued_command) || queued_command->keys.numkeys_position != 0)
+        continue;
+      log_if_audited(requests_.host.control(), session, database, *queued_command,
+                     std::vector<std::string_view>(queued_args.begin(), queued_args.end()));
     }
   }
 
   // Runs a command that needs no Raft access, and writes its reply immediately.
   void run_local_command(const Command& command, Args args) {
-    const auto run = [&](std::string& out) {
+    const auto write_reply = [&](std::string& out) {
       command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});
     };
-    requests_.add_complete_reply(run, command.has_flag(kRepliesWithPush));
+    requests_.add_complete_reply(write_reply, command.has_flag(kRepliesWithPush));
   }
   void run_read(const Command& command, Args args) {
     if (RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
                                                requests_.session.database))
       return run_multi_shard(command, args);
-    if (command.kind == CommandKind::kWatch && !read_executor_.check_watch_allowed(args.size() - 1))
+    if (command.kind == CommandKind::kWatch &&
+        !read_executor_.check_watch_or_reply_error(args.size() - 1))
       return;
     const std::optional<Route> route = requests_.route_or_reply_error(command, args);
     if (route)
@@ -255,18 +262,18 @@ class RequestExecutor {
         is_broadcast ? RouteBuilder::atomic_broadcast_route(requests_.host.store(), command)
                      : requests_.route_or_reply_error(command, args);
     if (!route && !is_broadcast) return;
-    const auto is_full = [this](GroupId group) {
+    const auto is_disk_full = [this](GroupId group) {
       return requests_.host.store().is_disk_full(group);
     };
     if (command.has_flag(kDenyOom) &&
-        (route ? route->any_group_matches(is_full)
-               : std::ranges::any_of(requests_.routing.data_groups(), is_full))) {
+        (route ? route->any_group_matches(is_disk_full)
+               : std::ranges::any_of(requests_.routing.data_groups(), is_disk_full))) {
       return requests_.reply_error(kDiskFullError);
     }
-    const std::string problem =
+    const std::string error_reply =
         kv::check_write(command, args, requests_.host.limits(), requests_.session.database, true);
-    if (!problem.empty()) {
-      return requests_.add_complete_reply([&](std::string& out) { out += problem; });
+    if (!error_reply.empty()) {
+      return requests_.add_complete_reply([&](std::string& out) { out += error_reply; });
     }
     if (!route) return run_multi_shard(command, args);
     run_routed_write(command, args, *route);
@@ -276,42 +283,45 @@ class RequestExecutor {
     command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, route)
                                  : write_executor_.run(command, args, route);
   }
-  // Runs a command that spans several shards. `replaced` is null, or an earlier request whose keys
+  // Runs a command that spans several shards. `replaced_request` is null, or an earlier request whose keys
   // were split by resharding. The command's reply then becomes the reply of that request.
-  void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
-    const auto run_part = [this](const Command& part_command, Args words, const Route& route) {
-      part_command.is_read() ? read_executor_.run(part_command, words, route)
-                             : run_routed_write(part_command, words, route);
+  void run_multi_shard(const Command& command, Args args, Request* replaced_request = nullptr) {
+    const auto run_sub_request = [this](const Command& sub_command, Args sub_args,
+                                        const Route& route) {
+      sub_command.is_read() ? read_executor_.run(sub_command, sub_args, route)
+                            : run_routed_write(sub_command, sub_args, route);
     };
     requests_
-        .add<MultiShardRequest>(&command, TransactionQueue::command_size_bytes(args), 0, run_part)
-        .begin(args, replaced);
+        .add<MultiShardRequest>(&command, TransactionQueue::command_size_bytes(args), 0,
+                                run_sub_request)
+        .begin(args, replaced_request);
   }
   // Answers a PUBSUB query with the totals of all nodes. Used for clients that see the cluster as
   // one server.
   void run_pubsub_query(const Command& command, Args args) {
     Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
     request.args.assign(args.begin(), args.end());
-    std::string rpc;
-    resp::append_command(rpc, args);
-    requests_.host.control().query_peer_subscriber_counts(rpc, [&request](const auto& answers) {
-      const std::vector<std::string_view> words(request.args.begin(), request.args.end());
-      const Subscriptions& subscriptions = request.requests.host.control().subscriptions;
-      pubsub_commands::reply_subscriber_counts(
-          words, pubsub_commands::count_local_subscribers(subscriptions, words), answers,
-          request.writer());
-      request.requests.finish(request);
-    });
+    std::string encoded_request;
+    resp::append_command(encoded_request, args);
+    requests_.host.control().query_peer_subscriber_counts(
+        encoded_request, [&request](const auto& peer_responses) {
+          const std::vector<std::string_view> arg_views(request.args.begin(), request.args.end());
+          const Subscriptions& subscriptions = request.requests.host.control().subscriptions;
+          pubsub_commands::reply_subscriber_counts(
+              arg_views, pubsub_commands::count_local_subscribers(subscriptions, arg_views),
+              peer_responses, request.writer());
+          request.requests.finish(request);
+        });
   }
   // Executes a cluster administration command. The reply callback may run synchronously, or long
   // after the client has disconnected.
   void run_cluster_admin_command(const Command& command, Args args) {
-    if (const auto denied = admin_commands::check_admin_access(command, requests_.session)) {
-      return requests_.reply_error(*denied);
+    if (const auto access_error = admin_commands::check_admin_access(command, requests_.session)) {
+      return requests_.reply_error(*access_error);
     }
     AdminRequest admin_request;
-    if (const auto problem = command.admin(args, admin_request))
-      return requests_.reply_error(*problem);
+    if (const auto error_text = command.admin(args, admin_request))
+      return requests_.reply_error(*error_text);
     if (admin_request.keys && !admin_request.keys->databases.empty() &&
         admin_request.keys->databases[0] >= requests_.session.database_count)
       return requests_.reply_error("ERR there is no such database; see client.databases");
@@ -324,8 +334,8 @@ class RequestExecutor {
   }
   // Executes SESHAT.SQL, the command that administers PostgreSQL.
   void run_sql_admin_command(const Command& command, Args args) {
-    if (const auto denied = admin_commands::check_admin_access(command, requests_.session)) {
-      return requests_.reply_error(*denied);
+    if (const auto access_error = admin_commands::check_admin_access(command, requests_.session)) {
+      return requests_.reply_error(*access_error);
     }
     Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
     requests_.host.control().run_sql_admin_command(args.subspan(1),
@@ -338,9 +348,9 @@ class RequestExecutor {
   void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;
     std::vector<std::string> arguments;
-    const std::string problem =
+    const std::string error_text =
         acl_commands::try_build_user_change_args(args, users, all_commands(), arguments);
-    if (!problem.empty()) return requests_.reply_error(problem);
+    if (!error_text.empty()) return requests_.reply_error(error_text);
     Operation operation;
     operation.type = OperationType::kChangeAclUsers;
     operation.arguments.assign(arguments.begin(), arguments.end());
@@ -353,9 +363,10 @@ class RequestExecutor {
     request.propose(std::move(operation));
   }
   // Executes one step of a backup, such as SESHAT.BACKUP BEGIN or READ.
-  void run_backup_subcommand(const Command& command, admin_commands::BackupSubcommand step) {
+  void run_backup_subcommand(const Command& command, admin_commands::BackupSubcommand subcommand) {
     Request& request = requests_.add(&command, requests_.host.limits().max_value_size_bytes);
-    backup_session_.run_subcommand(step, request, [this, &request] { requests_.finish(request); });
+    backup_session_.run_subcommand(subcommand, request,
+                                   [this, &request] { requests_.finish(request); });
   }
   // Executes the Redis command SYNC, which sends the client an RDB file.
   void run_sync_command(const Command& command) {

@@ -50,16 +50,17 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   using RunSubRequest = std::function<void(const Command& command, Args args, const Route& route)>;
 
   MultiShardRequest(InFlightRequests& connection_requests, const Command* request_command,
-                    RunSubRequest run_part)
-      : Request(connection_requests, request_command), run_sub_request_(std::move(run_part)) {
-    if (is_read()) ++requests.reads_in_flight;
-    if (is_watch_command()) ++requests.watches_in_flight;
+                    RunSubRequest run_sub_request)
+      : Request(connection_requests, request_command),
+        run_sub_request_(std::move(run_sub_request)) {
+    if (is_read()) ++requests.running_read_count;
+    if (is_watch_command()) ++requests.running_watch_count;
   }
 
-  // Starts the request. `replaced` is null, or an earlier request whose keys now span several
+  // Starts the request. `replaced_request` is null, or an earlier request whose keys now span several
   // shards because of resharding. That request then receives the reply. The call may delete this
   // object.
-  void begin(Args words, Request* replaced);
+  void begin(Args command_args, Request* replaced_request);
 
   // ---- Request
   void restart() override {
@@ -77,8 +78,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
   }
   void on_finish() override {
-    if (is_read()) --requests.reads_in_flight;
-    if (is_watch_command()) --requests.watches_in_flight;
+    if (is_read()) --requests.running_read_count;
+    if (is_watch_command()) --requests.running_watch_count;
     if (is_watch_command() && !reply.starts_with('+'))
       requests.session.transaction.mark_watch_failed();
   }
@@ -86,20 +87,20 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
  private:
   // The sub-request that one shard executes.
   struct SubRequest final : SubRequestReceiver {
-    SubRequest(MultiShardRequest& parent, GroupId part_group)
-        : request(parent), group(part_group) {}
-    [[nodiscard]] Request& parent_request() const override { return request; }
+    SubRequest(MultiShardRequest& parent, GroupId shard)
+        : multi_shard_request(parent), group(shard) {}
+    [[nodiscard]] Request& parent_request() const override { return multi_shard_request; }
 
-    void on_reply(std::string part_reply, std::optional<Refusal> part_refusal) override {
-      refusal = part_refusal;
-      request.record_shard_reply(*this, std::move(part_reply));
+    void on_reply(std::string shard_reply, std::optional<Refusal> shard_refusal) override {
+      refusal = shard_refusal;
+      multi_shard_request.record_shard_reply(*this, std::move(shard_reply));
     }
 
-    MultiShardRequest& request;
+    MultiShardRequest& multi_shard_request;
     GroupId group;
     std::string reply;
     std::optional<Refusal> refusal;
-    KeySet keys;  // writes only: the keys that the shard owned when the write began
+    KeySet owned_keys;  // writes only: the keys that the shard owned when the write began
   };
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
@@ -107,8 +108,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // ---- SubRequestReceiver, for the request that this one replaces
   [[nodiscard]] Request& parent_request() const override { return *replaced_request_; }
   [[nodiscard]] bool can_wait_for_retry() const override { return true; }
-  void on_reply(std::string part_reply, std::optional<Refusal> refusal) override {
-    replaced_request_->reply = std::move(part_reply);
+  void on_reply(std::string merged_reply, std::optional<Refusal> refusal) override {
+    replaced_request_->reply = std::move(merged_reply);
     replaced_request_->refusal_reason = refusal;
     requests.finish(*replaced_request_);
   }
@@ -145,18 +146,18 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   [[nodiscard]] std::vector<GroupId> broadcast_groups() const;
   [[nodiscard]] std::vector<GroupId> remaining_groups() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
-  [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit from) const;
+  [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit first_slot) const;
   // Drops the keys beyond the current slot range from a SCAN reply, and corrects its cursor.
   void clamp_scan_to_slot_range();
 
   // ---- Merging
-  void record_shard_reply(SubRequest& part, std::string part_reply);
+  void record_shard_reply(SubRequest& sub_request, std::string shard_reply);
   // Counts one shard's sub-request as finished. After the last one, merges the replies or handles
   // the most severe refusal.
   void on_sub_request_done();
   // Handles refused sub-requests. Either queues the whole request for a retry, or fails it.
-  // `worst` is the sub-request with the most severe refusal.
-  void retry_or_refuse(const SubRequest& worst);
+  // `worst_refused` is the sub-request with the most severe refusal.
+  void retry_or_refuse(const SubRequest& worst_refused);
   // Checks that no shard has changed between the two rounds of a multi-shard read.
   void continue_versioned_read();
   // Merges the replies of all shards, and finishes the request.
@@ -184,17 +185,17 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
 // Bodies
 // =================================================================================================
 
-inline void MultiShardRequest::begin(Args words, Request* replaced) {
-  args.assign(words.begin(), words.end());
-  if (replaced != nullptr) {
-    replaced_request_ = replaced;
+inline void MultiShardRequest::begin(Args command_args, Request* replaced_request) {
+  args.assign(command_args.begin(), command_args.end());
+  if (replaced_request != nullptr) {
+    replaced_request_ = replaced_request;
 
-    protocol = replaced->protocol;
+    protocol = replaced_request->protocol;
     reply_receiver = this;
   }
   // The request may use a shard several times, and a later request must not come in between.
   requests.delay_later_requests(*this);
-  if (command->is_write() && replaced == nullptr && !requests.is_oldest_in_flight(*this))
+  if (command->is_write() && replaced_request == nullptr && !requests.is_oldest_in_flight(*this))
     return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   run();
 }
@@ -203,23 +204,25 @@ inline void MultiShardRequest::run() {
   route = {.group = kSystemGroup, .must_forward = true, .routing_epoch = routing().routing_epoch()};
   sub_requests_.clear();
   first_round_replies_.clear();
-  if (const auto shard = find_leaderless_shard()) {
-    route.group = *shard;
+  if (const auto leaderless_shard = find_leaderless_shard()) {
+    route.group = *leaderless_shard;
     if (!requests.try_queue_for_retry(*this, RetryWaitReason::kLeader)) refuse(Refusal::kNoQuorum);
     return;
   }
-  const auto words = [this] { return std::vector<std::string_view>(args.begin(), args.end()); };
+  const auto make_arg_views = [this] {
+    return std::vector<std::string_view>(args.begin(), args.end());
+  };
   if (key_scope::can_split_by_shard(*command)) {
-    split_command_.emplace(*command, words(), routing());
+    split_command_.emplace(*command, make_arg_views(), routing());
   } else {
     const std::vector<GroupId> groups = command->reply_merge_policy == ReplyMergePolicy::kCursor
                                             ? choose_shard_to_scan()
                                             : remaining_groups();
-    split_command_.emplace(*command, words(), groups);
+    split_command_.emplace(*command, make_arg_views(), groups);
   }
-  for (const auto& [group, part_words] : split_command_->commands_by_shard()) {
-    SubRequest& added = sub_requests_.emplace_back(*this, group);
-    if (command->is_write()) added.keys = routing().find_group(group)->owned_keys();
+  for (const auto& [group, shard_args] : split_command_->commands_by_shard()) {
+    SubRequest& sub_request = sub_requests_.emplace_back(*this, group);
+    if (command->is_write()) sub_request.owned_keys = routing().find_group(group)->owned_keys();
     route.group_mask |= std::uint64_t{1} << group.value;
   }
   run_sub_requests();
@@ -229,18 +232,20 @@ inline void MultiShardRequest::run_sub_requests() {
   total_shard_reply_bytes_ = 0;
   // The extra 1 keeps the request from finishing before all sub-requests have been started.
   pending_sub_request_count_ = sub_requests_.size() + 1;
-  for (SubRequest& each : sub_requests_) {
-    const SplitCommand::Words& part_words = split_command_->commands_by_shard().at(each.group);
-    std::vector<std::string_view> words(part_words.begin(), part_words.end());
-    const Slot slot = key_scope::can_split_by_shard(*command) ? slot_of(words[1]) : 0;
+  for (SubRequest& sub_request : sub_requests_) {
+    const SplitCommand::Words& shard_args =
+        split_command_->commands_by_shard().at(sub_request.group);
+    std::vector<std::string_view> sub_args(shard_args.begin(), shard_args.end());
+    const Slot slot = key_scope::can_split_by_shard(*command) ? slot_of(sub_args[1]) : 0;
     // The second round of a multi-shard read only checks that the keys are unchanged. An empty
     // command name asks the shard for just their version.
-    if (!first_round_replies_.empty()) words[0] = "";
+    if (!first_round_replies_.empty()) sub_args[0] = "";
     if (is_versioned_read())
-      words.insert(words.begin(), versioned_read::kVersionedReadCommand.name);
-    requests.mark_next_as_sub_request(each);
-    run_sub_request_(is_versioned_read() ? versioned_read::kVersionedReadCommand : *command, words,
-                     {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
+      sub_args.insert(sub_args.begin(), versioned_read::kVersionedReadCommand.name);
+    requests.mark_next_as_sub_request(sub_request);
+    run_sub_request_(
+        is_versioned_read() ? versioned_read::kVersionedReadCommand : *command, sub_args,
+        {sub_request.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
   }
   on_sub_request_done();
 }
@@ -297,11 +302,11 @@ inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   return {shard};
 }
 
-inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
+inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit first_slot) const {
   std::uint64_t shard_mask = 0;
   for (const GroupId shard : broadcast_groups()) shard_mask |= std::uint64_t{1} << shard.value;
   const KeyUnitBitset moved_slots = requests.host.store().recently_moved_slots();
-  for (KeyUnit slot = from; slot < kSlotCount; ++slot) {
+  for (KeyUnit slot = first_slot; slot < kSlotCount; ++slot) {
     if (moved_slots[slot] || (shard_mask >> routing().shard_of(slot).value & 1) != 0)
       return static_cast<Slot>(slot);
   }
@@ -315,28 +320,30 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
   resp::ReplyParser parser(resp::Limits::none());
   raft::require(parser.parse(reply) == resp::Status::kComplete,
                 "the reply of a part is incomplete");
-  resp::Value page = parser.take();
-  const std::uint64_t cursor = parse_number<std::uint64_t>(page.elements[0].text).value_or(0);
+  resp::Value scan_reply = parser.take();
+  const std::uint64_t cursor = parse_number<std::uint64_t>(scan_reply.elements[0].text).value_or(0);
   if (cursor != 0 &&
       key_commands::decode_cursor(cursor).position >> key_commands::kKeyHashBits < scan_end_slot_)
     return;
-  std::erase_if(page.elements[1].elements,
+  std::erase_if(scan_reply.elements[1].elements,
                 [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_slot_; });
-  const std::optional<Slot> next = next_slot_to_scan(scan_end_slot_);
-  page.elements[0].text = std::to_string(next ? key_commands::cursor_at_slot(*next) : 0);
+  const std::optional<Slot> next_slot = next_slot_to_scan(scan_end_slot_);
+  scan_reply.elements[0].text =
+      std::to_string(next_slot ? key_commands::cursor_at_slot(*next_slot) : 0);
   reply.clear();
   resp::Writer reply_writer = writer();
-  resp::write(reply_writer, page);
+  resp::write(reply_writer, scan_reply);
 }
 
 // ---- Merging ------------------------------------------------------------------------------------
 
-inline void MultiShardRequest::record_shard_reply(SubRequest& part, std::string part_reply) {
-  if (command->is_write() && !part_reply.starts_with('-'))
-    keys_by_written_shard_[part.group] = part.keys;
-  total_shard_reply_bytes_ += part_reply.size();
+inline void MultiShardRequest::record_shard_reply(SubRequest& sub_request,
+                                                  std::string shard_reply) {
+  if (command->is_write() && !shard_reply.starts_with('-'))
+    keys_by_written_shard_[sub_request.group] = sub_request.owned_keys;
+  total_shard_reply_bytes_ += shard_reply.size();
   if (total_shard_reply_bytes_ <= requests.host.max_reply_bytes()) {
-    part.reply = std::move(part_reply);
+    sub_request.reply = std::move(shard_reply);
     requests.replies.set_memory_usage(*this, total_shard_reply_bytes_);
   }
   on_sub_request_done();
@@ -349,31 +356,35 @@ inline void MultiShardRequest::on_sub_request_done() {
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
   // Pick the most severe refusal. An unknown outcome ranks highest, because the other refusals
   // promise that nothing was executed.
-  const auto severity = [](const SubRequest& each) {
-    if (!each.refusal) return 0;
-    if (each.refusal == Refusal::kRetry) return 1;
-    if (each.refusal == Refusal::kNotLeader) return 2;
-    return is_outcome_unknown(*each.refusal) ? 4 : 3;
+  const auto refusal_severity = [](const SubRequest& sub_request) {
+    if (!sub_request.refusal) return 0;
+    if (sub_request.refusal == Refusal::kRetry) return 1;
+    if (sub_request.refusal == Refusal::kNotLeader) return 2;
+    return is_outcome_unknown(*sub_request.refusal) ? 4 : 3;
   };
-  const auto worst = std::ranges::max_element(sub_requests_, {}, severity);
-  if (worst != sub_requests_.end() && worst->refusal) return retry_or_refuse(*worst);
+  const auto worst_refused = std::ranges::max_element(sub_requests_, {}, refusal_severity);
+  if (worst_refused != sub_requests_.end() && worst_refused->refusal)
+    return retry_or_refuse(*worst_refused);
   SplitCommand::Replies replies;
-  for (const SubRequest& each : sub_requests_) replies[each.group] = each.reply;
-  const auto is_error = [](const SubRequest& each) { return each.reply.starts_with('-'); };
+  for (const SubRequest& sub_request : sub_requests_)
+    replies[sub_request.group] = sub_request.reply;
+  const auto is_error = [](const SubRequest& sub_request) {
+    return sub_request.reply.starts_with('-');
+  };
   if (is_versioned_read() && std::ranges::none_of(sub_requests_, is_error))
     return continue_versioned_read();
   merge_and_finish(std::move(replies));
 }
 
-inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
-  route.group = worst.group;
-  if (worst.refusal == Refusal::kRetry &&
+inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_refused) {
+  route.group = worst_refused.group;
+  if (worst_refused.refusal == Refusal::kRetry &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kKeyLockedOrMoved))
     return;
-  if (worst.refusal == Refusal::kNotLeader &&
+  if (worst_refused.refusal == Refusal::kNotLeader &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
-  refuse(keys_by_written_shard_.empty() ? *worst.refusal : Refusal::kOutcomeUnknown);
+  refuse(keys_by_written_shard_.empty() ? *worst_refused.refusal : Refusal::kOutcomeUnknown);
 }
 
 // Continues a read such as MGET after all shards have replied. The read has two rounds:
@@ -381,29 +392,30 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
 //  2. Each shard replies with [version]. If no version has changed, the values are merged.
 //     Otherwise the keys are locked and read again.
 inline void MultiShardRequest::continue_versioned_read() {
-  const auto take_version = [](std::string_view& array) {
-    SplitCommand::take_leading_number(array);
-    return SplitCommand::take_leading_number(array);
+  const auto take_version = [](std::string_view& array_reply) {
+    SplitCommand::take_leading_number(array_reply);
+    return SplitCommand::take_leading_number(array_reply);
   };
-  const auto version_of = [&](const SubRequest& each) {
-    std::string_view array = each.reply;
-    return take_version(array);
+  const auto version_of = [&](const SubRequest& sub_request) {
+    std::string_view array_reply = sub_request.reply;
+    return take_version(array_reply);
   };
-  const auto unversioned_part = std::ranges::find(sub_requests_, 0, version_of);
-  if (first_round_replies_.empty() && unversioned_part == sub_requests_.end()) {
-    for (SubRequest& each : sub_requests_)
-      first_round_replies_[each.group] = std::exchange(each.reply, {});
+  const auto unversioned_sub_request = std::ranges::find(sub_requests_, 0, version_of);
+  if (first_round_replies_.empty() && unversioned_sub_request == sub_requests_.end()) {
+    for (SubRequest& sub_request : sub_requests_)
+      first_round_replies_[sub_request.group] = std::exchange(sub_request.reply, {});
     return run_sub_requests();
   }
-  SplitCommand::Replies values(first_round_replies_.begin(), first_round_replies_.end());
-  bool is_unchanged = !values.empty();
-  for (const SubRequest& each : sub_requests_)
-    is_unchanged = is_unchanged && take_version(values.at(each.group)) == version_of(each);
-  if (is_unchanged) return merge_and_finish(std::move(values));
+  SplitCommand::Replies value_replies(first_round_replies_.begin(), first_round_replies_.end());
+  bool is_unchanged = !value_replies.empty();
+  for (const SubRequest& sub_request : sub_requests_)
+    is_unchanged = is_unchanged &&
+                   take_version(value_replies.at(sub_request.group)) == version_of(sub_request);
+  if (is_unchanged) return merge_and_finish(std::move(value_replies));
   if (fits_in_log_entry_) return propose_read_through_log(*this);
-  if (unversioned_part == sub_requests_.end())
+  if (unversioned_sub_request == sub_requests_.end())
     return retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
-  (void)requests.host.store().propose(unversioned_part->group,
+  (void)requests.host.store().propose(unversioned_sub_request->group,
                                       {OperationType::kTrackRemovals, 0, {}}, *this);
 }
 
@@ -423,7 +435,7 @@ inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();
-  for (SubRequest& each : sub_requests_) std::string().swap(each.reply);
+  for (SubRequest& sub_request : sub_requests_) std::string().swap(sub_request.reply);
   requests.finish(*this);
 }
 

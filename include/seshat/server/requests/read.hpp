@@ -71,10 +71,10 @@ struct RemoteReply {
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
-// `report` comes from ScriptCallRecorder. `writing_session` is the client's session if the script may write.
-inline void record_script_calls(ServerControl& server, std::string_view report,
+// `call_report` comes from ScriptCallRecorder. `writing_session` is the client's session if the script may write.
+inline void record_script_calls(ServerControl& server, std::string_view call_report,
                                 const Session* writing_session = nullptr) {
-  const auto count = [&](const ScriptCallRecorder::CallCount& call_count) {
+  const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_count) {
     if (call_count.command == ScriptCallRecorder::kCrossSlotMarker)
       ++server.stats.cross_slot_commands;
     if (call_count.command == ScriptCallRecorder::kCrossDatabaseMarker)
@@ -82,12 +82,13 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
     const Command* command = script_commands::commands_for_scripts(ClusterVersion::kNewest)
                                  .find(split(call_count.command, "|"));
     if (command == nullptr) return;
-    server.stats.record_nested_calls(command->name, call_count.calls, call_count.failed);
+    server.stats.record_nested_calls(command->name, call_count.call_count,
+                                     call_count.failure_count);
     if (writing_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
       log_if_audited(server, *writing_session, writing_session->database, *command, {});
   };
   ScriptCallRecorder::parse_report(
-      report, count, [&](std::uint32_t database, std::string_view arguments) {
+      call_report, record_call_stats, [&](std::uint32_t database, std::string_view arguments) {
         if (server.monitor_feed.has_clients())
           server.monitor_feed.record_script_call(server.unix_time_us(), database, arguments);
       });
@@ -99,7 +100,7 @@ class ReadExecutor {
   explicit ReadExecutor(InFlightRequests& requests) : requests_(requests) {}
 
   // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
-  void run(const Command& command, Args args, const Route& to);
+  void run(const Command& command, Args args, const Route& route);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because running it on the event loop would delay heartbeats.
   //   retry_args  may receive the arguments for the next attempt of a blocking command
@@ -118,12 +119,12 @@ class ReadExecutor {
   [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
                                              Args args) {
     resp::Writer reply(requests_.replies.output_buffer(), requests_.session.protocol);
-    const ScriptTrackingTime submitted_at = requests_.script_tracking_time(command);
-    if (!submitted_at) return try_read_from_memory(command, route, args, reply);
+    const ScriptTrackingEpoch submit_epoch = requests_.script_tracking_epoch(command);
+    if (!submit_epoch) return try_read_from_memory(command, route, args, reply);
     std::string report;
     const Lookup lookup = try_read_from_memory(command, route, args, reply, nullptr, false, false,
                                                ShardAccessState::kMaxLogIndex, &report);
-    if (lookup == Lookup::kFound) requests_.track_script_keys(submitted_at, report);
+    if (lookup == Lookup::kFound) requests_.track_script_keys(submit_epoch, report);
     return lookup;
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
@@ -137,7 +138,7 @@ class ReadExecutor {
 
   // Returns whether the client may WATCH more keys, and replies with an error if not. `new_key_count` is the
   // number of new keys.
-  [[nodiscard]] bool check_watch_allowed(std::size_t new_key_count);
+  [[nodiscard]] bool check_watch_or_reply_error(std::size_t new_key_count);
 
  private:
   InFlightRequests& requests_;
@@ -153,8 +154,8 @@ class ReadExecutor {
 class ReadRequest : public Request {
  public:
   ReadRequest(InFlightRequests& connection_requests, const Command* request_command,
-              ReadExecutor& reads)
-      : Request(connection_requests, request_command), read_executor_(reads) {}
+              ReadExecutor& read_executor)
+      : Request(connection_requests, request_command), read_executor_(read_executor) {}
 
   // Calls on_read_allowed() once the local replica is current enough for this read. To find that
   // out, a follower asks the leader for a read index. A node without a replica forwards the read
@@ -175,17 +176,18 @@ class ReadRequest : public Request {
                                                  : DiskReadKind::kFewLookups);
   }
   void read_from_disk(DiskReadKind read_kind);
-  // Lets the event loop finish a disk read. `report` lists the commands that a script has called.
+  // Lets the event loop finish a disk read. `call_report` lists the commands that a script has called.
   void post_disk_read_result(ReplicatedStore& store, const ReadScratch& scratch,
-                             std::string report) {
-    store.post([this, hits = scratch.hits, misses = scratch.misses, report = std::move(report)] {
-      if (!validate_disk_read_or_restart()) return;
-      requests.host.control().stats.keyspace_hits += hits;
-      requests.host.control().stats.keyspace_misses += misses;
-      record_script_calls(requests.host.control(), report);
-      if (script_tracking_time) script_call_report_ = report;
-      finish_or_block();
-    });
+                             std::string call_report) {
+    store.post(
+        [this, hits = scratch.hits, misses = scratch.misses, call_report = std::move(call_report)] {
+          if (!validate_disk_read_or_restart()) return;
+          requests.host.control().stats.keyspace_hits += hits;
+          requests.host.control().stats.keyspace_misses += misses;
+          record_script_calls(requests.host.control(), call_report);
+          if (script_tracking_epoch) script_call_report_ = call_report;
+          finish_or_block();
+        });
   }
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
@@ -245,7 +247,7 @@ class ReadRequest : public Request {
   [[nodiscard]] bool validate_disk_read_or_restart();
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
-  void handle_remote_reply(std::string_view answer);
+  void handle_remote_reply(std::string_view encoded_reply);
   // Makes a blocking read wait for data. If the store started to report new elements too late, the
   // read may have missed its wake-up. In that case, this function first commits a log entry, which
   // ensures that reporting is on, and then repeats the read.
@@ -277,9 +279,9 @@ class ReadRequest : public Request {
     // it is a refused sub-request. The MultiShardRequest handles both.
     if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
-    for (WatchedKey& watched : parse_watch_tokens_reply(args, reply, route.database)) {
-      watched.group = route.group;
-      transaction.watch(std::move(watched));
+    for (WatchedKey& watched_key : parse_watch_tokens_reply(args, reply, route.database)) {
+      watched_key.group = route.group;
+      transaction.watch(std::move(watched_key));
     }
     reply.clear();
     writer().simple_string("OK");
@@ -291,7 +293,7 @@ class ReadRequest : public Request {
   // replica_generation() from the start of that read.
   std::uint64_t replica_generation_at_read_ = 0;
   // InFlightRequests::leader_read_count, as this read has last seen it.
-  std::uint64_t known_leader_read_count_ = requests.leader_read_count;
+  std::uint64_t last_seen_leader_read_count_ = requests.leader_read_count;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
@@ -360,49 +362,50 @@ inline bool is_read_outdated(const PublishedAccessState& published_access,
 // Returns how many stored values the reply may contain. Memory for them is reserved before the
 // request runs.
 [[nodiscard]] inline std::size_t max_values_in_reply(const Command& command, Args args) {
-  const auto is_get = [](std::string_view arg) { return equals_ignoring_case(arg, "get"); };
-  const bool has_get = command.has_flag(kReturnsValueWithGet) && args.size() > 3 &&
-                       std::any_of(args.begin() + 3, args.end(), is_get);
-  if (!command.has_flag(kReturnsValues)) return has_get || command.is_read() ? 1 : 0;
-  std::size_t keys = 0;
-  for_each_key(command, args, [&](std::string_view) { ++keys; });
-  return std::max<std::size_t>(keys, 1);
+  const auto is_get_option = [](std::string_view arg) { return equals_ignoring_case(arg, "get"); };
+  const bool has_get_option = command.has_flag(kReturnsValueWithGet) && args.size() > 3 &&
+                              std::any_of(args.begin() + 3, args.end(), is_get_option);
+  if (!command.has_flag(kReturnsValues)) return has_get_option || command.is_read() ? 1 : 0;
+  std::size_t key_count = 0;
+  for_each_key(command, args, [&](std::string_view) { ++key_count; });
+  return std::max<std::size_t>(key_count, 1);
 }
 
 // ---- ReadExecutor -------------------------------------------------------------------------------
 
-inline void ReadExecutor::run(const Command& command, Args args, const Route& to) {
+inline void ReadExecutor::run(const Command& command, Args args, const Route& route) {
   ConnectionHost& host = requests_.host;
-  const bool is_readable = host.store().can_read_now(
-      to.group, requests_.last_write_ticket(to.group), requests_.session.read_only);
+  const bool can_read_now = host.store().can_read_now(
+      route.group, requests_.last_write_ticket(route.group), requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
-  const std::optional<std::uint64_t> wait_ms = blocking_timeout_ms(requests_, command, args);
+  const std::optional<std::uint64_t> block_timeout_ms =
+      blocking_timeout_ms(requests_, command, args);
   // The usual case: everything is in memory, and the reply goes straight to the output.
-  const bool is_plain_read = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
-  if (!is_watch && !wait_ms) requests_.track_read_keys(command, args);
+  const bool is_plain_read = !is_watch && !block_timeout_ms && command.kind != CommandKind::kScan;
+  if (!is_watch && !block_timeout_ms) requests_.track_read_keys(command, args);
   Lookup lookup = Lookup::kFound;
-  if (is_readable && is_plain_read && requests_.replies.empty()) {
-    lookup = try_reply_from_memory(command, to, args);
+  if (can_read_now && is_plain_read && requests_.replies.empty()) {
+    lookup = try_reply_from_memory(command, route, args);
     if (lookup == Lookup::kFound) return;
   }
   const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
   const std::size_t value_count = max_values_in_reply(command, args);
   BlockingRequest<ReadRequest>* blocking_read = nullptr;
-  if (wait_ms) {
+  if (block_timeout_ms) {
     blocking_read =
         &requests_.add<BlockingRequest<ReadRequest>>(&command, args_bytes, value_count, *this);
   }
   ReadRequest& request = blocking_read
                              ? *blocking_read
                              : requests_.add<ReadRequest>(&command, args_bytes, value_count, *this);
-  request.route = to;
-  request.script_tracking_time = requests_.script_tracking_time(command);
+  request.route = route;
+  request.script_tracking_epoch = requests_.script_tracking_epoch(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory_usage(request, args_bytes);
-  ++requests_.reads_in_flight;
-  if (is_watch) ++requests_.watches_in_flight;
+  ++requests_.running_read_count;
+  if (is_watch) ++requests_.running_watch_count;
   if (blocking_read != nullptr) {
-    blocking_read->register_awaited_keys(*wait_ms);
+    blocking_read->register_awaited_keys(*block_timeout_ms);
     request.start_tracking_ready_keys();
   } else {
     requests_.hold_invalidations_behind(request);
@@ -410,10 +413,10 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& to
   // If the in-memory lookup above has missed, go straight to the disk.
   if (lookup == Lookup::kNotInMemory && host.is_under_client_memory_limit())
     return request.read_from_disk();
-  is_readable ? request.on_read_allowed() : request.wait_until_readable();
+  can_read_now ? request.on_read_allowed() : request.wait_until_readable();
 }
 
-inline bool ReadExecutor::check_watch_allowed(std::size_t new_key_count) {
+inline bool ReadExecutor::check_watch_or_reply_error(std::size_t new_key_count) {
   TransactionQueue& transaction = requests_.session.transaction;
   if (transaction.is_in_multi()) {
     requests_.reply_error("ERR WATCH inside MULTI is not allowed");
@@ -437,7 +440,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_budget_exceeded = false;
   const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
-  const std::uint64_t version = storage_numbers.seqlock_version();
+  const std::uint64_t seqlock_version = storage_numbers.seqlock_version();
   const std::uint32_t storage_number = storage_numbers.storage_number(route.database);
   const ShardAccessState& access_before = *published_access_state_->current();
   if (!access_before.can_skip_key_checks(route.routing_epoch) &&
@@ -449,12 +452,12 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   // itself.
   if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     record_key_accesses(key_access_times_, command, args, storage_number);
-  const std::size_t reply_start = reply.size();
-  constexpr std::size_t kMaxBytes = read_detail::kMaxEventLoopReadBytes;
-  const BudgetedMap map(host.store().cached_rows(route.group), kMaxBytes);
-  ReadCall call{map, args, route.slot, scratch_, expiry_times};
+  const std::size_t reply_start_offset = reply.size();
+  constexpr std::size_t kMaxReadBytes = read_detail::kMaxEventLoopReadBytes;
+  const BudgetedMap budgeted_map(host.store().cached_rows(route.group), kMaxReadBytes);
+  ReadCall call{budgeted_map, args, route.slot, scratch_, expiry_times};
   call.first_key_position = read_detail::first_key_position(command);
-  call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
+  call.budget = {std::min(kMaxReadBytes, host.max_reply_bytes()), kMaxReadBytes, true};
   call.database = route.database;
   call.database_storage_number = storage_number;
   call.retry_args = retry_args;
@@ -474,11 +477,11 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   if (published_access_state_->has_changed_since(access_before) &&
       read_detail::is_read_outdated(*published_access_state_, access_before, command, args,
                                     route)) {
-    reply.cut_back(reply_start);
+    reply.cut_back(reply_start_offset);
     lookup = Lookup::kLockedOrMoved;
   } else if (scratch_.is_budget_exceeded ||
-             (lookup == Lookup::kFound && !storage_numbers.is_unchanged_since(version))) {
-    reply.cut_back(reply_start);
+             (lookup == Lookup::kFound && !storage_numbers.is_unchanged_since(seqlock_version))) {
+    reply.cut_back(reply_start_offset);
     lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
   }
   if (lookup == Lookup::kFound) {
@@ -493,10 +496,10 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
 
 inline bool ReadExecutor::are_keys_absent(const Route& route,
                                           const std::vector<std::string>& keys) {
-  constexpr std::size_t kMaxKeys = 128;  // checking more keys would delay the event loop
-  if (keys.size() > kMaxKeys) return false;
+  constexpr std::size_t kMaxKeysToCheck = 128;  // checking more keys would delay the event loop
+  if (keys.size() > kMaxKeysToCheck) return false;
   const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
-  const std::uint64_t version = storage_numbers.seqlock_version();
+  const std::uint64_t seqlock_version = storage_numbers.seqlock_version();
   const ShardAccessState& access_before = *published_access_state_->current();
   if (!access_before.can_skip_key_checks(route.routing_epoch)) return false;
   StoredValue value;
@@ -506,7 +509,7 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
                                      key, scratch_, value);
     if (lookup != Lookup::kAbsent) return false;
   }
-  return storage_numbers.is_unchanged_since(version) &&
+  return storage_numbers.is_unchanged_since(seqlock_version) &&
          !published_access_state_->has_changed_since(access_before);
 }
 
@@ -551,7 +554,7 @@ inline void ReadRequest::on_read_allowed() {
   if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
   // The leader may have shown an earlier read newer data than the local replica has. So ask the
   // leader again how recent the replica must be.
-  if (std::exchange(known_leader_read_count_, requests.leader_read_count) !=
+  if (std::exchange(last_seen_leader_read_count_, requests.leader_read_count) !=
       requests.leader_read_count)
     return wait_until_readable();
   if (!requests.host.is_under_client_memory_limit()) {
@@ -560,12 +563,12 @@ inline void ReadRequest::on_read_allowed() {
   if (!check_keys_available()) return;
   if (command->kind == CommandKind::kScan) return read_from_disk(DiskReadKind::kSnapshotScan);
   requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
-  const std::vector<std::string_view> words(args.begin(), args.end());
+  const std::vector<std::string_view> arg_views(args.begin(), args.end());
   resp::Writer reply_writer = writer();
   switch (read_executor_.try_read_from_memory(
-      *command, route, words, reply_writer, is_blocking_command() ? &retry_args_ : nullptr,
+      *command, route, arg_views, reply_writer, is_blocking_command() ? &retry_args_ : nullptr,
       has_ever_blocked(), has_shard_clock_advanced_, max_relevant_lock_index_,
-      script_tracking_time ? &script_call_report_ : nullptr)) {
+      script_tracking_epoch ? &script_call_report_ : nullptr)) {
     case Lookup::kLockedOrMoved:
       retry_args_.clear();
       return wait_for_available_keys();
@@ -597,10 +600,10 @@ inline bool ReadRequest::check_keys_available() {
                         route.database, route.scope);
   if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, read_write_set))
     max_relevant_lock_index_ = access_state_->last_prepare_log_index();
-  const ShardAccessState::AccessDecision verdict =
+  const ShardAccessState::AccessDecision access_decision =
       access_state_->check_access(read_write_set, route.routing_epoch, max_relevant_lock_index_);
-  if (verdict == ShardAccessState::AccessDecision::kAllowed) return true;
-  if (verdict == ShardAccessState::AccessDecision::kReroute ||
+  if (access_decision == ShardAccessState::AccessDecision::kAllowed) return true;
+  if (access_decision == ShardAccessState::AccessDecision::kReroute ||
       route.routing_epoch < requests.routing.routing_epoch()) {
     on_failed(Refusal::kRetry);
   } else if (!try_read_migrating_keys(read_write_set)) {
@@ -624,18 +627,20 @@ inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& read_write_
   if (!is_blocking_command() || has_ever_blocked() || !ownership.is_closed ||
       !std::ranges::all_of(read_write_set.keys, is_moving))
     return false;
-  const bool is_target = ownership.role == Ownership::Role::kReceiving;
-  if (is_target ? route.routing_epoch > ownership.move : unfinished_move_id_ == ownership.move) {
+  const bool is_move_target = ownership.role == Ownership::Role::kReceiving;
+  if (is_move_target ? route.routing_epoch > ownership.move
+                     : unfinished_move_id_ == ownership.move) {
     read_from_disk();
     return true;
   }
   const std::optional<Move>& move = requests.routing.shard_map().move;
-  if (is_target || !move || move->number != ownership.move) return false;
-  const std::string step = protobuf::encode<proto::MoveStep>(
+  if (is_move_target || !move || move->number != ownership.move) return false;
+  const std::string encoded_probe = protobuf::encode<proto::MoveStep>(
       MoveStep{.kind = MoveStep::Kind::kRows, .move = ownership.move, .token = ownership.token});
   pending_operation_ = PendingOperation::kMoveTargetProbe;
   route.must_forward = true;
-  (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {step}}, *this);
+  (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {encoded_probe}},
+                                      *this);
   return true;
 }
 
@@ -662,9 +667,9 @@ inline void ReadRequest::wait_for_available_keys() {
 }
 
 inline void ReadRequest::restart() {
-  const std::vector<std::string_view> words(args.begin(), args.end());
-  RouteBuilder router(requests.routing, requests.session, route.database);
-  if (!try_reroute(router.add(*command, words))) return;
+  const std::vector<std::string_view> arg_views(args.begin(), args.end());
+  RouteBuilder route_builder(requests.routing, requests.session, route.database);
+  if (!try_reroute(route_builder.add(*command, arg_views))) return;
   lock_wait_count_ = clock_advance_count_ = 0;
   max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
   replica_generation_at_read_ = 0;
@@ -673,26 +678,26 @@ inline void ReadRequest::restart() {
       RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
     if (!is_retried_alone()) return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
     set_state(State::kReplaced);
-    return requests.rerun_as_multi_shard(*this, words);
+    return requests.rerun_as_multi_shard(*this, arg_views);
   }
   if (is_blocking_command()) start_tracking_ready_keys();
   wait_until_readable();
 }
 
 inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
-  const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
+  const std::uint64_t max_reply_bytes = requests.host.max_reply_bytes();
   if (read_kind != DiskReadKind::kFewLookups)
-    return {reply_bytes,
+    return {max_reply_bytes,
             std::max(read_detail::kMaxThreadPoolReadBytes,
                      requests.host.limits().max_steps_per_read * kWorkPerLuaInstruction)};
   const std::uint64_t small_read_bytes =
       read_detail::kMaxEventLoopReadBytes + requests.host.limits().max_value_size_bytes;
-  return {std::min(reply_bytes, small_read_bytes), small_read_bytes, true};
+  return {std::min(max_reply_bytes, small_read_bytes), small_read_bytes, true};
 }
 
 // Executes the read on the store's thread pool. The read is repeated in these cases:
 //  - A large collection kept changing during the read. The next attempt uses a snapshot.
-//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this, `version` is
+//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this, `seqlock_version` is
 //    captured before the read and compared afterwards. Scans need no such check.
 //  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
@@ -705,61 +710,65 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   const DatabaseStorageNumbers& storage_numbers =
       read_executor_.select_shard_and_get_storage_numbers(route.group);
   const Budget budget = budget_for(read_kind);
-  auto work = [this, &store, read_kind, is_scan, budget, &storage_numbers,
-               version = storage_numbers.seqlock_version(),
-               expiry_times = store.expiry_check_times(route.group, requests.session.read_only),
-               access_times = read_executor_.key_access_times(),
-               is_monitored = requests.host.control().monitor_feed.has_clients(),
-               limits = requests.host.limits(),
-               permissions =
-                   std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
-                  const OrderedMap& map) {
-    resp::Writer reply_writer = writer();
-    const std::size_t reply_start = reply_writer.size();
-    const std::vector<std::string_view> words(args.begin(), args.end());
-    ReadScratch scratch;
-    const BudgetedMap budgeted_map(map, budget.max_work_units);
-    ReadCall call{budgeted_map, words, route.slot, scratch,
-                  ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
-                                   has_shard_clock_advanced_}};
-    ScriptCallRecorder call_recorder(is_monitored, script_tracking_time.has_value());
-    call.call_recorder = &call_recorder;
-    call.first_key_position = read_detail::first_key_position(*command);
-    call.budget = read_kind == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
-    call.database = route.database;
-    call.database_storage_number = storage_numbers.storage_number(route.database);
-    call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
-    call.has_waited = has_ever_blocked();
-    call.key_access_times = access_times;
-    call.database_storage_numbers = &storage_numbers;
-    call.permissions = permissions;
-    call.scope = route.scope;
-    call.max_memory_bytes = limits.max_memory_bytes;
-    call.max_steps = limits.max_steps_per_read;
-    call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
-    call.unowned_keys = &access_state_->ownership->absent;
-    const Lookup lookup = command->read(call, reply_writer);
-    if (!is_scan && !storage_numbers.is_unchanged_since(version)) {
-      reply_writer.cut_back(reply_start);
-      std::this_thread::yield();
-      return store.post([this, read_kind] { read_from_disk(read_kind); });
-    }
-    if (read_kind == DiskReadKind::kFewLookups &&
-        (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
-      reply_writer.cut_back(reply_start);
-      return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
-    }
-    if (lookup == Lookup::kExpiryPending) return store.post([this] { propose_entry_and_retry(); });
-    if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
-        !budgeted_map.is_over_budget()) {
-      return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
-    }
-    if (lookup != Lookup::kFound) {
-      reply_writer.error(budgeted_map.is_over_budget() ? kv::kReadTooLarge : "ERR storage failure");
-    }
-    post_disk_read_result(store, scratch, call_recorder.encode_report());
-  };
-  store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : read_kind, std::move(work));
+  auto read_task =
+      [this, &store, read_kind, is_scan, budget, &storage_numbers,
+       seqlock_version = storage_numbers.seqlock_version(),
+       expiry_times = store.expiry_check_times(route.group, requests.session.read_only),
+       access_times = read_executor_.key_access_times(),
+       is_monitored = requests.host.control().monitor_feed.has_clients(),
+       limits = requests.host.limits(),
+       permissions = std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
+          const OrderedMap& map) {
+        resp::Writer reply_writer = writer();
+        const std::size_t reply_start_offset = reply_writer.size();
+        const std::vector<std::string_view> arg_views(args.begin(), args.end());
+        ReadScratch scratch;
+        const BudgetedMap budgeted_map(map, budget.max_work_units);
+        ReadCall call{budgeted_map, arg_views, route.slot, scratch,
+                      ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
+                                       has_shard_clock_advanced_}};
+        ScriptCallRecorder call_recorder(is_monitored, script_tracking_epoch.has_value());
+        call.call_recorder = &call_recorder;
+        call.first_key_position = read_detail::first_key_position(*command);
+        call.budget =
+            read_kind == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
+        call.database = route.database;
+        call.database_storage_number = storage_numbers.storage_number(route.database);
+        call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
+        call.has_waited = has_ever_blocked();
+        call.key_access_times = access_times;
+        call.database_storage_numbers = &storage_numbers;
+        call.permissions = permissions;
+        call.scope = route.scope;
+        call.max_memory_bytes = limits.max_memory_bytes;
+        call.max_steps = limits.max_steps_per_read;
+        call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
+        call.unowned_keys = &access_state_->ownership->absent;
+        const Lookup lookup = command->read(call, reply_writer);
+        if (!is_scan && !storage_numbers.is_unchanged_since(seqlock_version)) {
+          reply_writer.cut_back(reply_start_offset);
+          std::this_thread::yield();
+          return store.post([this, read_kind] { read_from_disk(read_kind); });
+        }
+        if (read_kind == DiskReadKind::kFewLookups &&
+            (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
+          reply_writer.cut_back(reply_start_offset);
+          return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
+        }
+        if (lookup == Lookup::kExpiryPending)
+          return store.post([this] { propose_entry_and_retry(); });
+        if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
+            !budgeted_map.is_over_budget()) {
+          return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
+        }
+        if (lookup != Lookup::kFound) {
+          reply_writer.error(budgeted_map.is_over_budget() ? kv::kReadTooLargeError
+                                                           : "ERR storage failure");
+        }
+        post_disk_read_result(store, scratch, call_recorder.encode_report());
+      };
+  store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : read_kind,
+                       std::move(read_task));
 }
 
 // Returns whether the result of a disk read is still valid. If not, restarts the read.
@@ -787,18 +796,18 @@ inline void ReadRequest::propose_entry_and_retry(OperationType type) {
 }
 
 inline void ReadRequest::read_remotely() {
-  std::string body = protobuf::encode<proto::RemoteRead>(
+  std::string encoded_read = protobuf::encode<proto::RemoteRead>(
       RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
                  route.database, route.slot, route.scope,
                  std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : ""),
                  is_blocking_command(), has_ever_blocked(), route.routing_epoch,
-                 script_tracking_time.has_value()});
+                 script_tracking_epoch.has_value()});
   pending_operation_ = PendingOperation::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write_ticket(route.group),
-                                      std::move(body), *this);
+                                      std::move(encoded_read), *this);
 }
 
-inline void ReadRequest::handle_remote_reply(std::string_view answer) {
+inline void ReadRequest::handle_remote_reply(std::string_view encoded_reply) {
   // Replies arrive in the order in which the leader has executed the reads. So an earlier read that
   // is still running may see newer data than this one has. A leader of 1.0 keeps no such order.
   const bool has_overtaken_read = requests.host.store().cluster_version() >= ClusterVersion::k1_1 &&
@@ -806,7 +815,7 @@ inline void ReadRequest::handle_remote_reply(std::string_view answer) {
   if (has_overtaken_read || requests.has_earlier_queued_request(*this))
     return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   RemoteReply remote_reply;
-  if (!protobuf::decode<proto::RemoteReply>(answer, remote_reply))
+  if (!protobuf::decode<proto::RemoteReply>(encoded_reply, remote_reply))
     return on_failed(Refusal::kNotLeader);
   if (!remote_reply.reply.empty()) {
     reply = std::move(remote_reply.reply);
@@ -827,17 +836,17 @@ inline void ReadRequest::on_failed(Refusal refusal) {
   if (try_stay_blocked(refusal)) return;
   const bool is_local_read =
       requests.session.read_only && !route.must_forward && replica_generation() != 0;
-  const bool may_repeat =
+  const bool can_retry =
       refusal == Refusal::kNotLeader && !is_local_read && requests.should_forward(route);
-  if (!may_repeat) return refuse(refusal);
+  if (!can_retry) return refuse(refusal);
   retry_later_or_refuse(RetryWaitReason::kLeader);
 }
 
 inline void ReadRequest::on_finish() {
-  if (!refusal_reason) requests.track_script_keys(script_tracking_time, script_call_report_);
-  --requests.reads_in_flight;
+  if (!refusal_reason) requests.track_script_keys(script_tracking_epoch, script_call_report_);
+  --requests.running_read_count;
   if (is_watch_command()) {
-    --requests.watches_in_flight;
+    --requests.running_watch_count;
     finish_watch();
   }
   std::vector<std::string>().swap(args);
@@ -850,8 +859,8 @@ inline void ReadRequest::on_finish() {
 // false if nothing was proposed.
 inline bool ReadRequest::maybe_start_tracking_deletions() {
   if (!reply.starts_with('*') || clock_advance_count_ >= kMaxClockAdvances) return false;
-  const auto needs_deletion_tracking = [](const WatchedKey& watched) {
-    return !watched.token.is_present && watched.token.watch_index == Index{};
+  const auto needs_deletion_tracking = [](const WatchedKey& watched_key) {
+    return !watched_key.token.is_present && watched_key.token.watch_index == Index{};
   };
   if (std::ranges::none_of(parse_watch_tokens_reply(args, reply), needs_deletion_tracking))
     return false;

@@ -36,13 +36,14 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
  public:
   explicit RemoteReadExecutor(ConnectionHost& server) : server_(server) {}
 
-  // Executes the encoded read request `body`, and passes the reply to `waiter`.
-  void execute_read(GroupId group, const std::string& body, Waiter& waiter) override {
+  // Executes the encoded read request `encoded_read`, and passes the reply to `waiter`.
+  void execute_read(GroupId group, const std::string& encoded_read, Waiter& waiter) override {
     RemoteRead read;
-    const bool ok =
-        protobuf::decode<proto::RemoteRead>(body, read) && read.database < kMaxDatabases;
-    const Command* command = ok ? find_command_by_full_name(all_commands(), read.command) : nullptr;
-    if (ok && read.command == versioned_read::kVersionedReadCommand.name)
+    const bool is_valid_read =
+        protobuf::decode<proto::RemoteRead>(encoded_read, read) && read.database < kMaxDatabases;
+    const Command* command =
+        is_valid_read ? find_command_by_full_name(all_commands(), read.command) : nullptr;
+    if (is_valid_read && read.command == versioned_read::kVersionedReadCommand.name)
       command = &versioned_read::kVersionedReadCommand;
     if (command == nullptr || !command->is_read() || !has_valid_arity(*command, read.args.size())) {
       return waiter.on_failed(Refusal::kNotLeader);
@@ -55,7 +56,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
-    if (client.read.tracks_keys) request.script_tracking_time = 0;
+    if (client.read.tracks_keys) request.script_tracking_epoch = 0;
     request.on_read_allowed();
   }
   // Frees the state of answered reads. Call it in each iteration of the event loop.
@@ -81,7 +82,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     Session session;
     InFlightRequests::Replies replies;
     InFlightRequests requests;
-    ReadExecutor reads{requests};
+    ReadExecutor read_executor{requests};
   };
 
   // A read that this node executes for a client of another node.
@@ -89,7 +90,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
    public:
     ForwardedReadRequest(InFlightRequests& client_requests, const Command* request_command,
                          RemoteClientProxy& client)
-        : ReadRequest(client_requests, request_command, client.reads), client_(client) {}
+        : ReadRequest(client_requests, request_command, client.read_executor), client_(client) {}
 
     [[nodiscard]] bool is_blocking_command() const override { return client_.read.may_wait; }
     [[nodiscard]] bool has_ever_blocked() const override { return client_.read.has_waited; }

@@ -48,13 +48,14 @@ struct Route {
   std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
   std::uint64_t group_mask = 0;     // bit mask of the request's shards, or 0 if it uses only one
 
-  // Returns whether `test` is true for any Raft group that the request is routed to.
-  template <class Test>
-  [[nodiscard]] bool any_group_matches(Test test) const {
-    if (group_mask == 0) return test(group);
+  // Returns whether `predicate` is true for any Raft group that the request is routed to.
+  template <class Predicate>
+  [[nodiscard]] bool any_group_matches(Predicate predicate) const {
+    if (group_mask == 0) return predicate(group);
     for (std::uint64_t remaining_mask = group_mask; remaining_mask != 0;
          remaining_mask &= remaining_mask - 1) {
-      if (test(GroupId{static_cast<std::uint64_t>(std::countr_zero(remaining_mask))})) return true;
+      if (predicate(GroupId{static_cast<std::uint64_t>(std::countr_zero(remaining_mask))}))
+        return true;
     }
     return false;
   }
@@ -86,31 +87,31 @@ class RouteBuilder {
     if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||
         command.has_flag(kAdmin) || store.cluster_version() < ClusterVersion::k1_1)
       return std::nullopt;
-    Route to{kFirstDataGroup,         0,    0,
-             {KeyScope::Kind::kNone}, true, store.routing_table().routing_epoch()};
+    Route broadcast_route{kFirstDataGroup,         0,    0,
+                          {KeyScope::Kind::kNone}, true, store.routing_table().routing_epoch()};
     for (const GroupId group : store.routing_table().data_groups())
-      to.group_mask |= std::uint64_t{1} << group.value;
-    return to;
+      broadcast_route.group_mask |= std::uint64_t{1} << group.value;
+    return broadcast_route;
   }
 
   // Adds the keys of a single command.
   RouteBuilder& add(const Command& command, Args args) {
-    add_keys(command, args, true);
+    add_key_slots(command, args, true);
     if (command.access_scope != AccessScope::kKeys && !SplitCommand::is_broadcast_command(command))
       add_command_access_scope(command, args);
     return *this;
   }
   // Adds the watched keys and all queued commands of a transaction.
   RouteBuilder& add(const TransactionQueue& transaction) {
-    for (const WatchedKey& watched : transaction.watched_keys())
-      add_watched_key(watched.key, watched.token);
+    for (const WatchedKey& watched_key : transaction.watched_keys())
+      add_watched_key(watched_key.key, watched_key.token);
     std::uint32_t database = session_.database;
-    for (const auto& [command, words] : transaction.commands()) {
+    for (const auto& [command, queued_args] : transaction.commands()) {
       if (command->has_flag(kSelectsDatabase)) {
         database =
-            connection_commands::parse_select_argument(session_, words[1]).value_or(database);
+            connection_commands::parse_select_argument(session_, queued_args[1]).value_or(database);
       }
-      const std::vector<std::string_view> args(words.begin(), words.end());
+      const std::vector<std::string_view> args(queued_args.begin(), queued_args.end());
       if (command->accesses_keys()) add_queued_command(database, *command, args);
     }
     return *this;
@@ -138,27 +139,28 @@ class RouteBuilder {
   [[nodiscard]] Route route() const {
     using Kind = KeyScope::Kind;
     const Slot slot = first_slot_.value_or(0);
-    Route to{routing_.shard_of(database_, slot),
-             slot,
-             database_,
-             {routing_.key_scope_in_database(database_)},
-             session_.wants_forwarding,
-             routing_.routing_epoch()};
-    if (to.scope.kind == Kind::kAll) return to;
+    Route result{routing_.shard_of(database_, slot),
+                 slot,
+                 database_,
+                 {routing_.key_scope_in_database(database_)},
+                 session_.wants_forwarding,
+                 routing_.routing_epoch()};
+    if (result.scope.kind == Kind::kAll) return result;
     // Forward requests for a migrating slot instead of redirecting them. Nodes learn of a migration
     // at different times, so they would redirect the client to each other.
     const std::optional<Move>& move = routing_.shard_map().move;
     if (database_ != 0 || !first_slot_ || other_shards_mask_ != 0 ||
         (move && move->keys.contains(slot)))
-      to.must_forward = true;
-    if (to.scope.kind == Kind::kDatabase) return to;
-    if (!first_slot_) to.group = kFirstDataGroup;
-    to.scope = !first_slot_              ? KeyScope{Kind::kNone}
-               : other_shards_mask_ != 0 ? KeyScope{Kind::kEachSlot}
-                                         : KeyScope{Kind::kSlot, slot};
-    const std::uint64_t groups = other_shards_mask_ | std::uint64_t{1} << to.group.value;
-    if (!std::has_single_bit(groups)) to.group_mask = groups;
-    return to;
+      result.must_forward = true;
+    if (result.scope.kind == Kind::kDatabase) return result;
+    if (!first_slot_) result.group = kFirstDataGroup;
+    result.scope = !first_slot_              ? KeyScope{Kind::kNone}
+                   : other_shards_mask_ != 0 ? KeyScope{Kind::kEachSlot}
+                                             : KeyScope{Kind::kSlot, slot};
+    const std::uint64_t all_shards_mask = other_shards_mask_ | std::uint64_t{1}
+                                                                   << result.group.value;
+    if (!std::has_single_bit(all_shards_mask)) result.group_mask = all_shards_mask;
+    return result;
   }
 
  private:
@@ -168,19 +170,20 @@ class RouteBuilder {
   }
   void add_queued_command(std::uint32_t database, const Command& command, Args args) {
     add_database(database);
-    add_keys(command, args, false);
+    add_key_slots(command, args, false);
     add_command_access_scope(command, args);
   }
   // Adds the slots of the command's keys. In a sharded database, an MSETNX inside MULTI must have
   // all its keys in one slot. The reason is that MSETNX must check all its keys before it writes
   // any, but inside a transaction each shard sees only its own keys.
-  void add_keys(const Command& command, Args args, bool is_outside_multi) {
-    std::optional<Slot> first;
+  void add_key_slots(const Command& command, Args args, bool is_outside_multi) {
+    std::optional<Slot> first_key_slot;
     for_each_key(command, args, [&](std::string_view key) {
       const Slot slot = slot_of(key);
       add_slot(slot);
-      if (!first) first = slot;
-      if (slot == *first || database_ != 0 || key_scope::can_split_by_shard(command)) return;
+      if (!first_key_slot) first_key_slot = slot;
+      if (slot == *first_key_slot || database_ != 0 || key_scope::can_split_by_shard(command))
+        return;
       if (!is_outside_multi || command.name != "msetnx")
         cross_slot_error_ = key_scope::kCrossSlotError;
     });
@@ -189,11 +192,13 @@ class RouteBuilder {
   // refuse that access. If the command takes a slot number, also records that slot.
   void add_command_access_scope(const Command& command, Args args) {
     if (command.access_scope == AccessScope::kSlot) add_slot_from_text(args[2]);
-    if (const auto why = key_scope::find_cross_shard_error(command, args, true); !why.empty())
-      return void(cross_database_error_ = why);
-    if (const auto why = key_scope::find_cross_shard_error(command, args, database_ != 0);
-        !why.empty())
-      cross_slot_error_ = why;
+    if (const auto cross_shard_error = key_scope::find_cross_shard_error(command, args, true);
+        !cross_shard_error.empty())
+      return void(cross_database_error_ = cross_shard_error);
+    if (const auto cross_shard_error =
+            key_scope::find_cross_shard_error(command, args, database_ != 0);
+        !cross_shard_error.empty())
+      cross_slot_error_ = cross_shard_error;
   }
   // Records that the request uses `database`. In a cluster with several shards, a request may use
   // only one database.

@@ -40,26 +40,27 @@ class TransactionRequest final : public ReplicatedRequest {
  public:
   using Commands = std::vector<TransactionQueue::QueuedCommand>;
 
-  TransactionRequest(InFlightRequests& connection_requests, const Command* exec, Commands commands)
-      : ReplicatedRequest(connection_requests, exec),
+  TransactionRequest(InFlightRequests& connection_requests, const Command* exec_command,
+                     Commands commands)
+      : ReplicatedRequest(connection_requests, exec_command),
         commands_(std::move(commands)),
         may_change_session_(std::ranges::any_of(commands_, [](const auto& queued) {
           // The flag kNoAuth identifies AUTH and HELLO.
           return (queued.command->flags & (kSelectsDatabase | kNoAuth | kRepliesWithPush)) != 0;
         })) {
-    if (may_change_session_) ++requests.session_changes_in_flight;
+    if (may_change_session_) ++requests.pending_session_change_count;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
   // Records the shard of each watched key. A key that moves to another shard counts as changed,
   // because versions from different shards can't be compared.
-  void record_watched_key_shards(const std::vector<WatchedKey>& watched) {
-    for (const auto& [key, token, group] : watched)
+  void record_watched_key_shards(const std::vector<WatchedKey>& watched_keys) {
+    for (const auto& [key, token, group] : watched_keys)
       watched_key_shards_.emplace_back(key_unit_of(token.database, slot_of(key)), group);
   }
   [[nodiscard]] bool has_watched_key_moved() const {
-    return std::ranges::any_of(watched_key_shards_, [this](const auto& each) {
-      return requests.routing.shard_of(each.first) != each.second;
+    return std::ranges::any_of(watched_key_shards_, [this](const auto& key_and_shard) {
+      return requests.routing.shard_of(key_and_shard.first) != key_and_shard.second;
     });
   }
   // Retries the transaction, or aborts it if a watched key has moved to another shard.
@@ -69,7 +70,7 @@ class TransactionRequest final : public ReplicatedRequest {
   }
 
   void on_finish() override {
-    if (may_change_session_) --requests.session_changes_in_flight;
+    if (may_change_session_) --requests.pending_session_change_count;
     Commands().swap(commands_);
     ReplicatedRequest::on_finish();
   }
@@ -85,23 +86,24 @@ class TransactionRequest final : public ReplicatedRequest {
 
  private:
   [[nodiscard]] bool is_valid_outcome(const Outcome& outcome) const override {
-    const auto count = std::ranges::count_if(
+    const auto key_command_count = std::ranges::count_if(
         commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
-    return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(count));
+    return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(key_command_count));
   }
   // Runs the PUBLISH commands of a transaction that was executed, but whose replies are discarded.
   // They normally run in build_exec_reply(), which is skipped in that case.
   void on_replies_discarded() override {
-    for (const auto& [queued, words] : commands_) {
-      if (!queued->has_flag(kPublishes)) continue;
-      const std::vector<std::string_view> arguments(words.begin(), words.end());
+    for (const auto& [queued_command, queued_args] : commands_) {
+      if (!queued_command->has_flag(kPublishes)) continue;
+      const std::vector<std::string_view> arguments(queued_args.begin(), queued_args.end());
       std::string unused_reply;
-      queued->local({*queued, arguments, requests.session, requests.host.control(), unused_reply});
+      queued_command->local(
+          {*queued_command, arguments, requests.session, requests.host.control(), unused_reply});
     }
   }
-  // Builds the reply of EXEC. `replies` holds the replies of the commands that access keys. Local
+  // Builds the reply of EXEC. `key_command_replies` holds the replies of the commands that access keys. Local
   // commands, such as PING, run now.
-  void build_exec_reply(std::string_view replies) {
+  void build_exec_reply(std::string_view key_command_replies) {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
     constexpr std::size_t kMaxLocalCommandReplyBytes = 8 << 20;
@@ -109,45 +111,47 @@ class TransactionRequest final : public ReplicatedRequest {
     // CONFIG GET, for example, can take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
-    reply.reserve(replies.size() + kArrayHeaderBytes);
+    reply.reserve(key_command_replies.size() + kArrayHeaderBytes);
     writer().array(commands_.size());
-    std::size_t local_bytes = 0;
-    for (const auto& [queued, words] : commands_) {
-      const std::size_t begin = reply.size();
+    std::size_t local_reply_bytes = 0;
+    for (const auto& [queued_command, queued_args] : commands_) {
+      const std::size_t reply_start_offset = reply.size();
       resp::Writer reply_writer = writer();
-      if (queued->accesses_keys()) {
-        kv::reply_resp3(take_first_reply(replies), queued, reply_writer);
-      } else if (local_bytes > kMaxLocalCommandReplyBytes) {
+      if (queued_command->accesses_keys()) {
+        kv::reply_resp3(take_first_reply(key_command_replies), queued_command, reply_writer);
+      } else if (local_reply_bytes > kMaxLocalCommandReplyBytes) {
         reply_writer.error("ERR transaction too large: this command was not run");
       } else {
-        run_local_command(*queued, words);
-        local_bytes += reply.size() - begin;
-        if (!queued->has_flag(kFast) && !queued->has_flag(kRepliesWithPush))
-          local_bytes += kSlowCommandCostBytes;
+        run_local_command(*queued_command, queued_args);
+        local_reply_bytes += reply.size() - reply_start_offset;
+        if (!queued_command->has_flag(kFast) && !queued_command->has_flag(kRepliesWithPush))
+          local_reply_bytes += kSlowCommandCostBytes;
       }
-      const std::string_view command_reply = std::string_view(reply).substr(begin);
-      requests.host.control().stats.record_nested_calls(queued->name, 1,
+      const std::string_view command_reply = std::string_view(reply).substr(reply_start_offset);
+      requests.host.control().stats.record_nested_calls(queued_command->name, 1,
                                                         command_reply.starts_with('-') ? 1 : 0);
       if (command_reply.starts_with('-'))
         requests.host.control().stats.record_error(command_reply.substr(1));
     }
   }
   // Executes a queued command that this node answers without Raft, such as HELLO.
-  void run_local_command(const Command& queued, const TransactionQueue::Words& words) {
+  void run_local_command(const Command& queued_command,
+                         const TransactionQueue::Words& queued_args) {
     Session& session = requests.session;
-    const std::vector<std::string_view> arguments(words.begin(), words.end());
+    const std::vector<std::string_view> arguments(queued_args.begin(), queued_args.end());
     // Check the permission again, in case it was revoked while EXEC was in flight. Otherwise the
     // client would keep a forbidden subscription.
-    if (queued.has_flag(kSubscribes) && session.permissions) {
-      const AclCheckResult verdict = session.permissions->check(queued, arguments);
-      if (!verdict.is_allowed()) {
-        return writer().error(acl_commands::format_noperm_error(session, verdict, queued.name));
+    if (queued_command.has_flag(kSubscribes) && session.permissions) {
+      const AclCheckResult acl_result = session.permissions->check(queued_command, arguments);
+      if (!acl_result.is_allowed()) {
+        return writer().error(
+            acl_commands::format_noperm_error(session, acl_result, queued_command.name));
       }
     }
-    if (queued.has_flag(kRepliesWithPush)) requests.replies.hold_messages_behind(*this);
-    queued.local({queued, arguments, session, requests.host.control(), reply});
+    if (queued_command.has_flag(kRepliesWithPush)) requests.replies.hold_messages_behind(*this);
+    queued_command.local({queued_command, arguments, session, requests.host.control(), reply});
     // HELLO also sets the protocol of the transaction's remaining replies.
-    if (queued.name == "hello") protocol = session.protocol;
+    if (queued_command.name == "hello") protocol = session.protocol;
   }
 
   Commands commands_;
@@ -160,90 +164,92 @@ class TransactionRequest final : public ReplicatedRequest {
 // Executes the transactions and scripts of one connection.
 class TransactionExecutor {
  public:
-  TransactionExecutor(InFlightRequests& requests, ReadExecutor& reads)
-      : requests_(requests), read_executor_(reads) {}
+  TransactionExecutor(InFlightRequests& requests, ReadExecutor& read_executor)
+      : requests_(requests), read_executor_(read_executor) {}
 
   // Queues a command that follows MULTI, or refuses it and marks the transaction as failed.
   void queue_command(const Command& command, Args args) {
     TransactionQueue& transaction = requests_.session.transaction;
-    const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
-    std::string problem;
+    const std::size_t max_request_bytes = requests_.host.limits().max_request_size_bytes;
+    std::string error_text;
     // CLIENT REPLY is refused, because it would leave gaps in EXEC's reply.
-    const bool mutes_replies = command.name == "client|reply";
+    const bool is_client_reply_command = command.name == "client|reply";
     if (command.kind == CommandKind::kAdmin ||
         !command.is_allowed_in_transaction(requests_.host.store().cluster_version()) ||
-        mutes_replies) {
-      problem = "ERR Command not allowed inside a transaction";
+        is_client_reply_command) {
+      error_text = "ERR Command not allowed inside a transaction";
     } else if (command.has_flag(kDenyOom) && requests_.host.store().is_disk_full(
                                                  RouteBuilder(requests_.routing, requests_.session)
                                                      .add(command, args)
                                                      .route()
                                                      .group)) {
-      problem = kDiskFullError;
+      error_text = kDiskFullError;
     } else if (transaction.queued_commands_bytes() + TransactionQueue::command_size_bytes(args) >
-               max_bytes) {
-      problem = "ERR request too large: " +
-                config::describe_exceeded_limit("limits.max_request_size_bytes", max_bytes);
+               max_request_bytes) {
+      error_text =
+          "ERR request too large: " +
+          config::describe_exceeded_limit("limits.max_request_size_bytes", max_request_bytes);
     }
-    if (!problem.empty()) {
+    if (!error_text.empty()) {
       if (!transaction.must_abort())
-        requests_.host.control().record_limit_error(requests_.session, command.name, problem);
+        requests_.host.control().record_limit_error(requests_.session, command.name, error_text);
       transaction.mark_for_abort();
-      return requests_.reply_error(problem);
+      return requests_.reply_error(error_text);
     }
     transaction.queue_command(command, args);
     requests_.add_complete_reply([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
   // Executes EXEC. Requires that TransactionQueue::has_work_for_exec() is true.
-  void run_exec(const Command& exec) {
+  void run_exec(const Command& exec_command) {
     Session& session = requests_.session;
     TransactionQueue transaction = std::exchange(session.transaction, {});
-    const std::optional<Route> to = requests_.route_or_reply_error(transaction);
-    if (!to) return;
+    const std::optional<Route> route = requests_.route_or_reply_error(transaction);
+    if (!route) return;
     const std::string permission_error = permission_error_for(transaction);
     if (!permission_error.empty()) return requests_.reply_error(permission_error);
     const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
-    const bool needs_entry = !transaction.watched_keys().empty() ||
-                             std::ranges::any_of(transaction.commands(), accesses_keys);
+    const bool needs_log_entry = !transaction.watched_keys().empty() ||
+                                 std::ranges::any_of(transaction.commands(), accesses_keys);
     std::vector<std::string> number_texts;
-    Operation operation = build_log_operation(transaction, *to, number_texts);
-    if (needs_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
-    const std::size_t size_bytes = transaction.queued_commands_bytes();
+    Operation operation = build_log_operation(transaction, *route, number_texts);
+    if (needs_log_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
+    const std::size_t queued_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
     const std::size_t value_count =
         max_values_in_replies(transaction);  // must precede take_commands()
-    auto& request = requests_.add<TransactionRequest>(&exec, size_bytes, value_count,
+    auto& request = requests_.add<TransactionRequest>(&exec_command, queued_bytes, value_count,
                                                       transaction.take_commands());
     requests_.replies.set_memory_usage(request, memory_bytes);
-    request.route = *to;
-    if (!needs_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
+    request.route = *route;
+    if (!needs_log_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
     request.record_watched_key_shards(transaction.watched_keys());
     if (request.has_watched_key_moved()) return request.finish_with_outcome({Outcome::Kind::kNone});
-    for (const auto& [queued, words] : request.commands()) {
-      const std::vector<std::string_view> args(words.begin(), words.end());
-      if (queued->accesses_keys()) requests_.track_read_keys(*queued, args);
-      if (!request.script_tracking_time)
-        request.script_tracking_time = requests_.script_tracking_time(*queued);
+    for (const auto& [queued_command, queued_args] : request.commands()) {
+      const std::vector<std::string_view> args(queued_args.begin(), queued_args.end());
+      if (queued_command->accesses_keys()) requests_.track_read_keys(*queued_command, args);
+      if (!request.script_tracking_epoch)
+        request.script_tracking_epoch = requests_.script_tracking_epoch(*queued_command);
     }
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
   // Executes a script. Most scripts that only read are answered without a log entry.
-  void run_script(const Command& command, Args args, const Route& to) {
-    const bool may_read = command.read != nullptr && requests_.replies.empty();
-    if (may_read &&
-        requests_.host.store().can_read_now(to.group, requests_.last_write_ticket(to.group),
+  void run_script(const Command& command, Args args, const Route& route) {
+    const bool can_try_as_read = command.read != nullptr && requests_.replies.empty();
+    if (can_try_as_read &&
+        requests_.host.store().can_read_now(route.group, requests_.last_write_ticket(route.group),
                                             requests_.session.read_only)) {
-      if (read_executor_.try_reply_from_memory(command, to, args) == Lookup::kFound) return;
+      if (read_executor_.try_reply_from_memory(command, route, args) == Lookup::kFound) return;
     }
-    TransactionQueue script;
-    script.queue_command(command, args);
+    TransactionQueue script_transaction;
+    script_transaction.queue_command(command, args);
     std::vector<std::string> number_texts;
-    Operation operation = build_log_operation(script, to, number_texts);
+    Operation operation = build_log_operation(script_transaction, route, number_texts);
     if (!requests_.require_lua_on_all_nodes(operation.type)) return;
-    auto& request = requests_.add<WriteRequest>(&command, script.queued_commands_bytes(), 1);
-    request.route = to;
-    request.script_tracking_time = requests_.script_tracking_time(command);
+    auto& request =
+        requests_.add<WriteRequest>(&command, script_transaction.queued_commands_bytes(), 1);
+    request.route = route;
+    request.script_tracking_epoch = requests_.script_tracking_epoch(command);
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
@@ -254,32 +260,33 @@ class TransactionExecutor {
   [[nodiscard]] std::string permission_error_for(const TransactionQueue& transaction) const {
     const Session& session = requests_.session;
     if (!session.permissions) return {};
-    for (const auto& [command, words] : transaction.commands()) {
-      const std::vector<std::string_view> args(words.begin(), words.end());
-      const AclCheckResult verdict = session.permissions->check(*command, args);
-      if (verdict.is_allowed()) continue;
-      acl_commands::add_denial_to_acl_log(requests_.host.control(), session, verdict, *command,
+    for (const auto& [command, queued_args] : transaction.commands()) {
+      const std::vector<std::string_view> args(queued_args.begin(), queued_args.end());
+      const AclCheckResult acl_result = session.permissions->check(*command, args);
+      if (acl_result.is_allowed()) continue;
+      acl_commands::add_denial_to_acl_log(requests_.host.control(), session, acl_result, *command,
                                           args, "multi");
       return "EXECABORT Transaction discarded because of: " +
-             acl_commands::format_noperm_error(session, verdict, command->name);
+             acl_commands::format_noperm_error(session, acl_result, command->name);
     }
     return {};
   }
   // Builds the Raft log operation for a transaction. `number_texts` receives the text of numeric
   // arguments. The result points into `transaction` and `number_texts`, so both must outlive it.
-  [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction, const Route& to,
+  [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction,
+                                              const Route& route,
                                               std::vector<std::string>& number_texts) const {
     const kv::Limits& limits = requests_.host.limits();
     std::vector<CommandInDatabase> commands;
     std::uint32_t database = requests_.session.database;
     bool has_scripts = false;
-    for (const auto& [command, words] : transaction.commands()) {
+    for (const auto& [command, queued_args] : transaction.commands()) {
       if (command->has_flag(kSelectsDatabase)) {
-        database = connection_commands::parse_select_argument(requests_.session, words[1])
+        database = connection_commands::parse_select_argument(requests_.session, queued_args[1])
                        .value_or(database);
       }
       if (!command->accesses_keys()) continue;
-      commands.push_back({database, &words});
+      commands.push_back({database, &queued_args});
       has_scripts = has_scripts || command->has_flag(kScripting);
     }
     Operation operation;
@@ -290,7 +297,7 @@ class TransactionExecutor {
     if (has_scripts) {
       operation.max_key_size_bytes = limits.max_key_size_bytes;
       operation.permissions = requests_.acl_rules_text();
-      operation.scope = to.scope;
+      operation.scope = route.scope;
       operation.is_monitored = requests_.host.control().monitor_feed.has_clients();
       operation.tracks_keys = requests_.session.tracking.should_track_read_keys() &&
                               requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
@@ -301,12 +308,12 @@ class TransactionExecutor {
   // Returns how many stored values the replies may contain. Stops counting when these values would
   // fill the reply queue.
   [[nodiscard]] std::size_t max_values_in_replies(const TransactionQueue& transaction) const {
-    const std::size_t max_values =
+    const std::size_t max_value_count =
         InFlightRequests::Replies::kMaxReservedBytes / requests_.estimated_value_bytes() + 1;
     std::size_t value_count = 0;
-    for (const auto& [command, words] : transaction.commands()) {
-      if (value_count >= max_values) break;
-      const std::vector<std::string_view> args(words.begin(), words.end());
+    for (const auto& [command, queued_args] : transaction.commands()) {
+      if (value_count >= max_value_count) break;
+      const std::vector<std::string_view> args(queued_args.begin(), queued_args.end());
       value_count += max_values_in_reply(*command, args);
     }
     return value_count;

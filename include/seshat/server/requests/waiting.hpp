@@ -29,27 +29,27 @@ namespace seshat {
 //                                  ^                   └─> it finds nothing ──> block_on_keys()
 //                                  └── wake() <── a key has changed (server/blocked_clients.hpp)
 //
-// `Type` is ReadRequest or WriteRequest.
-template <class Type>
-class BlockingRequest final : public Type, private BlockedRequest {
+// `BaseRequest` is ReadRequest or WriteRequest.
+template <class BaseRequest>
+class BlockingRequest final : public BaseRequest, private BlockedRequest {
  public:
-  using Type::args;
-  using Type::command;
-  using Type::requests;
-  using Type::route;
-  using Type::Type;
+  using BaseRequest::args;
+  using BaseRequest::BaseRequest;
+  using BaseRequest::command;
+  using BaseRequest::requests;
+  using BaseRequest::route;
 
   // Registers the request with BlockedClients. Call it before the first attempt.
-  void register_awaited_keys(std::uint64_t wait_ms) {
-    const std::vector<std::string_view> words(args.begin(), args.end());
-    AwaitedKeys awaited{route.group, route.database, keys_to_block_on(*command, words)};
-    if (wait_ms != 0) awaited.deadline_ms = requests.host.control().now_ms() + wait_ms;
-    awaited.takes_elements = !this->is_read();
-    awaited.competition_label = command->group;
+  void register_awaited_keys(std::uint64_t timeout_ms) {
+    const std::vector<std::string_view> arg_views(args.begin(), args.end());
+    AwaitedKeys awaited_keys{route.group, route.database, keys_to_block_on(*command, arg_views)};
+    if (timeout_ms != 0) awaited_keys.deadline_ms = requests.host.control().now_ms() + timeout_ms;
+    awaited_keys.takes_elements = !this->is_read();
+    awaited_keys.competition_label = command->group;
     if (command->consumer_group_of != nullptr)
-      awaited.competition_label += command->consumer_group_of(words);
-    if (pushes_to_destination(*command)) awaited.destination = words[2];
-    blocked_client_id_ = blocked_clients().add(*this, std::move(awaited));
+      awaited_keys.competition_label += command->consumer_group_of(arg_views);
+    if (pushes_to_destination(*command)) awaited_keys.destination = arg_views[2];
+    blocked_client_id_ = blocked_clients().add(*this, std::move(awaited_keys));
     requests.blocking_request = this;
     if (requests.has_input_ended) unblock_as_timed_out();
   }
@@ -60,7 +60,7 @@ class BlockingRequest final : public Type, private BlockedRequest {
     requests.session.is_blocked = false;
     blocked_clients().remove(blocked_client_id_, this->reply, may_have_missed_key_change());
     if (this->is_read()) prevent_client_caching();
-    Type::on_finish();
+    BaseRequest::on_finish();
   }
   [[nodiscard]] bool is_blocking_command() const override { return true; }
   [[nodiscard]] bool has_ever_blocked() const override { return has_ever_blocked_; }
@@ -100,20 +100,20 @@ class BlockingRequest final : public Type, private BlockedRequest {
     this->write_ticket = {};
     this->set_state(Request::State::kRunning);
     // The user may have lost permissions since the last attempt.
-    const std::vector<std::string_view> words(args.begin(), args.end());
+    const std::vector<std::string_view> arg_views(args.begin(), args.end());
     const Session& session = requests.session;
-    const AclCheckResult verdict =
-        session.permissions ? session.permissions->check(*command, words) : AclCheckResult{};
-    if (verdict.is_allowed()) return this->restart();
-    acl_commands::add_denial_to_acl_log(requests.host.control(), session, verdict, *command, words,
-                                        "toplevel");
-    this->writer().error(acl_commands::format_noperm_error(session, verdict, command->name));
+    const AclCheckResult acl_result =
+        session.permissions ? session.permissions->check(*command, arg_views) : AclCheckResult{};
+    if (acl_result.is_allowed()) return this->restart();
+    acl_commands::add_denial_to_acl_log(requests.host.control(), session, acl_result, *command,
+                                        arg_views, "toplevel");
+    this->writer().error(acl_commands::format_noperm_error(session, acl_result, command->name));
     requests.finish(*this);
   }
-  // Ends the wait of a blocked request, and replies with a null or an error, depending on `why`.
-  void end_wait(UnblockReason why) override {
+  // Ends the wait of a blocked request, and replies with a null or an error, depending on `reason`.
+  void end_wait(UnblockReason reason) override {
     if (this->timer) this->timer->restart(requests.host.control().now_us());
-    switch (why) {
+    switch (reason) {
       case UnblockReason::kTimeout:
         this->writer().null_array();
         break;
@@ -155,12 +155,12 @@ class BlockingRequest final : public Type, private BlockedRequest {
 // right after the reply. Normal tracking is not enough, because invalidations do not wait for a
 // blocked request. One could arrive before the reply, and the client would then cache a stale
 // value.
-template <class Type>
-void BlockingRequest<Type>::prevent_client_caching() {
+template <class BaseRequest>
+void BlockingRequest<BaseRequest>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;
   requests.replies.hold_messages_behind(*this);
-  const std::vector<std::string_view> words(args.begin(), args.end());
-  for (std::string& key : keys_to_block_on(*command, words)) {
+  const std::vector<std::string_view> arg_views(args.begin(), args.end());
+  for (std::string& key : keys_to_block_on(*command, arg_views)) {
     requests.host.control().tracked_keys.uncacheable_keys.emplace_back(requests.session.id,
                                                                        std::move(key));
   }

@@ -44,19 +44,21 @@ class ReplicatedRequest : public Request {
   // Proposes `operation` to the shards of the route. This object may be deleted before the call
   // returns.
   void propose(Operation operation) {
-    InFlightRequests& in_flight = requests;
+    InFlightRequests& connection_requests = requests;
     const GroupId group = route.group;
 
-    if ((route.routing_epoch != 0 || !in_flight.routing.is_unsharded_cluster()) &&
+    if ((route.routing_epoch != 0 || !connection_requests.routing.is_unsharded_cluster()) &&
         !try_keep_pipeline_order(operation))
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     maybe_save_for_retry(operation);
     if (route.group_mask != 0)
-      return in_flight.host.store().propose_multi_shard(operation, retry_wait_ms(), *this);
-    const WriteTicket ticket = in_flight.host.store().propose(group, std::move(operation), *this);
+      return connection_requests.host.store().propose_multi_shard(operation, retry_wait_ms(),
+                                                                  *this);
+    const WriteTicket ticket =
+        connection_requests.host.store().propose(group, std::move(operation), *this);
     if (ticket.was_refused()) return;
     write_ticket = ticket;
-    in_flight.record_last_write(group, ticket);
+    connection_requests.record_last_write(group, ticket);
   }
 
   // ---- Request
@@ -66,21 +68,21 @@ class ReplicatedRequest : public Request {
     requests.slow_write_limiter.adjust_limit(may_be_slow_, outcome.was_slow);
     if (!outcome.called_commands.empty())
       record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
-    const bool is_reply = outcome.kind == Outcome::Kind::kReply;
-    const bool was_undone =
+    const bool has_reply = outcome.kind == Outcome::Kind::kReply;
+    const bool had_no_effect =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
     if (outcome.detail_as<Index>() != Index{})
       requests.host.control().record_script_publish(route.group, outcome.detail_as<Index>());
-    if (!was_undone && (requests.is_disconnected || !is_reply)) on_replies_discarded();
+    if (!had_no_effect && (requests.is_disconnected || !has_reply)) on_replies_discarded();
     if (requests.is_disconnected) return requests.finish(*this);
-    if (!was_undone) requests.track_script_keys(script_tracking_time, outcome.called_commands);
+    if (!had_no_effect) requests.track_script_keys(script_tracking_epoch, outcome.called_commands);
     if (requests.session.tracking.skips_own_writes && write_ticket.index != Index{}) {
       requests.host.control().tracked_keys.record_log_entry_writer(route.group, write_ticket.index,
                                                                    requests.session.id);
     }
     if (write_ticket.forwarded_request_id != 0 && !is_valid_outcome(outcome))
       return on_failed(Refusal::kOutcomeUnknown);
-    if (is_blocking_command() && is_reply && is_null_reply(outcome.reply)) return block_on_keys();
+    if (is_blocking_command() && has_reply && is_null_reply(outcome.reply)) return block_on_keys();
     finish_with_outcome(outcome);
   }
   void on_failed(Refusal refusal) override {
@@ -101,8 +103,8 @@ class ReplicatedRequest : public Request {
  protected:
   // Retries the write with its saved operation.
   void restart() override {
-    const std::string bytes = operation_to_retry_;
-    reroute_and_propose(*codec::decode_operation(bytes));
+    const std::string encoded_operation = operation_to_retry_;
+    reroute_and_propose(*codec::decode_operation(encoded_operation));
   }
 
   // Retries the write `operation`, after routing it again with the current shard map.
@@ -113,23 +115,23 @@ class ReplicatedRequest : public Request {
       route.routing_epoch = requests.routing.routing_epoch();
       return propose(std::move(operation));
     }
-    RouteBuilder router(requests.routing, requests.session, route.database);
+    RouteBuilder route_builder(requests.routing, requests.session, route.database);
     const bool is_exec = command->kind == CommandKind::kExec;
-    const std::vector<std::string_view> words =
+    const std::vector<std::string_view> command_args =
         is_exec ? operation.arguments : command_args_of(operation);
-    if (!try_reroute(is_exec ? router.add(*decode_transaction(words))
-                             : router.add(*command, words)))
+    if (!try_reroute(is_exec ? route_builder.add(*decode_transaction(command_args))
+                             : route_builder.add(*command, command_args)))
       return;
     if (RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
       if (!is_retried_alone())
         return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
-      const std::optional<Route> to =
+      const std::optional<Route> broadcast_route =
           RouteBuilder::atomic_broadcast_route(requests.host.store(), *command);
-      if (!to) {
+      if (!broadcast_route) {
         set_state(State::kReplaced);
-        return requests.rerun_as_multi_shard(*this, words);
+        return requests.rerun_as_multi_shard(*this, command_args);
       }
-      route = *to;
+      route = *broadcast_route;
     }
     if (route.group_mask != 0 && !is_retried_alone())
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
@@ -158,10 +160,10 @@ class ReplicatedRequest : public Request {
     if (TransactionQueue::command_size_bytes(operation.arguments) > kMaxSavedOperationBytes) return;
     set_operation_to_retry(codec::encode(operation));
   }
-  void set_operation_to_retry(std::string operation) {
-    requests.replies.set_memory_usage(*this,
-                                      memory_bytes - operation_to_retry_.size() + operation.size());
-    operation_to_retry_ = std::move(operation);
+  void set_operation_to_retry(std::string encoded_operation) {
+    requests.replies.set_memory_usage(
+        *this, memory_bytes - operation_to_retry_.size() + encoded_operation.size());
+    operation_to_retry_ = std::move(encoded_operation);
   }
 
   // ---- Many shards
@@ -170,12 +172,15 @@ class ReplicatedRequest : public Request {
   // earlier requests.
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kChangeAclUsers) return true;
-    const bool is_first = reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
-    if (requests.has_earlier_queued_request(*this) || (route.group_mask != 0 && !is_first))
+    const bool is_first_in_pipeline =
+        reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
+    if (requests.has_earlier_queued_request(*this) ||
+        (route.group_mask != 0 && !is_first_in_pipeline))
       return false;
     operation.routing_epoch = route.routing_epoch;
     operation.awaits_locks = is_retried_alone() || reply_receiver != nullptr;
-    operation.ordered_since = is_first ? Index{} : requests.last_refused_index[route.group] + 1;
+    operation.ordered_since =
+        is_first_in_pipeline ? Index{} : requests.last_refused_index_by_shard[route.group] + 1;
     operation.pipeline =
         operation.awaits_locks || route.group_mask != 0
             ? 0
@@ -189,13 +194,13 @@ class ReplicatedRequest : public Request {
   }
   void retry_after_shard_refusal(const Outcome& outcome) {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
-    Index& last = requests.last_refused_index[route.group];
-    last = std::max(last, outcome.detail_as<Index>());
+    Index& last_refused_index = requests.last_refused_index_by_shard[route.group];
+    last_refused_index = std::max(last_refused_index, outcome.detail_as<Index>());
     retry_operation_later(outcome.reply, RetryWaitReason::kKeyLockedOrMoved);
   }
-  // Saves the encoded `operation`, and queues the request for a retry.
-  void retry_operation_later(std::string operation, RetryWaitReason reason) {
-    set_operation_to_retry(std::move(operation));
+  // Saves the encoded `encoded_operation`, and queues the request for a retry.
+  void retry_operation_later(std::string encoded_operation, RetryWaitReason reason) {
+    set_operation_to_retry(std::move(encoded_operation));
     write_ticket = {};
     retry_later_or_refuse(reason);
   }
@@ -209,12 +214,12 @@ class ReplicatedRequest : public Request {
   }
   // Returns the command name and arguments of an operation that holds a single command.
   [[nodiscard]] std::vector<std::string_view> command_args_of(const Operation& operation) const {
-    const Args all = has_scripts(operation.type)
-                         ? decode_transaction(operation.arguments)->commands.at(0).args
-                         : operation.arguments;
-    std::vector<std::string_view> words(all.begin(), all.end());
-    if (is_set_or_delete(operation.type)) words.insert(words.begin(), command->name);
-    return words;
+    const Args stored_args = has_scripts(operation.type)
+                                 ? decode_transaction(operation.arguments)->commands.at(0).args
+                                 : operation.arguments;
+    std::vector<std::string_view> command_args(stored_args.begin(), stored_args.end());
+    if (is_set_or_delete(operation.type)) command_args.insert(command_args.begin(), command->name);
+    return command_args;
   }
 
   const bool may_be_slow_;
@@ -228,8 +233,9 @@ class WriteRequest : public ReplicatedRequest {
   // Retries the write. A blocking write rebuilds its operation from `args`.
   void restart() override {
     if (!is_blocking_command()) return ReplicatedRequest::restart();
-    const std::vector<std::string_view> words(args.begin(), args.end());
-    Operation operation = kv::operation_of(*command, words, requests.host.limits(), route.database);
+    const std::vector<std::string_view> arg_views(args.begin(), args.end());
+    Operation operation =
+        kv::operation_of(*command, arg_views, requests.host.limits(), route.database);
     operation.has_waited = has_ever_blocked();
     reroute_and_propose(std::move(operation));
   }
@@ -241,7 +247,8 @@ class WriteRequest : public ReplicatedRequest {
  protected:
   void finish_with_outcome(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
-      writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
+      writer().error(
+          kv::too_large_error_text(kv::OversizedArgument::kValue, requests.host.limits()));
     } else if (route.group_mask != 0 &&
                command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
                !requests.should_forward() &&
@@ -263,25 +270,25 @@ class WriteRequest : public ReplicatedRequest {
 // Executes the writes of one connection, except transactions.
 class WriteExecutor {
  public:
-  WriteExecutor(InFlightRequests& requests, ReadExecutor& reads)
-      : requests_(requests), read_executor_(reads) {}
+  WriteExecutor(InFlightRequests& requests, ReadExecutor& read_executor)
+      : requests_(requests), read_executor_(read_executor) {}
   // Executes a write command. Scripts are run by server/requests/transaction.hpp instead.
-  void run(const Command& command, Args args, const Route& to) {
-    Operation operation = kv::operation_of(command, args, requests_.host.limits(), to.database);
+  void run(const Command& command, Args args, const Route& route) {
+    Operation operation = kv::operation_of(command, args, requests_.host.limits(), route.database);
     const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
     const std::size_t value_count = max_values_in_reply(command, args);
-    if (const std::optional<std::uint64_t> wait_ms =
+    if (const std::optional<std::uint64_t> block_timeout_ms =
             blocking_timeout_ms(requests_, command, args)) {
       auto& request =
           requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, value_count);
-      request.route = to;
+      request.route = route;
       request.args.assign(args.begin(), args.end());
-      request.register_awaited_keys(*wait_ms);
+      request.register_awaited_keys(*block_timeout_ms);
       if (can_block_without_log_entry(request)) return request.block_on_keys();
       request.propose(std::move(operation));
     } else {
       auto& request = requests_.add<WriteRequest>(&command, args_bytes, value_count);
-      request.route = to;
+      request.route = route;
       requests_.hold_invalidations_behind(request);
       request.propose(std::move(operation));
     }
@@ -297,11 +304,12 @@ class WriteExecutor {
     const GroupId group = request.route.group;
     // Ask the store to report when a key gains elements. These reports wake blocked clients.
     const bool is_tracking_ready_keys = store.key_change_tracker().start_tracking_ready_keys(group);
-    const std::vector<std::string_view> words(request.args.begin(), request.args.end());
+    const std::vector<std::string_view> arg_views(request.args.begin(), request.args.end());
     return request.command->consumer_group_of == nullptr &&  // XREADGROUP fails on absent keys
            is_tracking_ready_keys &&
            store.can_read_now(group, requests_.last_write_ticket(group), false) &&
-           read_executor_.are_keys_absent(request.route, keys_to_block_on(*request.command, words));
+           read_executor_.are_keys_absent(request.route,
+                                          keys_to_block_on(*request.command, arg_views));
   }
   // If the command may add elements, wakes the clients that are blocked on its keys. String
   // commands are skipped, because the woken clients would only get WRONGTYPE.

@@ -55,10 +55,11 @@ class WalArchiver {
         view.wal_metadata.next <= next_piece_to_archive_)
       return;
     if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();
-    const Result<void> done = write_and_sync_wal(view);
-    if (done) lagging_since_ms_ = 0;
+    const Result<void> result = write_and_sync_wal(view);
+    if (result) lagging_since_ms_ = 0;
     const std::lock_guard lock(mutex_);
-    last_error_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
+    last_error_ =
+        result ? "" : "the WAL can't be archived in sql.archive_dir: " + result.error().text;
   }
   [[nodiscard]] std::uint64_t next_piece_to_archive() const { return next_piece_to_archive_; }
   // Returns how long the oldest unarchived WAL has been waiting.
@@ -91,32 +92,32 @@ class WalArchiver {
     const bool has_gap =
         (next != 0 || next_piece_to_archive_ != 0) && next < view.wal_metadata.first;
     std::string end_position_text;
-    WalFiles files(*folder, "");
+    WalFiles wal_files(*folder, "");
     for (next = std::max(next, view.wal_metadata.first); next < view.wal_metadata.next;) {
       const auto pieces = group_.read_wal(next);
       if (!pieces) return pieces.error();
       if (pieces->empty()) break;
       for (const sql::WalPiece& piece : *pieces) {
-        if (Result<void> written = files.write(piece); !written) return written;
+        if (Result<void> written = wal_files.write(piece); !written) return written;
       }
       next += pieces->size();
       end_position_text =
           std::to_string(pieces->back().timeline) + " " + format_lsn(pieces->back().end_lsn());
     }
-    Result<void> done = files.sync_and_close_segment();
-    if (done)
-      done =
+    Result<void> result = wal_files.sync_and_close_segment();
+    if (result)
+      result =
           folder->write_file_atomically("next-piece", std::to_string(next), Directory::Sync::kYes);
-    if (done && !end_position_text.empty())
-      done = folder->write_file_atomically("end", end_position_text, Directory::Sync::kNo);
-    if (done) next_piece_to_archive_ = next;
-    if (done && has_gap) {
+    if (result && !end_position_text.empty())
+      result = folder->write_file_atomically("end", end_position_text, Directory::Sync::kNo);
+    if (result) next_piece_to_archive_ = next;
+    if (result && has_gap) {
       ++wal_gap_count_;
       logger_.warn(
           "this node's archive lacks some WAL; `seshat archive` shows whether other nodes have it, "
           "or else make a new backup");
     }
-    return done;
+    return result;
   }
 
   const std::string directory_;

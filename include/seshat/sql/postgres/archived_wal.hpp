@@ -36,17 +36,17 @@ namespace seshat::postgres {
          parse_hex_prefix(name.substr(16)) * kWalSegmentBytes;
 }
 
-// Returns the paths of the per-node folders in the archive folder `history`.
+// Returns the paths of the per-node folders in the archive folder `history_folder`.
 [[nodiscard]] inline Result<std::vector<std::string>> list_node_archive_folders(
-    const std::string& history) {
-  Result<std::vector<std::string>> names = backup::list_folder(history);
-  if (!names) return names;
-  for (std::string& name : *names) name = backup::join_path(history, name);
-  std::erase_if(*names, [](const std::string& path) {
+    const std::string& history_folder) {
+  Result<std::vector<std::string>> paths = backup::list_folder(history_folder);
+  if (!paths) return paths;
+  for (std::string& name : *paths) name = backup::join_path(history_folder, name);
+  std::erase_if(*paths, [](const std::string& path) {
     std::error_code ignored;
     return !std::filesystem::is_directory(path, ignored);
   });
-  return names;
+  return paths;
 }
 
 // A reader of archived PostgreSQL WAL. It combines the archive folders of all nodes to bridge gaps
@@ -70,9 +70,9 @@ class WalArchiveReader {
   // Returns whether the archive extends past the unreadable record at `position`. If so, the record
   // is damaged or missing, and is not just the unfinished end of the WAL.
   [[nodiscard]] bool has_wal_after(Lsn position);
-  // Assembles the WAL file that begins at `start`. Each record comes from the folder where
+  // Assembles the WAL file that begins at `start_lsn`. Each record comes from the folder where
   // read_record() found it.
-  [[nodiscard]] std::string assemble_segment(Lsn start);
+  [[nodiscard]] std::string assemble_segment(Lsn start_lsn);
   // Returns the files that are damaged between `begin` and `end`. Each file is compared with the
   // valid records that read_record() found.
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
@@ -90,9 +90,9 @@ class WalArchiveReader {
   // Returns the contents of PostgreSQL's history file for `timeline`.
   [[nodiscard]] std::string timeline_history_text(std::uint32_t timeline) const {
     std::string text;
-    for (const auto& [parent, end] : timeline_switch_points_) {
+    for (const auto& [parent, end_lsn] : timeline_switch_points_) {
       if (parent < timeline)
-        text += std::to_string(parent) + "\t" + format_lsn(end) + "\tarchived\n";
+        text += std::to_string(parent) + "\t" + format_lsn(end_lsn) + "\tarchived\n";
     }
     return text;
   }
@@ -116,15 +116,15 @@ class WalArchiveReader {
   // Reads the WAL record at `position` from `source`. Returns nullopt if the record is missing or
   // damaged.
   [[nodiscard]] std::optional<Record> read_record_from(SourceFolder& source, Lsn position);
-  [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn at) const;
+  [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn page_lsn) const;
   static void parse_record_head(std::string_view head, Record& record);
-  [[nodiscard]] static std::uint64_t read_uint(std::string_view bytes, std::size_t at,
+  [[nodiscard]] static std::uint64_t read_uint(std::string_view bytes, std::size_t offset,
                                                std::size_t size) {
-    return read_little_endian(bytes.substr(std::min(at, bytes.size()), size));
+    return read_little_endian(bytes.substr(std::min(offset, bytes.size()), size));
   }
-  // Rounds `position` up to a multiple of `unit`.
-  [[nodiscard]] static Lsn align_up(Lsn position, Lsn unit = 8) {
-    return (position + unit - 1) / unit * unit;
+  // Rounds `position` up to a multiple of `alignment`.
+  [[nodiscard]] static Lsn align_up(Lsn position, Lsn alignment = 8) {
+    return (position + alignment - 1) / alignment * alignment;
   }
 
   std::vector<SourceFolder> source_folders_;
@@ -149,20 +149,20 @@ class WalArchiveReader {
 // Indexes the WAL files in `folders`. If the copies of a timeline history file differ, the most
 // common one wins. These files have no checksum that could identify a damaged copy.
 inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::string>& folders) {
-  WalArchiveReader wal;
+  WalArchiveReader reader;
   std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> history_votes;
   std::set<std::uint32_t> timelines;
   for (const std::string& folder : folders) {
-    const std::string end = read_file_or_empty(folder + "/end");
-    if (const auto words = split(end, " "); words.size() == 2)
-      wal.archive_end_position_ =
-          std::max(wal.archive_end_position_, {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
-    const auto names = backup::list_folder(folder);
-    if (!names) return names.error();
-    for (const std::string& name : *names) {
+    const std::string end_file_text = read_file_or_empty(folder + "/end");
+    if (const auto words = split(end_file_text, " "); words.size() == 2)
+      reader.archive_end_position_ = std::max(reader.archive_end_position_,
+                                              {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
+    const auto file_names = backup::list_folder(folder);
+    if (!file_names) return file_names.error();
+    for (const std::string& name : *file_names) {
       const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
-      if (const auto start = parse_segment_start_lsn(name)) {
-        wal.segment_start_lsns_.insert(*start);
+      if (const auto start_lsn = parse_segment_start_lsn(name)) {
+        reader.segment_start_lsns_.insert(*start_lsn);
         timelines.insert(timeline);
       }
       const TimelineSwitchPoints switch_points =
@@ -171,27 +171,28 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
               : TimelineSwitchPoints();
       if (!switch_points.empty()) ++history_votes[timeline][switch_points];
     }
-    wal.source_folders_.push_back({folder});
+    reader.source_folders_.push_back({folder});
   }
-  wal.source_folders_.push_back({});
-  if (!timelines.empty()) wal.latest_timeline_ = *timelines.begin();
-  if (history_votes.empty()) return wal;
-  wal.latest_timeline_ = history_votes.rbegin()->first;
-  wal.timeline_switch_points_ =
-      std::ranges::max_element(history_votes.rbegin()->second, {}, [](const auto& each) {
-        return each.second;
+  reader.source_folders_.push_back({});
+  if (!timelines.empty()) reader.latest_timeline_ = *timelines.begin();
+  if (history_votes.empty()) return reader;
+  reader.latest_timeline_ = history_votes.rbegin()->first;
+  reader.timeline_switch_points_ =
+      std::ranges::max_element(history_votes.rbegin()->second, {}, [](const auto& candidate) {
+        return candidate.second;
       })->first;
-  return wal;
+  return reader;
 }
 
 inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn position) {
-  const std::pair at(timeline_at(position), position - position % kWalPageBytes);
-  if (std::exchange(source.cached_page_position, at) == at && !source.page.empty())
+  const std::pair page_position(timeline_at(position), position - position % kWalPageBytes);
+  if (std::exchange(source.cached_page_position, page_position) == page_position &&
+      !source.page.empty())
     return source.page;
   source.page.assign(kWalPageBytes, '\0');
   if (source.folder.empty()) {
-    for (SourceFolder& other : std::span(source_folders_).first(source_folders_.size() - 1))
-      std::ranges::transform(source.page, read_page(other, position), source.page.begin(),
+    for (SourceFolder& other_source : std::span(source_folders_).first(source_folders_.size() - 1))
+      std::ranges::transform(source.page, read_page(other_source, position), source.page.begin(),
                              [](char a, char b) { return a != 0 ? a : b; });
     return source.page;
   }
@@ -201,18 +202,18 @@ inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn po
                                     O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
   }
   if (::pread(source.file.fd(), source.page.data(), kWalPageBytes,
-              static_cast<off_t>(at.second % kWalSegmentBytes)) < 0)
+              static_cast<off_t>(page_position.second % kWalSegmentBytes)) < 0)
     source.page.assign(kWalPageBytes, '\0');
   return source.page;
 }
 
-inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn at) const {
+inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn page_lsn) const {
   constexpr std::uint64_t kLongHeaderFlag = 2;
-  const bool is_first_page = at % kWalSegmentBytes == 0;
+  const bool is_first_page = page_lsn % kWalSegmentBytes == 0;
   if (is_first_page &&
       (read_uint(page, 32, 4) != kWalSegmentBytes || read_uint(page, 36, 4) != kWalPageBytes))
     return false;
-  return read_uint(page, 8, 8) == at && read_uint(page, 4, 4) == timeline_at(at) &&
+  return read_uint(page, 8, 8) == page_lsn && read_uint(page, 4, 4) == timeline_at(page_lsn) &&
          read_uint(page, 2, 2) < 16 &&
          ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_first_page &&
          (page_magic_ == 0 || read_uint(page, 0, 2) == page_magic_);
@@ -224,26 +225,26 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
   // Page flag: a crash left the previous record unfinished.
   constexpr std::uint64_t kAbortedRecordFlag = 8;
   constexpr std::size_t kRecordBytesToParse = 64;
-  const std::uint64_t length =
+  const std::uint64_t record_length =
       read_uint(read_page(source, position), skip_page_header(position) % kWalPageBytes, 4);
-  if (length < kRecordHeaderBytes) return std::nullopt;
+  if (record_length < kRecordHeaderBytes) return std::nullopt;
   std::string head;
   std::uint32_t checksum = 0;
-  Lsn at = position;
-  for (std::uint64_t bytes_read = 0; bytes_read < length;) {
-    std::string_view bytes = read_page(source, at);
-    if (at % kWalPageBytes == 0) {
+  Lsn lsn = position;
+  for (std::uint64_t bytes_read = 0; bytes_read < record_length;) {
+    std::string_view bytes = read_page(source, lsn);
+    if (lsn % kWalPageBytes == 0) {
       const std::uint64_t flags = read_uint(bytes, 2, 2);
-      if (!has_valid_page_header(bytes, at)) return std::nullopt;
+      if (!has_valid_page_header(bytes, lsn)) return std::nullopt;
       if (bytes_read != 0 &&
           (flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
-        return Record{skip_page_header(position), at};
+        return Record{skip_page_header(position), lsn};
       if (((flags & kContinuationFlag) != 0) != (bytes_read != 0) ||
-          (bytes_read != 0 && read_uint(bytes, 16, 4) != length - bytes_read))
+          (bytes_read != 0 && read_uint(bytes, 16, 4) != record_length - bytes_read))
         return std::nullopt;
-      at = skip_page_header(at);
+      lsn = skip_page_header(lsn);
     }
-    bytes = bytes.substr(at % kWalPageBytes, length - bytes_read);
+    bytes = bytes.substr(lsn % kWalPageBytes, record_length - bytes_read);
     head += bytes.substr(0, kRecordBytesToParse - head.size());
     checksum = crc32c(
         bytes.substr(bytes_read < kRecordHeaderBytes
@@ -251,12 +252,12 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
                          : 0),
         checksum);
     bytes_read += bytes.size();
-    at += bytes.size();
+    lsn += bytes.size();
   }
   if (crc32c(std::string_view(head).substr(0, 20), checksum) != read_uint(head, 20, 4))
     return std::nullopt;
   if (page_magic_ == 0) page_magic_ = read_uint(source.page, 0, 2);
-  Record record{skip_page_header(position), align_up(at)};
+  Record record{skip_page_header(position), align_up(lsn)};
   parse_record_head(head, record);
   return record;
 }
@@ -265,31 +266,37 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
 // record. For a commit record, they include the commit time.
 inline void WalArchiveReader::parse_record_head(std::string_view head, Record& record) {
   constexpr std::uint64_t kPostgresEpochUs = 946'684'800'000'000;
-  enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
-  enum : std::uint8_t { kCommit = 0x00, kPrepare = 0x10, kCommitPrepared = 0x30, kSwitch = 0x40 };
-  enum : std::uint8_t { kTopLevel = 252, kOrigin = 253, kShortData = 255 };
+  enum : std::uint8_t { kXlogResourceManager = 0, kXactResourceManager = 1 };
+  enum : std::uint8_t {
+    kCommit = 0x00,
+    kPrepare = 0x10,
+    kCommitPrepared = 0x30,
+    kSegmentSwitch = 0x40
+  };
+  enum : std::uint8_t { kTopLevelXidBlock = 252, kOriginBlock = 253, kShortDataBlock = 255 };
   const std::uint64_t info = read_uint(head, 16, 1);
-  if (read_uint(head, 17, 1) == kXlog && (info & 0xf0) == kSwitch)
+  if (read_uint(head, 17, 1) == kXlogResourceManager && (info & 0xf0) == kSegmentSwitch)
     record.next = align_up(record.next, kWalSegmentBytes);
-  if (read_uint(head, 17, 1) != kTransaction) return;
+  if (read_uint(head, 17, 1) != kXactResourceManager) return;
   record.is_prepare = (info & 0x70) == kPrepare;
   if ((info & 0x70) != kCommit && (info & 0x70) != kCommitPrepared) return;
-  std::size_t at = kRecordHeaderBytes;
-  if (read_uint(head, at, 1) == kOrigin) at += 3;
-  if (read_uint(head, at, 1) == kTopLevel) at += 5;
+  std::size_t offset = kRecordHeaderBytes;
+  if (read_uint(head, offset, 1) == kOriginBlock) offset += 3;
+  if (read_uint(head, offset, 1) == kTopLevelXidBlock) offset += 5;
   record.committed_at_us =
-      kPostgresEpochUs + read_uint(head, at + (read_uint(head, at, 1) == kShortData ? 2 : 5), 8);
+      kPostgresEpochUs +
+      read_uint(head, offset + (read_uint(head, offset, 1) == kShortDataBlock ? 2 : 5), 8);
 }
 
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn position) {
-  const std::size_t first =
+  const std::size_t first_source_index =
       current_source_index_ + 1 == source_folders_.size() ? 0 : current_source_index_;
   for (std::size_t i = 0; i < source_folders_.size(); ++i) {
-    const std::size_t source = (first + i) % source_folders_.size();
-    const std::optional<Record> record = read_record_from(source_folders_[source], position);
+    const std::size_t source_index = (first_source_index + i) % source_folders_.size();
+    const std::optional<Record> record = read_record_from(source_folders_[source_index], position);
     if (!record) continue;
-    if (std::exchange(current_source_index_, source) != source)
-      source_index_by_start_lsn_[position] = source;
+    if (std::exchange(current_source_index_, source_index) != source_index)
+      source_index_by_start_lsn_[position] = source_index;
     return record;
   }
   return std::nullopt;
@@ -300,19 +307,20 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn
 // the middle of a page, that page has no header. In such a page, the search starts at the first
 // nonzero byte.
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_after(Lsn position) {
-  for (const Lsn start : segment_start_lsns_) {
-    for (Lsn at = std::max(start, position - position % kWalPageBytes);
-         at < start + kWalSegmentBytes; at += kWalPageBytes) {
-      if (archive_end_position_.second != 0 && at >= archive_end_position_.second)
+  for (const Lsn start_lsn : segment_start_lsns_) {
+    for (Lsn page_lsn = std::max(start_lsn, position - position % kWalPageBytes);
+         page_lsn < start_lsn + kWalSegmentBytes; page_lsn += kWalPageBytes) {
+      if (archive_end_position_.second != 0 && page_lsn >= archive_end_position_.second)
         return std::nullopt;
-      const std::string_view bytes = read_page(source_folders_.back(), at);
-      const std::size_t first_nonzero_offset = bytes.find_first_not_of('\0');
-      if (first_nonzero_offset == bytes.npos) continue;
-      const Lsn first = has_valid_page_header(bytes, at)
-                            ? align_up(wal_record_end_lsn(at, read_uint(bytes, 16, 4)))
-                            : at + first_nonzero_offset / 8 * 8;
-      if (first <= position || first >= at + kWalPageBytes) continue;
-      if (const std::optional<Record> record = read_record(first)) return record;
+      const std::string_view page = read_page(source_folders_.back(), page_lsn);
+      const std::size_t first_nonzero_offset = page.find_first_not_of('\0');
+      if (first_nonzero_offset == page.npos) continue;
+      const Lsn first_record_lsn =
+          has_valid_page_header(page, page_lsn)
+              ? align_up(wal_record_end_lsn(page_lsn, read_uint(page, 16, 4)))
+              : page_lsn + first_nonzero_offset / 8 * 8;
+      if (first_record_lsn <= position || first_record_lsn >= page_lsn + kWalPageBytes) continue;
+      if (const std::optional<Record> record = read_record(first_record_lsn)) return record;
     }
   }
   return std::nullopt;
@@ -321,54 +329,54 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_aft
 // Returns whether the archive extends past the unreadable record at `position`. The record's length
 // field may be damaged, so this function also searches for a later record.
 inline bool WalArchiveReader::has_wal_after(Lsn position) {
-  for (Lsn at = skip_page_header(position) + 8;
-       at % kWalPageBytes != 0 && at < archive_end_position_.second; at += 8) {
-    if (read_record(at)) return true;
+  for (Lsn lsn = skip_page_header(position) + 8;
+       lsn % kWalPageBytes != 0 && lsn < archive_end_position_.second; lsn += 8) {
+    if (read_record(lsn)) return true;
   }
-  const std::uint64_t length = read_uint(read_page(source_folders_.back(), position),
-                                         skip_page_header(position) % kWalPageBytes, 4);
-  return wal_record_end_lsn(position, std::max<std::uint64_t>(length, kRecordHeaderBytes)) <=
+  const std::uint64_t record_length = read_uint(read_page(source_folders_.back(), position),
+                                                skip_page_header(position) % kWalPageBytes, 4);
+  return wal_record_end_lsn(position, std::max<std::uint64_t>(record_length, kRecordHeaderBytes)) <=
              archive_end_position_.second ||
          find_record_after(position);
 }
 
-inline std::string WalArchiveReader::assemble_segment(Lsn start) {
-  std::string bytes;
-  bytes.reserve(kWalSegmentBytes);
-  for (Lsn at = start; at < start + kWalSegmentBytes; at = start + bytes.size()) {
-    const auto next = source_index_by_start_lsn_.upper_bound(at);
-    Lsn end = next == source_index_by_start_lsn_.end() ? at + kWalPageBytes : next->first;
-    if (const auto switch_point = timeline_switch_points_.find(timeline_at(at));
+inline std::string WalArchiveReader::assemble_segment(Lsn start_lsn) {
+  std::string segment;
+  segment.reserve(kWalSegmentBytes);
+  for (Lsn lsn = start_lsn; lsn < start_lsn + kWalSegmentBytes; lsn = start_lsn + segment.size()) {
+    const auto next = source_index_by_start_lsn_.upper_bound(lsn);
+    Lsn end = next == source_index_by_start_lsn_.end() ? lsn + kWalPageBytes : next->first;
+    if (const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
         switch_point != timeline_switch_points_.end())
       end = std::min(end, switch_point->second);
-    bytes += read_page(source_folders_[std::prev(next)->second], at)
-                 .substr(at % kWalPageBytes, end - at);
+    segment += read_page(source_folders_[std::prev(next)->second], lsn)
+                   .substr(lsn % kWalPageBytes, end - lsn);
   }
-  return bytes;
+  return segment;
 }
 
 inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin, Lsn end) {
-  std::set<std::string> files;
+  std::set<std::string> damaged_paths;
   std::string good_segment;
-  for (Lsn at = begin; at < end && source_folders_.size() > 2;) {
-    if (good_segment.empty() || at % kWalSegmentBytes == 0)
-      good_segment = assemble_segment(at - at % kWalSegmentBytes);
-    const auto switch_point = timeline_switch_points_.find(timeline_at(at));
+  for (Lsn lsn = begin; lsn < end && source_folders_.size() > 2;) {
+    if (good_segment.empty() || lsn % kWalSegmentBytes == 0)
+      good_segment = assemble_segment(lsn - lsn % kWalSegmentBytes);
+    const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
     const Lsn size =
-        std::min({end, align_up(at + 1, kWalPageBytes),
+        std::min({end, align_up(lsn + 1, kWalPageBytes),
                   switch_point == timeline_switch_points_.end() ? end : switch_point->second}) -
-        at;
+        lsn;
     const std::string_view expected =
-        std::string_view(good_segment).substr(at % kWalSegmentBytes, size);
+        std::string_view(good_segment).substr(lsn % kWalSegmentBytes, size);
     for (SourceFolder& source : std::span(source_folders_).first(source_folders_.size() - 1)) {
-      const std::string_view found = read_page(source, at).substr(at % kWalPageBytes, size);
-      if (found != expected &&
-          !std::ranges::equal(found, expected, [](char a, char b) { return a == 0 || a == b; }))
-        files.insert(source.folder + "/" + segment_name_at(at));
+      const std::string_view actual = read_page(source, lsn).substr(lsn % kWalPageBytes, size);
+      if (actual != expected &&
+          !std::ranges::equal(actual, expected, [](char a, char b) { return a == 0 || a == b; }))
+        damaged_paths.insert(source.folder + "/" + segment_name_at(lsn));
     }
-    at += size;
+    lsn += size;
   }
-  return files;
+  return damaged_paths;
 }
 
 }  // namespace seshat::postgres

@@ -49,19 +49,20 @@ class BaseBackup {
                                                                  const std::string& history_id) {
     auto primary = Connection::open(home, {UnixSocketPort::kPrimary});
     if (!primary) return primary.error();
-    const auto slot = (*primary)->query_row(
+    const auto slot_row = (*primary)->query_row(
         "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
         "pg_create_physical_replication_slot('backup_" +
             name + "', true, true)",
         2);
-    if (!slot) return slot.error();
+    if (!slot_row) return slot_row.error();
     std::array<int, 2> socket_fds{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return error_from_errno("no backup can begin");
     auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(socket_fds[0]));
     const FileHandle child_socket(socket_fds[1]);
-    backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot)[1].substr(0, 8)));
-    backup->next_segment_start_lsn_ = parse_lsn((*slot)[0]) / kWalSegmentBytes * kWalSegmentBytes;
+    backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot_row)[1].substr(0, 8)));
+    backup->next_segment_start_lsn_ =
+        parse_lsn((*slot_row)[0]) / kWalSegmentBytes * kWalSegmentBytes;
     backup->set_pending_output(backup::encode_tar_member(
         backup::kWalOriginFileName,
         history_id + " " + format_lsn(backup->next_segment_start_lsn_) + "\n"));
@@ -76,17 +77,17 @@ class BaseBackup {
     backup->pg_basebackup_->send_signal(0);  // waits until the child has inherited the socket
     return backup;
   }
-  BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
-      : primary_connection_(std::move(primary)), tar_socket_(std::move(archive)) {}
+  BaseBackup(std::unique_ptr<Connection> primary, FileHandle tar_socket)
+      : primary_connection_(std::move(primary)), tar_socket_(std::move(tar_socket)) {}
 
   // Returns the next bytes of the backup. The backup has two parts, and an empty result marks the
   // end of each. Between the parts, call pause_outbox_and_mark_end() and resume_outbox().
   [[nodiscard]] Result<std::string> read_next_chunk() {
     constexpr std::size_t kChunkBytes = 1 << 20;
-    Result<void> refilled;
-    if (pending_output_.empty() && pg_basebackup_) refilled = read_tar_stream(kChunkBytes);
-    if (pending_output_.empty() && refilled) refilled = read_next_wal_segment();
-    if (!refilled) return refilled.error();
+    Result<void> refill_result;
+    if (pending_output_.empty() && pg_basebackup_) refill_result = read_tar_stream(kChunkBytes);
+    if (pending_output_.empty() && refill_result) refill_result = read_next_wal_segment();
+    if (!refill_result) return refill_result.error();
     std::string chunk = pending_output_.substr(output_read_offset_, kChunkBytes);
     output_read_offset_ += chunk.size();
     if (output_read_offset_ == pending_output_.size()) set_pending_output({});
@@ -122,10 +123,10 @@ class BaseBackup {
     output_read_offset_ = 0;
   }
 
-  // Reads from pg_basebackup until `pending_output_` holds at least `size_bytes` or the tar stream
+  // Reads from pg_basebackup until `pending_output_` holds at least `min_size_bytes` or the tar stream
   // ends.
-  [[nodiscard]] Result<void> read_tar_stream(std::size_t size_bytes) {
-    while (pending_output_.size() < size_bytes) {
+  [[nodiscard]] Result<void> read_tar_stream(std::size_t min_size_bytes) {
+    while (pending_output_.size() < min_size_bytes) {
       const std::string_view bytes = tar_socket_.read();
       if (bytes.empty()) return finish_tar_stream();
       pending_output_ += bytes;
@@ -133,37 +134,37 @@ class BaseBackup {
     return {};
   }
   [[nodiscard]] Result<void> finish_tar_stream() {
-    Result<void> ended = pg_basebackup_->wait_for_exit(std::chrono::seconds(10))
-                             .value_or(Error{"pg_basebackup does not end"});
-    if (!ended) return ended;
+    Result<void> exit_result = pg_basebackup_->wait_for_exit(std::chrono::seconds(10))
+                                   .value_or(Error{"pg_basebackup does not end"});
+    if (!exit_result) return exit_result;
     pg_basebackup_.reset();
     if (timeline_ == 1) return {};
-    const Result<std::string> history =
+    const Result<std::string> timeline_history =
         primary_connection_->read_wal_file(history_file_name(timeline_), kWalSegmentBytes);
-    if (!history) return history.error();
+    if (!timeline_history) return timeline_history.error();
     pending_output_ +=
-        backup::encode_tar_member("pg_wal/" + history_file_name(timeline_), *history);
+        backup::encode_tar_member("pg_wal/" + history_file_name(timeline_), *timeline_history);
     return {};
   }
 
   // Reads the next WAL file into pending_output_. WAL from before begin() is not needed, because
   // pg_basebackup starts with a checkpoint.
   [[nodiscard]] Result<void> read_next_wal_segment() {
-    const auto flushed = primary_connection_->query_row("SELECT pg_current_wal_flush_lsn()");
-    if (!flushed) return flushed.error();
-    const Lsn end =
-        end_lsn_.value_or(parse_lsn(flushed->front()) / kWalSegmentBytes * kWalSegmentBytes);
-    while (pending_output_.empty() && next_segment_start_lsn_ < end) {
-      const std::string name = segment_file_name(timeline_, next_segment_start_lsn_);
+    const auto flush_lsn_row = primary_connection_->query_row("SELECT pg_current_wal_flush_lsn()");
+    if (!flush_lsn_row) return flush_lsn_row.error();
+    const Lsn read_end_lsn =
+        end_lsn_.value_or(parse_lsn(flush_lsn_row->front()) / kWalSegmentBytes * kWalSegmentBytes);
+    while (pending_output_.empty() && next_segment_start_lsn_ < read_end_lsn) {
+      const std::string segment_name = segment_file_name(timeline_, next_segment_start_lsn_);
       Result<std::string> bytes = primary_connection_->read_wal_file(
-          name, std::min(end - next_segment_start_lsn_, kWalSegmentBytes));
+          segment_name, std::min(read_end_lsn - next_segment_start_lsn_, kWalSegmentBytes));
       if (!bytes) return bytes.error();
       next_segment_start_lsn_ += kWalSegmentBytes;
       if (bytes->empty() && !has_read_wal_segment_) continue;
-      if (bytes->empty()) return Error{"the primary does not have the WAL file " + name};
+      if (bytes->empty()) return Error{"the primary does not have the WAL file " + segment_name};
       has_read_wal_segment_ = true;
       bytes->resize(kWalSegmentBytes);
-      set_pending_output(backup::encode_tar_member("pg_wal/" + name, *bytes));
+      set_pending_output(backup::encode_tar_member("pg_wal/" + segment_name, *bytes));
     }
     return {};
   }

@@ -61,12 +61,12 @@ inline constexpr std::string_view kSuperuserName = "seshat_admin";
 // Decodes the hex words that the SQL function seshat.encoded() produces: "x4745" becomes "GE".
 [[nodiscard]] inline std::vector<std::string> decode_hex_words(
     std::span<const std::string_view> words) {
-  const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
+  const auto hex_digit_value = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
   std::vector<std::string> decoded_words;
   for (const std::string_view word : words) {
     std::string& bytes = decoded_words.emplace_back();
     for (std::size_t i = 1; i + 1 < word.size(); i += 2) {
-      bytes += static_cast<char>(digit(word[i]) * 16 + digit(word[i + 1]));
+      bytes += static_cast<char>(hex_digit_value(word[i]) * 16 + hex_digit_value(word[i + 1]));
     }
   }
   return decoded_words;
@@ -80,10 +80,10 @@ inline constexpr std::string_view kSuperuserName = "seshat_admin";
 // Reads complete PostgreSQL protocol messages from a byte stream.
 class PgMessageReader {
  public:
-  PgMessageReader(Pipe& pipe, std::size_t max_bytes, std::string received = {})
+  PgMessageReader(Pipe& pipe, std::size_t max_message_bytes, std::string initial_bytes = {})
       : pipe_(pipe),
-        scanner_(max_bytes),
-        initial_bytes_(std::move(received)),
+        scanner_(max_message_bytes),
+        initial_bytes_(std::move(initial_bytes)),
         unread_bytes_(initial_bytes_) {}
   PgMessageReader(const PgMessageReader&) = delete;
   PgMessageReader& operator=(const PgMessageReader&) = delete;
@@ -152,13 +152,14 @@ class Connection {
     if (options.major_version >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kHandshakeTimeout{15};
     connection->socket().set_timeout(kHandshakeTimeout);
-    Result<Rows> begun = connection->send_and_read_rows(pgwire::encode_startup_message(parameters));
+    Result<Rows> startup_result =
+        connection->send_and_read_rows(pgwire::encode_startup_message(parameters));
     if (sqlstate_out != nullptr) *sqlstate_out = connection->sqlstate();
-    if (begun && options.major_version != 0) {
-      begun = connection->query(
+    if (startup_result && options.major_version != 0) {
+      startup_result = connection->query(
           "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");
     }
-    if (!begun) return begun.error();
+    if (!startup_result) return startup_result.error();
     connection->socket().set_timeout(options.timeout);
     return connection;
   }
@@ -167,23 +168,24 @@ class Connection {
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
-  // Runs the statements in `text` and returns all their rows. For a replication command, returns
+  // Runs the statements in `sql_text` and returns all their rows. For a replication command, returns
   // when the server begins to stream.
-  [[nodiscard]] Result<Rows> query(std::string_view text) {
-    return send_and_read_rows(pgwire::MessageBuilder().add_cstring(text).to_message('Q'));
+  [[nodiscard]] Result<Rows> query(std::string_view sql_text) {
+    return send_and_read_rows(pgwire::MessageBuilder().add_cstring(sql_text).to_message('Q'));
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
   [[nodiscard]] const std::string& sqlstate() const { return sqlstate_; }
-  // Runs the SQL query `text`, and discards its rows.
-  [[nodiscard]] Result<void> execute(std::string_view text) {
-    const Result<Rows> rows = query(text);
+  // Runs the SQL query `sql_text`, and discards its rows.
+  [[nodiscard]] Result<void> execute(std::string_view sql_text) {
+    const Result<Rows> rows = query(sql_text);
     return rows ? Result<void>() : rows.error();
   }
-  // Runs a query and returns its first row, which must have at least `columns` columns.
-  [[nodiscard]] Result<Row> query_row(std::string_view text, std::size_t columns = 1) {
-    Result<Rows> rows = query(text);
+  // Runs a query and returns its first row, which must have at least `min_column_count` columns.
+  [[nodiscard]] Result<Row> query_row(std::string_view sql_text, std::size_t min_column_count = 1) {
+    Result<Rows> rows = query(sql_text);
     if (!rows) return rows.error();
-    if (rows->empty() || rows->front().size() < columns) return Error{"PostgreSQL has sent no row"};
+    if (rows->empty() || rows->front().size() < min_column_count)
+      return Error{"PostgreSQL has sent no row"};
     return std::move(rows->front());
   }
   // Waits until the Raft log has all WAL that the primary has written so far. It commits a dummy
@@ -203,12 +205,12 @@ class Connection {
   // exist.
   [[nodiscard]] Result<std::string> read_wal_file(
       const std::string& name, std::uint64_t size_bytes = sql::kWalSegmentBytes) {
-    const auto found =
+    const auto row =
         query_row("SELECT 'x' || encode(pg_read_binary_file(" + quote_sql("pg_wal/" + name) +
                   ", 0, " + std::to_string(size_bytes) + ", true), 'hex')");
-    if (!found) return found.error();
-    const std::array<std::string_view, 1> word = {found->front()};
-    return std::move(decode_hex_words(word).front());
+    if (!row) return row.error();
+    const std::array<std::string_view, 1> hex_words = {row->front()};
+    return std::move(decode_hex_words(hex_words).front());
   }
 
   [[nodiscard]] Socket& socket() { return *socket_; }

@@ -77,9 +77,9 @@ class DataDirectoryBuilder {
         build_result_(std::async(std::launch::async, [this] {
           name_this_thread("seshat-copy");
           for (const char* leftover : {"next", "old"}) home_.remove_all(leftover);
-          Result<Lsn> made = make_data_directory();
-          if (!made) home_.remove_all("next");
-          return made;
+          Result<Lsn> result = make_data_directory();
+          if (!result) home_.remove_all("next");
+          return result;
         })) {}
   ~DataDirectoryBuilder() { cancel(); }  // the destructor of build_result_ then joins the thread
   DataDirectoryBuilder(const DataDirectoryBuilder&) = delete;
@@ -104,32 +104,32 @@ class DataDirectoryBuilder {
   [[nodiscard]] Result<Lsn> make_data_directory() {
     const CopyMethod method = copy_plan_.method;
     if (method == CopyMethod::kCreate) {
-      const Result<void> made = home_.contains(backup::kRestoredSqlFileName)
-                                    ? unpack_restored_backup()
-                                    : create_with_initdb();
+      const Result<void> create_result = home_.contains(backup::kRestoredSqlFileName)
+                                             ? unpack_restored_backup()
+                                             : create_with_initdb();
       for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
         home_.remove_all("next/" + std::string(name));
       const Result<void> synced =
-          made ? run_program("initdb", {"--sync-only", pgdata_option()}) : made;
+          create_result ? run_program("initdb", {"--sync-only", pgdata_option()}) : create_result;
       return synced ? Result<Lsn>(0) : synced.error();
     }
     if (Result<void> connected = connect_to_source(); !connected) return connected.error();
-    Result<Lsn> copied =
+    Result<Lsn> end_lsn =
         method == CopyMethod::kRewind ? rewind_data_directory() : clone_with_basebackup();
-    if (!copied && method == CopyMethod::kRewind && !is_cancelled_ &&
+    if (!end_lsn && method == CopyMethod::kRewind && !is_cancelled_ &&
         source_connection_->execute("SELECT")) {
       environment_.logger.warn("clones the database, because it can't be rewound",
-                               {{"reason", copied.error().text}});
-      copied = clone_with_basebackup();
+                               {{"reason", end_lsn.error().text}});
+      end_lsn = clone_with_basebackup();
     }
-    if (!copied) return copied;
-    if (Result<void> logged =
-            copy_plan_.from_replica ? fetch_wal_from_standby() : await_wal_in_raft_log();
-        !logged)
-      return logged.error();
-    const Result<void> marked =
+    if (!end_lsn) return end_lsn;
+    if (Result<void> wal_result =
+            copy_plan_.is_from_replica ? fetch_wal_from_standby() : await_wal_in_raft_log();
+        !wal_result)
+      return wal_result.error();
+    const Result<void> written =
         home_.write_file_atomically("next/standby.signal", {}, PostgresHome::Sync::kYes);
-    return marked ? copied : marked.error();
+    return written ? end_lsn : written.error();
   }
 
   [[nodiscard]] std::string pgdata_option() const {
@@ -140,18 +140,18 @@ class DataDirectoryBuilder {
            " port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)) +
            " dbname=postgres user=" + std::string(kSuperuserName);
   }
-  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `input`
+  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `input_file`
   // names the file for stdin, if any.
   [[nodiscard]] Result<void> run_program(const std::string& program, Arguments arguments,
-                                         std::string input = {}) {
+                                         std::string input_file = {}) {
     arguments.insert(arguments.begin(), program.starts_with('/')
                                             ? program
                                             : environment_.installation.bin_dir + "/" + program);
-    const auto log = [&](std::string_view line) {
+    const auto log_output_line = [&](std::string_view line) {
       environment_.logger.debug(program, {{"text", line}});
     };
-    return postgres::run_program(home_, {std::move(arguments), std::move(input), -1, log},
-                                 is_cancelled_);
+    return postgres::run_program(
+        home_, {std::move(arguments), std::move(input_file), -1, log_output_line}, is_cancelled_);
   }
 
   [[nodiscard]] Result<void> unpack_restored_backup() {
@@ -171,15 +171,15 @@ class DataDirectoryBuilder {
 #ifdef __linux__
     arguments.emplace_back("--lc-ctype=C.UTF-8");
 #endif
-    if (Result<void> made = run_program("initdb", std::move(arguments)); !made) return made;
-    const std::string schema = schema_upgrade_sql(0) + "\n";
-    Result<void> done =
+    if (Result<void> result = run_program("initdb", std::move(arguments)); !result) return result;
+    const std::string schema_sql = schema_upgrade_sql(0) + "\n";
+    Result<void> result =
         run_single_user_sql("template1", std::string(kCreateInitialRolesSql)
                                              .append(kCreateRolesSql)
-                                             .append(schema)
+                                             .append(schema_sql)
                                              .append(kCreateInitialDatabasesSql)
                                              .append(global_upgrade_epilogue_sql()));
-    return done ? run_single_user_sql("template0", schema) : done;
+    return result ? run_single_user_sql("template0", schema_sql) : result;
   }
   [[nodiscard]] Result<void> run_single_user_sql(const std::string& database,
                                                  const std::string& script) {
@@ -187,24 +187,24 @@ class DataDirectoryBuilder {
             home_.write_file_atomically("script", script, PostgresHome::Sync::kNo);
         !written)
       return written;
-    Result<void> done = run_program("postgres",
-                                    {"--single", "-D", home_.path_for_subprocess("next"), "-F",
-                                     "-j", "-c", "exit_on_error=on", database},
-                                    "script");
+    Result<void> result = run_program("postgres",
+                                      {"--single", "-D", home_.path_for_subprocess("next"), "-F",
+                                       "-j", "-c", "exit_on_error=on", database},
+                                      "script");
     home_.remove_all("script");
-    return done;
+    return result;
   }
 
   [[nodiscard]] Result<void> connect_to_source() {
-    Result<std::unique_ptr<Connection>> opened =
+    Result<std::unique_ptr<Connection>> connection =
         Connection::open(home_, {UnixSocketPort::kPrimary});
-    if (!opened) return Error{"the primary can't be reached: " + opened.error().text};
+    if (!connection) return Error{"the primary can't be reached: " + connection.error().text};
     {
       const std::lock_guard lock(mutex_);
       if (is_cancelled_) return Error{"it was cancelled"};
-      source_connection_ = *std::move(opened);
+      source_connection_ = *std::move(connection);
     }
-    if (copy_plan_.from_replica) return {};
+    if (copy_plan_.is_from_replica) return {};
     const auto row = source_connection_->query_row(
         "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
     if (!row) return row.error();
@@ -219,10 +219,12 @@ class DataDirectoryBuilder {
     const Result<Lsn> end = source_connection_->flush_wal_locally();
     if (!end) return end.error();
     for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
-      const sql::WalMetadata log = environment_.group.view().wal_metadata;
-      if (log.current_timeline() != copy_plan_.timeline) return Error{"the primary has changed"};
-      if (log.end >= *end) return {};
-      if (Result<void> alive = source_connection_->execute("SELECT"); !alive) return alive;
+      const sql::WalMetadata wal_metadata = environment_.group.view().wal_metadata;
+      if (wal_metadata.current_timeline() != copy_plan_.timeline)
+        return Error{"the primary has changed"};
+      if (wal_metadata.end >= *end) return {};
+      if (Result<void> ping_result = source_connection_->execute("SELECT"); !ping_result)
+        return ping_result;
     }
   }
 
@@ -233,19 +235,19 @@ class DataDirectoryBuilder {
     const auto segment_suffix = [](Lsn position) {
       return quote_sql(segment_file_name(0, position).substr(8));
     };
-    const auto names = source_connection_->query(
+    const auto name_rows = source_connection_->query(
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
         segment_suffix(read_recovery_start_lsn()) + " AND " +
         segment_suffix(environment_.group.view().wal_metadata.end) + ")");
-    if (!names) return names.error();
-    for (const Connection::Row& row : *names) {
+    if (!name_rows) return name_rows.error();
+    for (const Connection::Row& row : *name_rows) {
       const Result<std::string> bytes = source_connection_->read_wal_file(row.at(0));
       if (!bytes || bytes->empty()) return Error{"the leader did not send the WAL file " + row[0]};
-      if (Result<void> done = home_.write_file_atomically("next/pg_wal/" + row[0], *bytes,
-                                                          PostgresHome::Sync::kYes);
-          !done)
-        return done;
+      if (Result<void> written = home_.write_file_atomically("next/pg_wal/" + row[0], *bytes,
+                                                             PostgresHome::Sync::kYes);
+          !written)
+        return written;
     }
     const auto in_recovery_row = source_connection_->query_row("SELECT pg_is_in_recovery()");
     const bool is_source_unchanged =
@@ -255,11 +257,11 @@ class DataDirectoryBuilder {
   }
 
   [[nodiscard]] Result<void> ensure_disk_space() {
-    const auto size =
+    const auto size_row =
         source_connection_->query_row("SELECT sum(pg_database_size(oid)) FROM pg_database");
-    if (!size) return size.error();
+    if (!size_row) return size_row.error();
     const std::uint64_t needed_bytes =
-        parse_uint_or_zero(size->front()) + 2 * kWalSegmentBytes + environment_.reserve_bytes;
+        parse_uint_or_zero(size_row->front()) + 2 * kWalSegmentBytes + environment_.reserve_bytes;
     if (home_.free_disk_bytes() >= needed_bytes) return {};
     if (!copy_plan_.may_delete_old_data_dir ||
         home_.free_disk_bytes() + home_.disk_usage_bytes("data") < needed_bytes) {
@@ -270,9 +272,9 @@ class DataDirectoryBuilder {
     }
     environment_.logger.warn(
         "deletes its stale copy of the database to make room; a majority has a current one");
-    Result<void> moved = home_.rename("data", "old");
+    Result<void> rename_result = home_.rename("data", "old");
     home_.remove_all("old");
-    return moved;
+    return rename_result;
   }
 
   // Copies the folder "data" to "next". Some file systems make this cheap with copy-on-write.
@@ -288,34 +290,34 @@ class DataDirectoryBuilder {
   // position at which the copy ends.
   [[nodiscard]] Result<Lsn> clone_with_basebackup() {
     home_.remove_all("next");
-    if (Result<void> room = ensure_disk_space(); !room) return room.error();
-    const Result<void> done = run_program(
+    if (Result<void> space_check = ensure_disk_space(); !space_check) return space_check.error();
+    const Result<void> result = run_program(
         "pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
-                          copy_plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
+                          copy_plan_.is_from_replica ? "--wal-method=none" : "--wal-method=stream",
                           "--manifest-checksums=NONE"});
-    if (!done) return done.error();
-    const Lsn end =
+    if (!result) return result.error();
+    const Lsn end_lsn =
         parse_lsn_after_label(home_.read_file_or_empty("next/backup_manifest"), "\"End-LSN\": \"");
     home_.remove_all("next/backup_manifest");
-    return end;
+    return end_lsn;
   }
 
   // Runs pg_rewind on a duplicate of the old data directory. First forces a checkpoint on the
   // primary, so that pg_rewind sees the new timeline. Afterwards, checks that the copy has all WAL
   // that its recovery needs. pg_rewind does not check this.
   [[nodiscard]] Result<Lsn> rewind_data_directory() {
-    Result<void> done = duplicate_data_directory();
+    Result<void> result = duplicate_data_directory();
     home_.remove_all("next/postmaster.pid");
-    if (done) done = write_config_files(environment_.config, home_, "next");
-    if (done) done = source_connection_->execute("CHECKPOINT");
-    if (done)
-      done = run_program("pg_rewind", {"--target-pgdata=" + home_.path_for_subprocess("next"),
-                                       "--source-server=" + source_conninfo()});
-    if (!done) return done.error();
+    if (result) result = write_config_files(environment_.config, home_, "next");
+    if (result) result = source_connection_->execute("CHECKPOINT");
+    if (result)
+      result = run_program("pg_rewind", {"--target-pgdata=" + home_.path_for_subprocess("next"),
+                                         "--source-server=" + source_conninfo()});
+    if (!result) return result.error();
     const Lsn recovery_start_lsn = read_recovery_start_lsn();
-    const bool has_history =
+    const bool has_history_file =
         home_.contains("next/pg_wal/" + history_file_name(copy_plan_.timeline.number));
-    if (recovery_start_lsn == 0 || !has_history ||
+    if (recovery_start_lsn == 0 || !has_history_file ||
         !WalFiles(home_, "next/pg_wal/")
              .has_all_segments(copy_plan_.timeline.number, recovery_start_lsn,
                                source_lsn_at_copy_start_)) {
@@ -330,8 +332,10 @@ class DataDirectoryBuilder {
   }
   // Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.
   [[nodiscard]] static Lsn parse_lsn_after_label(std::string_view text, std::string_view label) {
-    const std::size_t at = text.rfind(label);
-    return at == std::string_view::npos ? 0 : parse_lsn(text.substr(at + label.size()));
+    const std::size_t label_offset = text.rfind(label);
+    return label_offset == std::string_view::npos
+               ? 0
+               : parse_lsn(text.substr(label_offset + label.size()));
   }
 
   const Environment environment_;

@@ -50,8 +50,8 @@ class ScopedFilesystemUser {
 #ifdef __linux__
     const int saved_errno = errno;
     ::syscall(SYS_setgroups, 0, nullptr);
-    account.group = static_cast<gid_t>(::syscall(SYS_setfsgid, account.group));
-    account.user = static_cast<uid_t>(::syscall(SYS_setfsuid, account.user));
+    account.gid = static_cast<gid_t>(::syscall(SYS_setfsgid, account.gid));
+    account.uid = static_cast<uid_t>(::syscall(SYS_setfsuid, account.uid));
     errno = saved_errno;
 #endif
     return account;
@@ -66,24 +66,24 @@ class Directory {
   // Opens or creates the directory, and makes `account` its owner.
   [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
                                               std::optional<OsAccount> account = {}) {
-    Directory opened;
-    opened.owner_account_ = account;
+    Directory directory;
+    directory.owner_account_ = account;
     std::error_code ignored;
-    opened.absolute_path_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
-    const bool is_new = ::mkdir(opened.absolute_path_.c_str(), 0700) == 0;
+    directory.absolute_path_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
+    const bool is_new = ::mkdir(directory.absolute_path_.c_str(), 0700) == 0;
     if (!is_new && errno != EEXIST)
-      return error_from_errno(opened.absolute_path_ + " can't be created");
-    opened.handle_ =
-        FileHandle(::open(opened.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (opened.fd() < 0) return error_from_errno(opened.absolute_path_ + " can't be opened");
+      return error_from_errno(directory.absolute_path_ + " can't be created");
+    directory.handle_ =
+        FileHandle(::open(directory.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+    if (directory.fd() < 0) return error_from_errno(directory.absolute_path_ + " can't be opened");
     if (Result<void> synced = backup::sync_directory(path / ".."); is_new && !synced)
       return synced.error();
-    if (account && ::fchown(opened.fd(), account->user, account->group) != 0) {
-      return error_from_errno(opened.absolute_path_ + " can't be given to sql.user");
+    if (account && ::fchown(directory.fd(), account->uid, account->gid) != 0) {
+      return error_from_errno(directory.absolute_path_ + " can't be given to sql.user");
     }
-    opened.syscall_path_ = "/proc/self/fd/" + std::to_string(opened.fd());
-    if (!opened.contains(".")) opened.syscall_path_ = opened.absolute_path_;
-    return opened;
+    directory.syscall_path_ = "/proc/self/fd/" + std::to_string(directory.fd());
+    if (!directory.contains(".")) directory.syscall_path_ = directory.absolute_path_;
+    return directory;
   }
 
   // Returns the absolute path of `file`, for use in messages.
@@ -106,64 +106,68 @@ class Directory {
   // Opens `file` with the flags of open(2). Does not follow a symlink, and does not block on a
   // FIFO.
   [[nodiscard]] FileHandle open_file(std::string_view file, int flags) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     return FileHandle(
         ::open(syscall_path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
   }
   // Returns whether `file` exists in this directory. A symbolic link counts even if it is broken.
   [[nodiscard]] bool contains(std::string_view file) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     struct ::stat status{};
     return ::lstat(syscall_path(file).c_str(), &status) == 0;
   }
   // Returns the contents of `file`, or "" if it can't be read. Reads at most the last 16 MB.
   [[nodiscard]] std::string read_file_or_empty(std::string_view file) const {
     const FileHandle in = open_file(file, O_RDONLY);
-    const off_t end = ::lseek(in.fd(), 0, SEEK_END);
-    const off_t size = std::clamp<off_t>(end, 0, 16 << 20);
+    const off_t file_size_bytes = ::lseek(in.fd(), 0, SEEK_END);
+    const off_t size = std::clamp<off_t>(file_size_bytes, 0, 16 << 20);
     std::string bytes(static_cast<std::size_t>(size), '\0');
-    return ::pread(in.fd(), bytes.data(), bytes.size(), end - size) == size ? bytes : std::string();
+    return ::pread(in.fd(), bytes.data(), bytes.size(), file_size_bytes - size) == size
+               ? bytes
+               : std::string();
   }
   // Returns the names of the entries in `directory`.
   [[nodiscard]] std::vector<std::string> list(std::string_view directory) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     std::vector<std::string> names;
     std::error_code error;
-    for (std::filesystem::directory_iterator at(syscall_path(directory), error), end;
-         !error && at != end; at.increment(error)) {
-      names.push_back(at->path().filename().string());
+    for (std::filesystem::directory_iterator it(syscall_path(directory), error), end;
+         !error && it != end; it.increment(error)) {
+      names.push_back(it->path().filename().string());
     }
     return names;
   }
   // Returns the disk usage of a file, or of a directory and everything in it.
   [[nodiscard]] std::uint64_t disk_usage_bytes(std::string_view directory) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
-    const auto size_of = [](const char* file) {
+    const ScopedFilesystemUser impersonation = impersonate_owner();
+    const auto allocated_bytes_of = [](const char* file) {
       struct ::stat status{};
       return ::lstat(file, &status) == 0 ? static_cast<std::uint64_t>(status.st_blocks) * 512 : 0;
     };
-    std::uint64_t sum = size_of(syscall_path(directory).c_str());
+    std::uint64_t total_bytes = allocated_bytes_of(syscall_path(directory).c_str());
     std::error_code error;
-    for (std::filesystem::recursive_directory_iterator at(syscall_path(directory), error), end;
-         !error && at != end; at.increment(error)) {
-      sum += size_of(at->path().c_str());
+    for (std::filesystem::recursive_directory_iterator it(syscall_path(directory), error), end;
+         !error && it != end; it.increment(error)) {
+      total_bytes += allocated_bytes_of(it->path().c_str());
     }
-    return sum;
+    return total_bytes;
   }
   // Returns the free space on the disk, without the blocks that are reserved for root.
   [[nodiscard]] std::uint64_t free_disk_bytes() const {
-    struct ::statvfs disk{};
-    return ::fstatvfs(fd(), &disk) == 0 ? std::uint64_t{disk.f_bavail} * disk.f_frsize : 0;
+    struct ::statvfs disk_stats{};
+    return ::fstatvfs(fd(), &disk_stats) == 0
+               ? std::uint64_t{disk_stats.f_bavail} * disk_stats.f_frsize
+               : 0;
   }
 
   // Creates a subdirectory. Errors are ignored; a later use of the subdirectory then fails.
   void make_directory(std::string_view directory) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     ::mkdir(syscall_path(directory).c_str(), 0700);
   }
   // Removes a file or a directory tree. Errors are ignored.
   void remove_all(std::string_view file) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     std::error_code ignored;
     std::filesystem::remove_all(syscall_path(file), ignored);
   }
@@ -171,24 +175,24 @@ class Directory {
   enum class Sync : std::uint8_t { kNo, kYes };
   [[nodiscard]] Result<void> rename(std::string_view from, std::string_view to,
                                     Sync sync = Sync::kYes) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     if (::rename(syscall_path(from).c_str(), syscall_path(to).c_str()) != 0)
       return error_from_errno(absolute_path(to) + " can't be written");
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(syscall_path(to)).parent_path());
   }
   // Writes `file` atomically through a temporary file. Pads the contents with zeros to
-  // `size_bytes`.
+  // `min_size_bytes`.
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,
-                                                   std::size_t size_bytes = 0) const {
+                                                   std::size_t min_size_bytes = 0) const {
     const std::string temporary_name = file + ".new";
     remove_all(temporary_name);
     const FileHandle out = open_file(temporary_name, O_WRONLY | O_CREAT | O_EXCL);
     if (out.fd() < 0) return error_from_errno(absolute_path(file) + " can't be written");
-    if (Result<void> done = backup::write_all(out.fd(), contents, absolute_path(file)); !done)
-      return done;
-    const auto size = static_cast<off_t>(std::max(size_bytes, contents.size()));
+    if (Result<void> written = backup::write_all(out.fd(), contents, absolute_path(file)); !written)
+      return written;
+    const auto size = static_cast<off_t>(std::max(min_size_bytes, contents.size()));
     if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && !backup::sync_file(out.fd()))) {
       return error_from_errno(absolute_path(file) + " can't be written");
     }

@@ -28,13 +28,13 @@ class EarlyCommitCounter {
  public:
   // Sets the PostgreSQL process whose log is watched; pass null if none runs. After this call, the
   // previous process object may be destroyed.
-  void watch_server_log(Subprocess* server) {
+  void watch_server_log(Subprocess* server_process) {
     const std::lock_guard lock(mutex_);
-    server_process_ = server;
+    server_process_ = server_process;
   }
   // Counts the log line if it reports a commit that has stopped waiting for replication.
   void count_if_early_commit(const LogLine& line) {
-    if (line.reports_canceled_sync_wait()) ++count_;
+    if (line.reports_canceled_sync_wait()) ++early_commit_count_;
   }
 
   // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns
@@ -43,14 +43,14 @@ class EarlyCommitCounter {
     const std::lock_guard lock(mutex_);
     if (server_process_ == nullptr || !server_process_->drain_output_and_check_alive())
       return std::nullopt;
-    return count_.load();
+    return early_commit_count_.load();
   }
 
  private:
   std::mutex mutex_;
   // The running PostgreSQL process, or null.
   Subprocess* server_process_ = nullptr;
-  std::atomic<std::uint64_t> count_{0};
+  std::atomic<std::uint64_t> early_commit_count_{0};
 };
 
 }  // namespace seshat::postgres

@@ -99,25 +99,25 @@ END $$;)sql";
 
 // Installs the extension `name` if it is missing, or updates it if `is_update` is true. Returns the
 // extension's version.
-[[nodiscard]] inline Result<std::string> install_or_update_extension(Connection& database,
+[[nodiscard]] inline Result<std::string> install_or_update_extension(Connection& connection,
                                                                      const std::string& name,
                                                                      bool is_update) {
   std::string script = "SET seshat.extension = " + quote_sql(name) +
                        "; SET seshat.updates = " + (is_update ? "on;" : "off;");
-  const auto row =
-      database.query_row(script.append(kInstallExtensionSql).append(kDropUnusedSchemaSql) +
-                         "SELECT extversion FROM pg_extension WHERE extname = " + quote_sql(name));
+  const auto row = connection.query_row(
+      script.append(kInstallExtensionSql).append(kDropUnusedSchemaSql) +
+      "SELECT extversion FROM pg_extension WHERE extname = " + quote_sql(name));
   if (row) return row->front();
   return Error{name + (is_update ? " was not updated: " : " was not installed: ") +
                row.error().text};
 }
 
 // Drops the extension `name`. Fails if other objects depend on it.
-[[nodiscard]] inline Result<void> drop_extension(Connection& database, const std::string& name) {
+[[nodiscard]] inline Result<void> drop_extension(Connection& connection, const std::string& name) {
   std::string script = "SET seshat.extension = " + quote_sql(name) + ";";
-  const Result<void> done =
-      database.execute(script.append(kDropExtensionSql).append(kDropUnusedSchemaSql));
-  return done ? done : Error{name + " was not dropped: " + done.error().text};
+  const Result<void> result =
+      connection.execute(script.append(kDropExtensionSql).append(kDropUnusedSchemaSql));
+  return result ? result : Error{name + " was not dropped: " + result.error().text};
 }
 
 }  // namespace seshat::postgres

@@ -72,7 +72,7 @@ class PostgresHome : public Directory {
   }
   // Connects to the Unix socket for `port` in this directory.
   [[nodiscard]] Result<std::shared_ptr<Socket>> connect(UnixSocketPort port) const {
-    const ScopedFilesystemUser owner = impersonate_owner();
+    const ScopedFilesystemUser impersonation = impersonate_owner();
     return connect_unix_socket(syscall_path(socket_file_name(port)));
   }
 

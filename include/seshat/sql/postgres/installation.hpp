@@ -43,8 +43,8 @@ struct Installation {
 
 // A user account of the operating system.
 struct OsAccount {
-  uid_t user = 0;
-  gid_t group = 0;
+  uid_t uid = 0;
+  gid_t gid = 0;
 };
 
 // Returns the contents of a file, or "" if it can't be read.
@@ -71,11 +71,11 @@ namespace detail {
       bin_dir.find('\'') != std::string::npos) {
     return std::nullopt;
   }
-  FILE* program = ::popen(("'" + bin_dir + "/postgres' --version 2>/dev/null").c_str(), "r");
-  if (program == nullptr) return std::nullopt;
+  FILE* version_pipe = ::popen(("'" + bin_dir + "/postgres' --version 2>/dev/null").c_str(), "r");
+  if (version_pipe == nullptr) return std::nullopt;
   std::array<char, 256> line{};
-  const std::size_t size = std::fread(line.data(), 1, line.size(), program);
-  ::pclose(program);
+  const std::size_t size = std::fread(line.data(), 1, line.size(), version_pipe);
+  ::pclose(version_pipe);
   const std::vector<std::string_view> words = split({line.data(), size}, " \n");
   if (words.size() < 3 || parse_leading_number(words[2]) == 0) return std::nullopt;
   return Installation{std::filesystem::absolute(bin_dir).string(), std::string(words[2]),
@@ -87,8 +87,8 @@ namespace detail {
 [[nodiscard]] inline std::vector<std::string> candidate_bin_directories() {
   std::vector<std::string> directories;
   const char* path = std::getenv("PATH");
-  for (const std::string_view each : split(path != nullptr ? path : "", ":")) {
-    if (each.starts_with('/')) directories.emplace_back(each);
+  for (const std::string_view directory : split(path != nullptr ? path : "", ":")) {
+    if (directory.starts_with('/')) directories.emplace_back(directory);
   }
   for (int major = 40; major >= 10; --major) {
     for (const char* prefix :
@@ -103,64 +103,68 @@ namespace detail {
 // (sql/postgres/early_commits.hpp). A small file is accepted unchecked, because it is only a
 // wrapper for the real binary.
 [[nodiscard]] inline bool has_sync_rep_cancel_warnings(const std::string& bin_dir) {
-  const std::string program = read_file_or_empty(bin_dir + "/postgres");
+  const std::string binary_contents = read_file_or_empty(bin_dir + "/postgres");
   const auto contains = [&](std::string_view text) {
-    return program.find(text) != std::string::npos;
+    return binary_contents.find(text) != std::string::npos;
   };
-  return program.size() < (1 << 20) || std::ranges::all_of(kSyncRepCancelWarnings, contains);
+  return binary_contents.size() < (1 << 20) ||
+         std::ranges::all_of(kSyncRepCancelWarnings, contains);
 }
 
-// Returns why Seshat can't use the given installation, or "" if the installation is usable. `major`
+// Returns why Seshat can't use the given installation, or "" if the installation is usable. `required_major_version`
 // is the required major version, or 0 for any.
-[[nodiscard]] inline std::string unsupported_reason(const Installation& found,
-                                                    std::uint32_t major) {
-  const std::string found_version_text = found.bin_dir + " has PostgreSQL " + found.version;
+[[nodiscard]] inline std::string unsupported_reason(const Installation& installation,
+                                                    std::uint32_t required_major_version) {
+  const std::string found_version_text =
+      installation.bin_dir + " has PostgreSQL " + installation.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
-  if (major != 0 && found.major_version != major) {
-    const std::string needed = "PostgreSQL " + std::to_string(major);
-    return found_version_text + ", but the database was made with " + needed + ": install " +
-           needed + advice;
+  if (required_major_version != 0 && installation.major_version != required_major_version) {
+    const std::string required_version_text =
+        "PostgreSQL " + std::to_string(required_major_version);
+    return found_version_text + ", but the database was made with " + required_version_text +
+           ": install " + required_version_text + advice;
   }
-  if (found.major_version < kMinSupportedMajorVersion) {
+  if (installation.major_version < kMinSupportedMajorVersion) {
     return found_version_text + ", which is too old: install " +
            std::to_string(kMinSupportedMajorVersion) + " or newer" + advice;
   }
   constexpr std::array kRequiredPrograms = {"initdb", "pg_basebackup", "pg_controldata",
                                             "pg_rewind", "pg_waldump"};
-  const auto missing = std::ranges::find_if(kRequiredPrograms, [&](const char* program) {
-    return ::access((found.bin_dir + "/" + program).c_str(), X_OK) != 0;
+  const auto missing_program = std::ranges::find_if(kRequiredPrograms, [&](const char* program) {
+    return ::access((installation.bin_dir + "/" + program).c_str(), X_OK) != 0;
   });
-  if (missing == kRequiredPrograms.end()) {
-    if (has_sync_rep_cancel_warnings(found.bin_dir)) return {};
+  if (missing_program == kRequiredPrograms.end()) {
+    if (has_sync_rep_cancel_warnings(installation.bin_dir)) return {};
     return found_version_text +
            ", which reports cancelled commits in a way that Seshat does not know: install a "
            "version from 15 to 18" +
            advice;
   }
-  return found_version_text + ", but not its program " + *missing + ": install that" + advice;
+  return found_version_text + ", but not its program " + *missing_program + ": install that" +
+         advice;
 }
 
 }  // namespace detail
 
 // Returns the major version that created a data directory, or 0 if there is no such directory.
-[[nodiscard]] inline std::uint32_t data_directory_version(const std::string& directory) {
+[[nodiscard]] inline std::uint32_t data_directory_major_version(const std::string& directory) {
   return detail::parse_leading_number(read_file_or_empty(directory + "/PG_VERSION"));
 }
 
 // Finds a usable PostgreSQL in `bin_dir` (sql.postgres_dir). If `bin_dir` is empty, searches the usual
-// directories. `major` is the required version; 0 accepts any that is new enough.
+// directories. `required_major_version` is the required version; 0 accepts any that is new enough.
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin_dir,
-                                                            std::uint32_t major) {
-  std::string problem;
+                                                            std::uint32_t required_major_version) {
+  std::string first_reason;
   for (const std::string& directory :
        bin_dir.empty() ? detail::candidate_bin_directories() : std::vector{bin_dir}) {
-    const std::optional<Installation> found = detail::detect_installation_in(directory);
-    if (!found) continue;
-    const std::string why = detail::unsupported_reason(*found, major);
-    if (why.empty()) return *found;
-    if (problem.empty()) problem = why;
+    const std::optional<Installation> installation = detail::detect_installation_in(directory);
+    if (!installation) continue;
+    const std::string reason = detail::unsupported_reason(*installation, required_major_version);
+    if (reason.empty()) return *installation;
+    if (first_reason.empty()) first_reason = reason;
   }
-  if (!problem.empty()) return Error{problem};
+  if (!first_reason.empty()) return Error{first_reason};
   if (!bin_dir.empty())
     return Error{"sql.postgres_dir " + bin_dir + " has no program `postgres` that runs"};
   return Error{
@@ -172,7 +176,7 @@ namespace detail {
 // share/ directories used by Debian, by other packages, and by source builds.
 [[nodiscard]] inline std::string available_extensions(const Installation& installation) {
   std::error_code error;
-  const std::filesystem::path root =
+  const std::filesystem::path install_root =
       std::filesystem::canonical(installation.bin_dir + "/postgres", error)
           .parent_path()
           .parent_path();
@@ -181,9 +185,9 @@ namespace detail {
   for (const std::string& directory :
        {"../../../share/postgresql/" + major, "share/postgresql@" + major,
         std::string("share/postgresql"), std::string("share/pgsql"), std::string("share")}) {
-    for (std::filesystem::directory_iterator at(root / directory / "extension", error), end;
-         !error && at != end; at.increment(error)) {
-      if (at->path().extension() == ".control") names.insert(at->path().stem().string());
+    for (std::filesystem::directory_iterator it(install_root / directory / "extension", error), end;
+         !error && it != end; it.increment(error)) {
+      if (it->path().extension() == ".control") names.insert(it->path().stem().string());
     }
     if (!names.empty()) break;
   }
@@ -192,26 +196,27 @@ namespace detail {
 
 // Normalizes a locale name, so that "de_DE.UTF-8" and "de_DE.utf8" compare equal.
 [[nodiscard]] inline std::string normalize_locale(std::string_view name) {
-  std::string normal = to_lower(name);
-  std::erase(normal, '-');
-  return normal;
+  std::string normalized = to_lower(name);
+  std::erase(normalized, '-');
+  return normalized;
 }
 
-// Returns the OS account for running PostgreSQL. `name` is the setting sql.user. PostgreSQL refuses
+// Returns the OS account for running PostgreSQL. `user_name` is the setting sql.user. PostgreSQL refuses
 // to run as root. If this process is not root, no other account is needed, and the result is
 // nullopt.
 [[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
-    const std::string& name) {
+    const std::string& user_name) {
   if (::geteuid() != 0) return std::optional<OsAccount>();
 #ifndef __linux__
   return Error{"on this system, a node with SQL can't run as root: start it as another user"};
 #endif
-  for (const std::string& each :
-       name.empty() ? std::vector<std::string>{"postgres", "nobody"} : std::vector{name}) {
+  for (const std::string& candidate_name : user_name.empty()
+                                               ? std::vector<std::string>{"postgres", "nobody"}
+                                               : std::vector{user_name}) {
     passwd entry{};
     passwd* found = nullptr;
     std::array<char, 4096> buffer{};
-    ::getpwnam_r(each.c_str(), &entry, buffer.data(), buffer.size(), &found);
+    ::getpwnam_r(candidate_name.c_str(), &entry, buffer.data(), buffer.size(), &found);
     if (found != nullptr && entry.pw_uid != 0)
       return std::optional(OsAccount{entry.pw_uid, entry.pw_gid});
   }

@@ -63,10 +63,10 @@ struct LogLine {
   if (!line.starts_with('@')) return {line};
   LogLine parsed{line.substr(1)};
   for (std::string_view* field : {&parsed.pid, &parsed.sqlstate, &parsed.backend_type}) {
-    const std::size_t end = parsed.text.find('|');
-    if (end == std::string_view::npos) return {line};
-    *field = parsed.text.substr(0, end);
-    parsed.text.remove_prefix(end + 1);
+    const std::size_t field_end = parsed.text.find('|');
+    if (field_end == std::string_view::npos) return {line};
+    *field = parsed.text.substr(0, field_end);
+    parsed.text.remove_prefix(field_end + 1);
   }
   return parsed;
 }

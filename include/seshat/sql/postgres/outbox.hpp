@@ -55,13 +55,13 @@ class Outbox {
  public:
   // The numbers of at_commit commands that have succeeded and failed, for metrics.
   struct CommandCounts {
-    std::atomic<std::uint64_t> executed_commands{0};
-    std::atomic<std::uint64_t> failed_commands{0};
+    std::atomic<std::uint64_t> executed_count{0};
+    std::atomic<std::uint64_t> failed_count{0};
   };
   struct Environment {
     const PostgresHome& home;
     sql::RedisBridge& redis_bridge;
-    CommandCounts& counts;
+    CommandCounts& command_counts;
     Logger logger;
     sql::DatabaseIdentity database;
     // Identifies the SQL data since its last restore or recovery; see
@@ -77,9 +77,9 @@ class Outbox {
     bool commit_waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
   };
 
-  Outbox(Environment environment, const std::set<Oid>& databases)
+  Outbox(Environment environment, const std::set<Oid>& database_oids)
       : environment_(std::move(environment)),
-        unscanned_databases_(databases),
+        unscanned_databases_(database_oids),
         scan_thread_([this] { scan_for_pending_commands(); }) {}
   ~Outbox() { stop(); }
   Outbox(const Outbox&) = delete;
@@ -123,9 +123,11 @@ class Outbox {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     ++pause_count_;
-    const auto has_batch = [](const auto& each) { return each.second->may_have_batch_in_flight; };
+    const auto may_have_batch = [](const auto& entry) {
+      return entry.second->may_have_batch_in_flight;
+    };
     return state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
-      return is_stopping_ || std::ranges::none_of(workers_, has_batch);
+      return is_stopping_ || std::ranges::none_of(workers_, may_have_batch);
     }) && !is_stopping_;
   }
   // Undoes one pause_and_await_batches(), and wakes the delivery threads.
@@ -173,11 +175,11 @@ class Outbox {
     // Returns the time of the latest progress in the shards that transaction `xid` waits for. A
     // shard makes progress whenever it completes a batch of commands.
     [[nodiscard]] std::uint64_t last_progress_at_ms(Xid xid) {
-      std::uint64_t at_ms = 0;
-      if (!pending_shards.contains(xid)) return at_ms;
+      std::uint64_t latest_ms = 0;
+      if (!pending_shards.contains(xid)) return latest_ms;
       for (const raft::GroupId shard : pending_shards[xid])
-        at_ms = std::max(at_ms, last_batch_done_at_ms[shard]);
-      return at_ms;
+        latest_ms = std::max(latest_ms, last_batch_done_at_ms[shard]);
+      return latest_ms;
     }
 
     std::set<Xid> open_xids;  // transactions that have called at_commit and may still be running
@@ -294,15 +296,16 @@ inline Result<void> Outbox::register_call(const AtCommitCall& call) {
 
 inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid oid, const AtCommitCall* call) {
   if (is_stopping_) return Error{"the primary is changing"};
-  for (const auto& ended : std::exchange(ended_workers_, {})) ended->thread.join();
+  for (const auto& ended_worker : std::exchange(ended_workers_, {})) ended_worker->thread.join();
   if (!workers_.contains(oid)) {
-    const auto added = std::make_shared<Worker>();
+    const auto new_worker = std::make_shared<Worker>();
     try {
-      added->thread = std::thread([this, oid, &worker = *added] { run_worker(oid, worker); });
+      new_worker->thread =
+          std::thread([this, oid, &worker = *new_worker] { run_worker(oid, worker); });
     } catch (const std::system_error&) {
       return Error{"the node can't start another thread"};
     }
-    workers_[oid] = added;
+    workers_[oid] = new_worker;
   }
   const std::shared_ptr<Worker> worker = workers_[oid];
   if (call != nullptr) {
@@ -329,26 +332,26 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   if (found == workers_.end()) return "";
   const std::shared_ptr<Worker> worker = found->second;
   if (pid != 0 && !worker->sessions.contains(pid)) return "";
-  SessionState session = pid != 0 ? worker->sessions[pid] : SessionState();
+  SessionState awaited_session = pid != 0 ? worker->sessions[pid] : SessionState();
   for (const auto* xids : {&worker->open_xids, &worker->committed_xids}) {
-    for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at)
-      session.commit_waits[*at] = true;
+    for (auto it = xids->begin(); pid == 0 && it != xids->end(); ++it)
+      awaited_session.commit_waits[*it] = true;
   }
   worker->wakeup->wake();
   const std::uint64_t snapshot_count_at_call = worker->last_requested_snapshot;
-  const auto is_pending = [&](const auto& each) {
-    return each.second && (worker->committed_xids.contains(each.first) ||
-                           (worker->last_processed_snapshot <= snapshot_count_at_call &&
-                            worker->open_xids.contains(each.first)));
+  const auto is_pending = [&](const auto& entry) {
+    return entry.second && (worker->committed_xids.contains(entry.first) ||
+                            (worker->last_processed_snapshot <= snapshot_count_at_call &&
+                             worker->open_xids.contains(entry.first)));
   };
   std::string warning;
-  for (std::uint64_t last_progress_ms = clock_.now_ms();
-       warning.empty() && std::ranges::any_of(session.commit_waits, is_pending);) {
+  for (std::uint64_t latest_progress_at_ms = clock_.now_ms();
+       warning.empty() && std::ranges::any_of(awaited_session.commit_waits, is_pending);) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
-    for (const auto& [xid, commit_waits] : session.commit_waits)
-      last_progress_ms = std::max(last_progress_ms, worker->last_progress_at_ms(xid));
-    if (clock_.now_ms() < last_progress_ms + kShardProgressTimeoutMs) continue;
+    for (const auto& [xid, commit_waits] : awaited_session.commit_waits)
+      latest_progress_at_ms = std::max(latest_progress_at_ms, worker->last_progress_at_ms(xid));
+    if (clock_.now_ms() < latest_progress_at_ms + kShardProgressTimeoutMs) continue;
     warning =
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";
@@ -356,7 +359,7 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   SessionState& session_state = worker->sessions[pid];
   if (warning.empty()) warning = std::exchange(session_state.error, {});
   std::erase_if(session_state.commit_waits,
-                [&](const auto& each) { return !worker->open_xids.contains(each.first); });
+                [&](const auto& entry) { return !worker->open_xids.contains(entry.first); });
   if (session_state.commit_waits.empty()) worker->sessions.erase(pid);
   return warning;
 }
@@ -371,22 +374,22 @@ inline void Outbox::run_worker(Oid oid, Worker& worker) {
   std::unique_ptr<Connection> connection;
   Lock lock(mutex_);
   while (!is_stopping_) {
-    auto opened = run_unlocked(lock, [&] {
-      auto control = open_control_connection(environment_.home);
-      return control ? open_and_upgrade_database(environment_.home, **control, oid,
-                                                 environment_.database.major)
-                     : std::move(control);
+    auto new_connection = run_unlocked(lock, [&] {
+      auto control_connection = open_control_connection(environment_.home);
+      return control_connection ? open_and_upgrade_database(environment_.home, **control_connection,
+                                                            oid, environment_.database.major)
+                                : std::move(control_connection);
     });
-    Result<void> done = opened ? Result<void>() : opened.error();
-    if (opened) connection = *std::move(opened);
-    if (done && connection && !is_stopping_)
-      done = deliver_commands(lock, oid, worker, *connection);
-    if (done || is_stopping_) {
+    Result<void> result = new_connection ? Result<void>() : new_connection.error();
+    if (new_connection) connection = *std::move(new_connection);
+    if (result && connection && !is_stopping_)
+      result = deliver_commands(lock, oid, worker, *connection);
+    if (result || is_stopping_) {
       unscanned_databases_.erase(oid);
       errors_by_database_.erase(oid);
       break;
     }
-    errors_by_database_[oid] = done.error().text;
+    errors_by_database_[oid] = result.error().text;
     worker.is_connected = false;
     ++worker.failure_count;
     state_changed_.notify_all();
@@ -410,21 +413,23 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker
                            environment_.database_history_id + "/" + std::to_string(oid),
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
-  const bool had_batch = std::exchange(worker.may_have_batch_in_flight, true);
+  const bool may_have_had_batch = std::exchange(worker.may_have_batch_in_flight, true);
   unscanned_databases_.erase(oid);
   errors_by_database_.erase(oid);
   state_changed_.notify_all();
   Result<std::set<Xid>> pending_xids =
       run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
-  if (!pending_xids) worker.may_have_batch_in_flight = had_batch;
+  if (!pending_xids) worker.may_have_batch_in_flight = may_have_had_batch;
   if (!pending_xids) return pending_xids.error();
   worker.open_xids.merge(*pending_xids);
   worker.open_xids.insert(worker.committed_xids.begin(), worker.committed_xids.end());
   while (!is_stopping_) {
-    if (Result<void> done = queue_ended_transactions(lock, worker, delivery); !done) return done;
-    const bool may_claim = pause_count_ == 0;
-    worker.may_have_batch_in_flight = worker.may_have_batch_in_flight || may_claim;
-    const auto progress = run_unlocked(lock, [&] { return delivery.advance_batches(may_claim); });
+    if (Result<void> result = queue_ended_transactions(lock, worker, delivery); !result)
+      return result;
+    const bool may_claim_batches = pause_count_ == 0;
+    worker.may_have_batch_in_flight = worker.may_have_batch_in_flight || may_claim_batches;
+    const auto progress =
+        run_unlocked(lock, [&] { return delivery.advance_batches(may_claim_batches); });
     if (!progress) return progress.error();
     worker.may_have_batch_in_flight = delivery.has_unfinished_batch();
     record_progress(worker, *progress);
@@ -449,19 +454,20 @@ inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
   const Result<MvccSnapshot> snapshot =
       run_unlocked(lock, [&] { return delivery.query_mvcc_snapshot(); });
   if (!snapshot) return snapshot.error();
-  std::vector<Xid> ended;
+  std::vector<Xid> ended_xids;
   std::erase_if(worker.open_xids, [&](Xid xid) {
-    if (snapshot->has_transaction_ended(xid)) ended.push_back(xid);
+    if (snapshot->has_transaction_ended(xid)) ended_xids.push_back(xid);
     return snapshot->has_transaction_ended(xid);
   });
-  worker.committed_xids.insert(ended.begin(), ended.end());
+  worker.committed_xids.insert(ended_xids.begin(), ended_xids.end());
   worker.last_processed_snapshot = worker.last_requested_snapshot;
-  return run_unlocked(lock, [&] { return delivery.enqueue_transactions(ended); });
+  return run_unlocked(lock, [&] { return delivery.enqueue_transactions(ended_xids); });
 }
 
 inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progress& progress) {
-  environment_.counts.executed_commands += progress.completed_rows - progress.errors.size();
-  environment_.counts.failed_commands += progress.errors.size();
+  environment_.command_counts.executed_count +=
+      progress.completed_row_count - progress.errors.size();
+  environment_.command_counts.failed_count += progress.errors.size();
   for (const raft::GroupId shard : progress.completed_shards)
     worker.last_batch_done_at_ms[shard] = clock_.now_ms();
   for (const auto& [xid, shard] : progress.queued_xid_shards)
@@ -469,13 +475,13 @@ inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progre
   for (const auto& [xid, shard] : progress.finished_xid_shards)
     worker.pending_shards[xid].erase(shard);
   for (const auto& [xid, error] : progress.errors) {
-    const std::string text = "a command of at_commit has failed; it stays in seshat.outbox";
-    environment_.logger.warn(text, {{"xid", xid}, {"reason", error}});
+    const std::string message = "a command of at_commit has failed; it stays in seshat.outbox";
+    environment_.logger.warn(message, {{"xid", xid}, {"reason", error}});
     // Keeps the worker alive, so that the session can still fetch the error.
     worker.last_used_at_ms = clock_.now_ms();
     for (auto& [pid, session] : worker.sessions) {
       if (session.commit_waits.contains(xid) && session.commit_waits[xid])
-        session.error = text + ": " += error;
+        session.error = message + ": " += error;
     }
   }
   for (const Xid xid : progress.finished_xids) {
@@ -483,8 +489,8 @@ inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progre
     worker.pending_shards.erase(xid);
     for (auto& [pid, session] : worker.sessions) session.commit_waits.erase(xid);
   }
-  std::erase_if(worker.sessions, [](const auto& each) {
-    return each.second.commit_waits.empty() && each.second.error.empty();
+  std::erase_if(worker.sessions, [](const auto& entry) {
+    return entry.second.commit_waits.empty() && entry.second.error.empty();
   });
 }
 

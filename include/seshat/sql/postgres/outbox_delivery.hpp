@@ -72,7 +72,8 @@ class OutboxDelivery {
     std::vector<Xid> finished_xids;  // transactions that have no pending rows left
     std::vector<std::pair<Xid, std::string>> errors;
     std::set<raft::GroupId> completed_shards;  // shards that have completed a batch
-    std::uint64_t completed_rows = 0;  // number of outbox rows completed, including failed ones
+    std::uint64_t completed_row_count =
+        0;  // number of outbox rows completed, including failed ones
     // The (transaction, shard) pairs whose outbox rows were queued.
     std::vector<std::pair<Xid, raft::GroupId>> queued_xid_shards;
     // The (transaction, shard) pairs whose outbox rows are now all executed.
@@ -96,18 +97,18 @@ class OutboxDelivery {
       snapshot.running_xids.insert(parse_uint_or_zero(fields[i]));
     return snapshot;
   }
-  // Appends the outbox rows of the `ended` transactions to the queues of their shards. If a
+  // Appends the outbox rows of the `ended_xids` transactions to the queues of their shards. If a
   // PostgreSQL snapshot shows that several transactions have ended, pass them all in one call.
   // Separate calls would lose the commit order.
-  [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended);
+  [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended_xids);
   // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
-  // executed rows. Does not wait for any shard. Forms new batches only if `may_claim` is
+  // executed rows. Does not wait for any shard. Forms new batches only if `may_claim_batches` is
   // true.
-  [[nodiscard]] Result<Progress> advance_batches(bool may_claim);
+  [[nodiscard]] Result<Progress> advance_batches(bool may_claim_batches);
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
   [[nodiscard]] bool has_unfinished_batch() const {
     return std::ranges::any_of(deliveries_by_shard_,
-                               [](const auto& each) { return !each.second.batch.empty(); });
+                               [](const auto& entry) { return !entry.second.batch.empty(); });
   }
 
  private:
@@ -125,7 +126,7 @@ class OutboxDelivery {
   // One transaction's outbox rows for one shard. They are not in a batch yet.
   struct QueuedRows {
     Xid xid;
-    std::uint64_t rows;
+    std::uint64_t row_count;
     std::uint64_t largest_row_bytes;
     std::uint64_t last_claimed_id = 0;
   };
@@ -178,11 +179,11 @@ class OutboxDelivery {
   [[nodiscard]] Result<void> claim_batches();
   // Adds outbox rows that already have a batch number to the batches of their shards.
   void add_claimed_rows(const Connection::Rows& rows);
-  void receive_reply(ShardDelivery& shard);
+  void receive_reply(ShardDelivery& delivery);
   // Sends the next unexecuted outbox rows to the shard. Does nothing while waiting for a reply or a
   // retry.
-  void send_batch(raft::GroupId id, ShardDelivery& shard);
-  [[nodiscard]] std::string complete_batch(raft::GroupId id, ShardDelivery& shard);
+  void send_batch(raft::GroupId shard_id, ShardDelivery& delivery);
+  [[nodiscard]] std::string complete_batch(raft::GroupId id, ShardDelivery& delivery);
 
   const Environment environment_;
   Connection& connection_;
@@ -205,7 +206,7 @@ class OutboxDelivery {
 // CREATE DATABASE copied from a template. The template's own outbox executes those rows, so they
 // would run twice.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
-  const auto prepared = connection_.query(
+  const auto prepared_xid_rows = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
       "synchronous_commit = off; "
       "DELETE FROM seshat.outbox WHERE error IS NULL AND origin <> (SELECT seshat.origin()); "
@@ -213,20 +214,20 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
       "WHERE NOT EXISTS (SELECT FROM seshat.outbox WHERE xid = c.xid); "
       "SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts "
       "WHERE x::xid = transaction AND database = current_database()");
-  if (!prepared) return prepared.error();
+  if (!prepared_xid_rows) return prepared_xid_rows.error();
   std::set<Xid> pending_xids;
-  for (const Connection::Row& row : *prepared) pending_xids.insert(parse_uint_or_zero(row.at(0)));
-  if (Result<void> corrected = recompute_row_shards(pending_xids); !corrected)
-    return corrected.error();
-  const auto claimed =
+  for (const Connection::Row& row : *prepared_xid_rows)
+    pending_xids.insert(parse_uint_or_zero(row.at(0)));
+  if (Result<void> result = recompute_row_shards(pending_xids); !result) return result.error();
+  const auto claimed_rows =
       connection_.query("SELECT" + std::string(kOutboxColumnsSql) +
                         "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
                         "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
-  if (!claimed) return claimed.error();
-  add_claimed_rows(*claimed);
-  for (const Connection::Row& row : *claimed)
+  if (!claimed_rows) return claimed_rows.error();
+  add_claimed_rows(*claimed_rows);
+  for (const Connection::Row& row : *claimed_rows)
     ++pending_row_count_by_xid_[parse_uint_or_zero(row.at(4))];
-  may_have_unreplicated_batch_ = !claimed->empty();
+  may_have_unreplicated_batch_ = !claimed_rows->empty();
   return pending_xids;
 }
 
@@ -252,22 +253,22 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
   }
 }
 
-inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended) {
-  if (ended.empty()) return {};
+inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended_xids) {
+  if (ended_xids.empty()) return {};
   const auto row_groups = connection_.query(
       "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
-      sql_array_of(ended) +
+      sql_array_of(ended_xids) +
       " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
       "xid = o.xid) NULLS FIRST, xid");
   if (!row_groups) return row_groups.error();
   for (const Connection::Row& row : *row_groups) {
-    const QueuedRows queued{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
-                            parse_uint_or_zero(row.at(3)) + 1};
-    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(queued);
-    pending_row_count_by_xid_[queued.xid] += queued.rows;
-    unreported_progress_.queued_xid_shards.emplace_back(queued.xid, parse_shard_id(row[1]));
+    const QueuedRows queued_rows{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
+                                 parse_uint_or_zero(row.at(3)) + 1};
+    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(queued_rows);
+    pending_row_count_by_xid_[queued_rows.xid] += queued_rows.row_count;
+    unreported_progress_.queued_xid_shards.emplace_back(queued_rows.xid, parse_shard_id(row[1]));
   }
-  for (const Xid xid : ended) {
+  for (const Xid xid : ended_xids) {
     if (!pending_row_count_by_xid_.contains(xid)) unreported_progress_.finished_xids.push_back(xid);
   }
   return {};
@@ -276,63 +277,63 @@ inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>&
 // Processes the shards' replies, deletes executed outbox rows, and sends the next batches. The
 // deletion does not wait for replication. If a crash undoes the deletion, the batch is sent again,
 // and the shard ignores the duplicate.
-inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may_claim) {
-  std::string deletions;
-  for (auto& [id, shard] : deliveries_by_shard_) {
-    receive_reply(shard);
-    if (!shard.batch.empty() && shard.unexecuted_positions.empty())
-      deletions += complete_batch(id, shard);
+inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may_claim_batches) {
+  std::string deletion_sql;
+  for (auto& [shard_id, delivery] : deliveries_by_shard_) {
+    receive_reply(delivery);
+    if (!delivery.batch.empty() && delivery.unexecuted_positions.empty())
+      deletion_sql += complete_batch(shard_id, delivery);
   }
-  Result<void> done;
+  Result<void> result;
   if (std::exchange(may_have_unreplicated_batch_, false)) {
-    done = connection_.execute(
+    result = connection_.execute(
         "SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
-  if (done && !deletions.empty()) {
-    done = connection_.execute(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
-                               sql_array_of(unreported_progress_.finished_xids));
+  if (result && !deletion_sql.empty()) {
+    result = connection_.execute(deletion_sql + "DELETE FROM seshat.commits WHERE xid = ANY " +
+                                 sql_array_of(unreported_progress_.finished_xids));
     // Return without forming new batches, so that waiting SQL clients get their replies sooner.
     // wake() schedules another call, which forms the batches.
     environment_.wake();
-  } else if (done && may_claim) {
-    done = claim_batches();
+  } else if (result && may_claim_batches) {
+    result = claim_batches();
   }
-  if (!done) return done.error();
-  for (auto& [id, shard] : deliveries_by_shard_) send_batch(id, shard);
+  if (!result) return result.error();
+  for (auto& [shard_id, delivery] : deliveries_by_shard_) send_batch(shard_id, delivery);
   return std::exchange(unreported_progress_, {});
 }
 
 inline Result<void> OutboxDelivery::claim_batches() {
   std::string statements;
-  for (auto& [id, shard] : deliveries_by_shard_) {
-    std::uint64_t rows = 0;
-    std::uint64_t size_bytes = 0;
-    while (shard.batch.empty() && !shard.queue.empty() && rows < kMaxBatchRows &&
-           size_bytes < kTargetBatchBytes) {
-      QueuedRows& queued = shard.queue.front();
-      const std::uint64_t count =
-          std::min({queued.rows, kMaxBatchRows - rows,
-                    (kTargetBatchBytes - size_bytes) / queued.largest_row_bytes + 1});
-      const std::string unclaimed_rows = pending_rows_filter_sql(queued.xid, id) + "> " +
-                                         std::to_string(queued.last_claimed_id) +
-                                         " AND batch IS NULL";
+  for (auto& [shard_id, delivery] : deliveries_by_shard_) {
+    std::uint64_t row_count = 0;
+    std::uint64_t batch_size_bytes = 0;
+    while (delivery.batch.empty() && !delivery.queue.empty() && row_count < kMaxBatchRows &&
+           batch_size_bytes < kTargetBatchBytes) {
+      QueuedRows& queued_rows = delivery.queue.front();
+      const std::uint64_t claim_count =
+          std::min({queued_rows.row_count, kMaxBatchRows - row_count,
+                    (kTargetBatchBytes - batch_size_bytes) / queued_rows.largest_row_bytes + 1});
+      const std::string unclaimed_filter_sql = pending_rows_filter_sql(queued_rows.xid, shard_id) +
+                                               "> " + std::to_string(queued_rows.last_claimed_id) +
+                                               " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
-                    std::to_string(rows) + unclaimed_rows;
-      if (count < queued.rows) {
-        statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_rows +
-                      " ORDER BY id LIMIT 1 OFFSET " + std::to_string(count) + ")";
+                    std::to_string(row_count) + unclaimed_filter_sql;
+      if (claim_count < queued_rows.row_count) {
+        statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_filter_sql +
+                      " ORDER BY id LIMIT 1 OFFSET " + std::to_string(claim_count) + ")";
       }
       statements.append(" RETURNING").append(kOutboxColumnsSql).append("; ");
-      rows += count;
-      size_bytes += count * queued.largest_row_bytes;
-      queued.rows -= count;
-      if (queued.rows == 0) shard.queue.pop_front();
+      row_count += claim_count;
+      batch_size_bytes += claim_count * queued_rows.largest_row_bytes;
+      queued_rows.row_count -= claim_count;
+      if (queued_rows.row_count == 0) delivery.queue.pop_front();
     }
   }
   if (statements.empty()) return {};
-  const auto claimed = connection_.query("SET LOCAL synchronous_commit = on; " + statements);
-  if (!claimed) return claimed.error();
-  add_claimed_rows(*claimed);
+  const auto claimed_rows = connection_.query("SET LOCAL synchronous_commit = on; " + statements);
+  if (!claimed_rows) return claimed_rows.error();
+  add_claimed_rows(*claimed_rows);
   return {};
 }
 
@@ -340,40 +341,42 @@ inline Result<void> OutboxDelivery::claim_batches() {
 // command again, because limits may have changed since seshat.at_commit() queued it.
 inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
-    ShardDelivery& shard = deliveries_by_shard_[parse_shard_id(row.at(0))];
-    ClaimedRow claimed{parse_uint_or_zero(row.at(4)), parse_uint_or_zero(row.at(3)),
-                       decode_command(row)};
-    const std::uint64_t position = parse_uint_or_zero(row[2]) << kRowIdBits | claimed.id;
-    if (!shard.queue.empty() && shard.queue.front().xid == claimed.xid) {
-      shard.queue.front().last_claimed_id =
-          std::max(shard.queue.front().last_claimed_id, claimed.id);
+    ShardDelivery& delivery = deliveries_by_shard_[parse_shard_id(row.at(0))];
+    ClaimedRow claimed_row{parse_uint_or_zero(row.at(4)), parse_uint_or_zero(row.at(3)),
+                           decode_command(row)};
+    const std::uint64_t position = parse_uint_or_zero(row[2]) << kRowIdBits | claimed_row.id;
+    if (!delivery.queue.empty() && delivery.queue.front().xid == claimed_row.xid) {
+      delivery.queue.front().last_claimed_id =
+          std::max(delivery.queue.front().last_claimed_id, claimed_row.id);
     }
-    if (const auto checked = environment_.redis_bridge.validate_outbox_command(claimed.command);
-        checked) {
-      shard.unexecuted_positions.insert(
-          std::ranges::upper_bound(shard.unexecuted_positions, position), position);
+    if (const auto validation =
+            environment_.redis_bridge.validate_outbox_command(claimed_row.command);
+        validation) {
+      delivery.unexecuted_positions.insert(
+          std::ranges::upper_bound(delivery.unexecuted_positions, position), position);
     } else {
-      claimed.error = checked.error().text;
+      claimed_row.error = validation.error().text;
     }
-    shard.batch_number = parse_uint_or_zero(row[1]);
-    shard.batch.emplace(position, std::move(claimed));
+    delivery.batch_number = parse_uint_or_zero(row[1]);
+    delivery.batch.emplace(position, std::move(claimed_row));
   }
 }
 
-inline void OutboxDelivery::send_batch(raft::GroupId id, ShardDelivery& shard) {
-  if (shard.unexecuted_positions.empty() || shard.pending_reply.valid() ||
-      clock_.now_ms() < shard.retry_at_ms)
+inline void OutboxDelivery::send_batch(raft::GroupId shard_id, ShardDelivery& delivery) {
+  if (delivery.unexecuted_positions.empty() || delivery.pending_reply.valid() ||
+      clock_.now_ms() < delivery.retry_at_ms)
     return;
-  shard.rows_per_request = std::min(shard.rows_per_request, shard.unexecuted_positions.size());
-  sql::RedisBridge::OutboxBatch batch{id, environment_.source, shard.batch_number, {}};
-  for (std::size_t i = 0; i < shard.rows_per_request; ++i) {
-    batch.rows.push_back(
-        {shard.unexecuted_positions[i], shard.batch.at(shard.unexecuted_positions[i]).command});
+  delivery.rows_per_request =
+      std::min(delivery.rows_per_request, delivery.unexecuted_positions.size());
+  sql::RedisBridge::OutboxBatch batch{shard_id, environment_.source, delivery.batch_number, {}};
+  for (std::size_t i = 0; i < delivery.rows_per_request; ++i) {
+    batch.rows.push_back({delivery.unexecuted_positions[i],
+                          delivery.batch.at(delivery.unexecuted_positions[i]).command});
   }
-  shard.promise = std::make_shared<std::promise<BatchResult>>();
-  shard.pending_reply = shard.promise->get_future();
+  delivery.promise = std::make_shared<std::promise<BatchResult>>();
+  delivery.pending_reply = delivery.promise->get_future();
   environment_.redis_bridge.execute_batch(
-      std::move(batch), [promise = shard.promise, wake = environment_.wake](BatchResult result) {
+      std::move(batch), [promise = delivery.promise, wake = environment_.wake](BatchResult result) {
         promise->set_value(std::move(result));
         wake();
       });
@@ -381,33 +384,35 @@ inline void OutboxDelivery::send_batch(raft::GroupId id, ShardDelivery& shard) {
 
 // Processes the shard's reply, if it has arrived. If the rows were too large for one log entry, the
 // next attempt sends half as many.
-inline void OutboxDelivery::receive_reply(ShardDelivery& shard) {
+inline void OutboxDelivery::receive_reply(ShardDelivery& delivery) {
   constexpr std::uint64_t kRetryDelayMs = 50;
-  if (!shard.pending_reply.valid() ||
-      shard.pending_reply.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
+  if (!delivery.pending_reply.valid() ||
+      delivery.pending_reply.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
     return;
-  BatchResult result = shard.pending_reply.get();
+  BatchResult result = delivery.pending_reply.get();
   if (result.status == BatchResult::Status::kTryAgain) {
-    shard.retry_at_ms = clock_.now_ms() + kRetryDelayMs;
+    delivery.retry_at_ms = clock_.now_ms() + kRetryDelayMs;
     return;
   }
   if (result.status == BatchResult::Status::kTooLarge) {
-    if (shard.rows_per_request > 1) return void(shard.rows_per_request /= 2);
-    result.errors[shard.unexecuted_positions.front()] = "ERR command too large; nothing was done";
+    if (delivery.rows_per_request > 1) return void(delivery.rows_per_request /= 2);
+    result.errors[delivery.unexecuted_positions.front()] =
+        "ERR command too large; nothing was done";
   }
   for (auto& [position, error] : result.errors) {
-    if (shard.batch.contains(position)) shard.batch.at(position).error = std::move(error);
+    if (delivery.batch.contains(position)) delivery.batch.at(position).error = std::move(error);
   }
-  for (std::size_t i = 0; i < shard.rows_per_request; ++i) shard.unexecuted_positions.pop_front();
+  for (std::size_t i = 0; i < delivery.rows_per_request; ++i)
+    delivery.unexecuted_positions.pop_front();
 }
 
 // Marks the shard's current batch of outbox rows as done. Returns SQL that deletes the successful
 // rows and stores the errors of the failed rows.
-inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDelivery& shard) {
+inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDelivery& delivery) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> row_ids_by_xid;
-  for (auto& [position, row] : std::exchange(shard.batch, {})) {
-    ++unreported_progress_.completed_rows;
+  for (auto& [position, row] : std::exchange(delivery.batch, {})) {
+    ++unreported_progress_.completed_row_count;
     row_ids_by_xid[row.xid].push_back(row.id);
     if (--pending_row_count_by_xid_[row.xid] == 0) {
       pending_row_count_by_xid_.erase(row.xid);
@@ -420,12 +425,12 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDeliver
     unreported_progress_.errors.emplace_back(row.xid, row.error);
   }
   for (const auto& [xid, row_ids] : row_ids_by_xid) {
-    if (shard.queue.empty() || shard.queue.front().xid != xid)
+    if (delivery.queue.empty() || delivery.queue.front().xid != xid)
       unreported_progress_.finished_xid_shards.emplace_back(xid, id);
     statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, id) + "BETWEEN " +
                   std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
   }
-  shard.rows_per_request = kMaxBatchRows;
+  delivery.rows_per_request = kMaxBatchRows;
   unreported_progress_.completed_shards.insert(id);
   return statements;
 }

@@ -30,8 +30,8 @@ namespace seshat::postgres {
 
 using backup::FileHandle;
 
-[[nodiscard]] inline Error error_from_errno(const std::string& what) {
-  return Error{what + ": " + std::generic_category().message(errno)};
+[[nodiscard]] inline Error error_from_errno(const std::string& context) {
+  return Error{context + ": " + std::generic_category().message(errno)};
 }
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
@@ -40,9 +40,9 @@ enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 // of these callbacks, which may run before the call returns.
 class PipeWatcher {
  public:
-  // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready
+  // Asks the watcher to poll the file descriptor `socket_fd` for the given event. The pipe is ready
   // when that socket is ready.
-  virtual void watch_socket(int socket, PipeEvent event) = 0;
+  virtual void watch_socket(int socket_fd, PipeEvent event) = 0;
   // Reports that the pipe is ready. Any thread may call this function. If `may_run_inline` is true,
   // the watcher may do brief work on the calling thread.
   virtual void on_pipe_ready(bool may_run_inline) = 0;
@@ -79,27 +79,27 @@ class Pipe {
 // A Pipe that reads from and writes to a socket.
 class Socket final : public Pipe {
  public:
-  explicit Socket(FileHandle file) : socket_handle_(std::move(file)) {}
+  explicit Socket(FileHandle socket_handle) : socket_handle_(std::move(socket_handle)) {}
 
   // Sets the time after which a blocked read() or write() fails. 0 means no timeout.
   void set_timeout(std::chrono::milliseconds timeout) {
     has_timeout_ = timeout.count() != 0;
-    const timeval limit{static_cast<time_t>(timeout.count() / 1000),
-                        static_cast<suseconds_t>(timeout.count() % 1000 * 1000)};
+    const timeval timeout_value{static_cast<time_t>(timeout.count() / 1000),
+                                static_cast<suseconds_t>(timeout.count() % 1000 * 1000)};
     for (const int option : {SO_RCVTIMEO, SO_SNDTIMEO}) {
-      ::setsockopt(socket_handle_.fd(), SOL_SOCKET, option, &limit, sizeof limit);
+      ::setsockopt(socket_handle_.fd(), SOL_SOCKET, option, &timeout_value, sizeof timeout_value);
     }
   }
   // Waits up to `timeout` for the socket to become readable, and returns false on timeout.
   [[nodiscard]] bool wait_until_readable(std::chrono::milliseconds timeout) const {
-    pollfd watched{socket_handle_.fd(), POLLIN, 0};
-    return ::poll(&watched, 1, static_cast<int>(timeout.count())) > 0;
+    pollfd poll_request{socket_handle_.fd(), POLLIN, 0};
+    return ::poll(&poll_request, 1, static_cast<int>(timeout.count())) > 0;
   }
   // Writes a few bytes without blocking. Closes the socket if they do not fit in its send buffer.
   void write_or_close(std::string_view bytes) {
-    const ssize_t sent =
+    const ssize_t bytes_sent =
         ::send(socket_handle_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
-    if (sent != static_cast<ssize_t>(bytes.size())) close();
+    if (bytes_sent != static_cast<ssize_t>(bytes.size())) close();
   }
 
   [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }
@@ -107,8 +107,8 @@ class Socket final : public Pipe {
     while (send(bytes, 0) && !bytes.empty() && !has_timeout_) {
       // send() returns early if a PipeWatcher has made the socket non-blocking. In that case, wait
       // for buffer space with poll().
-      pollfd watched{socket_handle_.fd(), POLLOUT, 0};
-      ::poll(&watched, 1, -1);
+      pollfd poll_request{socket_handle_.fd(), POLLOUT, 0};
+      ::poll(&poll_request, 1, -1);
     }
     return bytes.empty();
   }
@@ -130,15 +130,15 @@ class Socket final : public Pipe {
   // empty view at the end of the stream or after an error.
   [[nodiscard]] std::optional<std::string_view> receive(int flags) {
     constexpr std::size_t kMaxBufferBytes = 128 << 10;
-    if (last_read_size_ == receive_buffer_.size())
+    if (last_read_bytes_ == receive_buffer_.size())
       receive_buffer_.resize(std::min(2 * receive_buffer_.size(), kMaxBufferBytes));
     ssize_t size = 0;
     do {
       size = ::recv(socket_handle_.fd(), receive_buffer_.data(), receive_buffer_.size(), flags);
     } while (size < 0 && errno == EINTR);
-    last_read_size_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
+    last_read_bytes_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
     if (size < 0 && errno == EAGAIN) return std::nullopt;
-    return std::string_view(receive_buffer_.data(), last_read_size_);
+    return std::string_view(receive_buffer_.data(), last_read_bytes_);
   }
   [[nodiscard]] bool send(std::string_view& bytes, int flags) {
     while (!bytes.empty()) {
@@ -153,7 +153,7 @@ class Socket final : public Pipe {
   FileHandle socket_handle_;
   // The buffer for socket reads. It grows whenever a read fills it.
   std::string receive_buffer_ = std::string(8 << 10, '\0');
-  std::size_t last_read_size_ = 0;
+  std::size_t last_read_bytes_ = 0;
   bool has_timeout_ = false;
 };
 
@@ -165,14 +165,16 @@ class Socket final : public Pipe {
     return Error{path + " is too long for a socket: choose a shorter node.data_dir"};
   }
   path.copy(address.sun_path, path.size());
-  FileHandle file(::socket(AF_UNIX, SOCK_STREAM, 0));
-  const timeval limit{10, 0};  // timeout for connect(), in case the server hangs
-  ::setsockopt(file.fd(), SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
-  if (file.fd() < 0 ||
-      ::connect(file.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {
+  FileHandle socket_handle(::socket(AF_UNIX, SOCK_STREAM, 0));
+  const timeval connect_timeout{10, 0};  // timeout for connect(), in case the server hangs
+  ::setsockopt(socket_handle.fd(), SOL_SOCKET, SO_SNDTIMEO, &connect_timeout,
+               sizeof connect_timeout);
+  if (socket_handle.fd() < 0 ||
+      ::connect(socket_handle.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) !=
+          0) {
     return error_from_errno("the socket of PostgreSQL can't be used");
   }
-  auto socket = std::make_shared<Socket>(std::move(file));
+  auto socket = std::make_shared<Socket>(std::move(socket_handle));
   socket->set_timeout({});
   return socket;
 }

@@ -43,18 +43,18 @@ class HealthProbe {
   struct HangTimer {
     void begin(std::uint64_t now_ms, const char* failure_reason) {
       if (since_ms == 0) *this = {now_ms, failure_reason};
-      is_blocked = true;
+      is_in_call = true;
     }
     // Stops the timer, because PostgreSQL has made progress. If the probe is still inside a call to
     // PostgreSQL, restarts the timer instead, because that call may yet hang.
-    void record_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
+    void record_progress(std::uint64_t now_ms) { since_ms = is_in_call ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
     }
 
     std::uint64_t since_ms = 0;  // when the wait began; 0: not waiting
     std::string reason;
-    bool is_blocked = false;  // whether the probe is inside a call to PostgreSQL
+    bool is_in_call = false;  // whether the probe is inside a call to PostgreSQL
   };
 
   HealthProbe(const PostgresHome& home, const Clock& clock) : home_(home), clock_(clock) {}
@@ -80,7 +80,7 @@ class HealthProbe {
     lock.unlock();
     const Result<sql::Lsn> flushed_lsn = (*connection)->flush_wal_locally();
     lock.lock();
-    commit_timer_.is_blocked = false;
+    commit_timer_.is_in_call = false;
     if (flushed_lsn ? *flushed_lsn <= replicated_wal_end_
                     : is_resource_error((*connection)->sqlstate()))
       commit_timer_ = {};
@@ -105,10 +105,10 @@ class HealthProbe {
     if (logged_wal_end > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
     replicated_wal_end_ = std::max(replicated_wal_end_, logged_wal_end);
     const std::uint64_t now_ms = clock_.now_ms();
-    const HangTimer& longest = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
-                                   ? connect_timer_
-                                   : commit_timer_;
-    return {longest.age_ms(now_ms), longest.reason};
+    const HangTimer& longest_timer = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
+                                         ? connect_timer_
+                                         : commit_timer_;
+    return {longest_timer.age_ms(now_ms), longest_timer.reason};
   }
 
  private:

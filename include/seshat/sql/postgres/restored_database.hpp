@@ -56,7 +56,7 @@ class DatabaseRestorer {
   // nullopt or before the backup, no archived WAL is replayed. With `force`, a database that
   // can't be opened is not an error. Returns the time of the last commit replayed from the
   // archive, or 0. All times are Unix times.
-  [[nodiscard]] Result<std::uint64_t> replay_wal_and_finish(std::uint64_t taken_at_ms,
+  [[nodiscard]] Result<std::uint64_t> replay_wal_and_finish(std::uint64_t backup_taken_at_ms,
                                                             std::optional<std::uint64_t> until_us,
                                                             bool force);
 
@@ -68,7 +68,7 @@ class DatabaseRestorer {
 
  private:
   // Closes tar's input, and waits until tar has unpacked the backup.
-  [[nodiscard]] Result<void> end_unpacking();
+  [[nodiscard]] Result<void> finish_unpacking();
   [[nodiscard]] Result<void> open_archive();
   [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
   // Runs PostgreSQL's recovery. If `target_commit_` is set, the replay stops there.
@@ -118,7 +118,7 @@ inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return error_from_errno("tar can't be started");
     tar_input_socket_.emplace(FileHandle(socket_fds[0]));
-    const FileHandle tar_end(socket_fds[1]);
+    const FileHandle child_socket(socket_fds[1]);
     home_.make_directory("data");
     tar_process_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
                                                     .input_fd = socket_fds[1]});
@@ -127,23 +127,23 @@ inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes
     tar_process_->send_signal(0);
   }
   if (tar_input_socket_->write(bytes)) return {};
-  const Result<void> ended = end_unpacking();
-  return ended ? Error{"tar has ended early"} : ended;
+  const Result<void> exit_result = finish_unpacking();
+  return exit_result ? Error{"tar has ended early"} : exit_result;
 }
 
-inline Result<void> DatabaseRestorer::end_unpacking() {
+inline Result<void> DatabaseRestorer::finish_unpacking() {
   tar_input_socket_->half_close();
-  const Result<void> ended =
+  const Result<void> exit_result =
       tar_process_->wait_for_exit(std::chrono::hours(1)).value_or(Error{"tar does not end"});
-  return ended ? ended
-               : Error{"the SQL database can't be written to " + home_.absolute_path("data") +
-                       "; is its disk full? " + ended.error().text};
+  return exit_result ? exit_result
+                     : Error{"the SQL database can't be written to " + home_.absolute_path("data") +
+                             "; is its disk full? " + exit_result.error().text};
 }
 
 inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
-    std::uint64_t taken_at_ms, std::optional<std::uint64_t> until_us, bool force) {
-  Result<void> done = end_unpacking();
-  if (!done) return done.error();
+    std::uint64_t backup_taken_at_ms, std::optional<std::uint64_t> until_us, bool force) {
+  Result<void> result = finish_unpacking();
+  if (!result) return result.error();
   const auto installation =
       find_installation(config_.postgres_dir,
                         detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION")));
@@ -152,24 +152,26 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
                  "database out"};
   bin_dir_ = installation->bin_dir;
-  if (until_us && *until_us / 1000 > taken_at_ms) {
-    done = open_archive();
-    if (done) done = find_target_commit(*until_us);
+  if (until_us && *until_us / 1000 > backup_taken_at_ms) {
+    result = open_archive();
+    if (result) result = find_target_commit(*until_us);
   }
-  if (done) done = replay_wal();
-  if (done) done = verify_databases(force);
+  if (result) result = replay_wal();
+  if (result) result = verify_databases(force);
   for (const char* name : {"script", "databases", "answers"}) home_.remove_all(name);
   for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
     home_.remove_all("data/" + std::string(name));
-  if (done)
-    done = run_program(
+  if (result)
+    result = run_program(
         home_,
         {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.path_for_subprocess("data")}},
         false);
-  const sql::LocalCopyMetadata copy{sql::LocalCopyMetadata::Kind::kPrimary, system_random() | 1,
-                                    system_random() | 1};
-  if (done) done = home_.write_file_atomically("copy", sql::encode(copy), PostgresHome::Sync::kYes);
-  if (!done) return done.error();
+  const sql::LocalCopyMetadata copy_metadata{sql::LocalCopyMetadata::Kind::kPrimary,
+                                             system_random() | 1, system_random() | 1};
+  if (result)
+    result =
+        home_.write_file_atomically("copy", sql::encode(copy_metadata), PostgresHome::Sync::kYes);
+  if (!result) return result.error();
   return target_commit_.committed_at_us;
 }
 
@@ -187,9 +189,10 @@ inline Result<void> DatabaseRestorer::open_archive() {
   Result<WalArchiveReader> combined_wal = WalArchiveReader::open(*folders);
   if (!backup_wal || !combined_wal) return backup_wal ? combined_wal.error() : backup_wal.error();
   // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
-  const std::string label = home_.read_file_or_empty("data/backup_label");
+  const std::string backup_label = home_.read_file_or_empty("data/backup_label");
   backup_end_lsn_ =
-      parse_lsn(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
+      parse_lsn(std::string_view(backup_label)
+                    .substr(std::min(backup_label.find(": ") + 2, backup_label.size())));
   while (const auto record = backup_wal->read_record(backup_end_lsn_)) {
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
     backup_end_lsn_ = record->next;
@@ -231,7 +234,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
   std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
-  Result<void> done;
+  Result<void> result;
   if (target_commit_.committed_at_us != 0) {
     const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.begin);
     settings +=
@@ -239,49 +242,52 @@ inline Result<void> DatabaseRestorer::replay_wal() {
         "\nrecovery_target_lsn = " + quote_sql(format_lsn(target_commit_.begin)) +
         "\nrestore_command = 'echo " + std::string(kWalRequestPrefix) +
         "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
-    done = home_.write_file_atomically("data/recovery.signal", {}, PostgresHome::Sync::kNo);
-    if (done && timeline > 1)
-      done = home_.write_file_atomically(std::string(kWalDirectory) + history_file_name(timeline),
-                                         archive_reader_->timeline_history_text(timeline),
-                                         PostgresHome::Sync::kNo);
-    const ScopedFilesystemUser owner = home_.impersonate_owner();
+    result = home_.write_file_atomically("data/recovery.signal", {}, PostgresHome::Sync::kNo);
+    if (result && timeline > 1)
+      result = home_.write_file_atomically(std::string(kWalDirectory) + history_file_name(timeline),
+                                           archive_reader_->timeline_history_text(timeline),
+                                           PostgresHome::Sync::kNo);
+    const ScopedFilesystemUser impersonation = home_.impersonate_owner();
     if (::mkfifo(home_.syscall_path("answers").c_str(), 0600) != 0)
       return error_from_errno(home_.absolute_path("answers") + " can't be created");
   }
-  if (done)
-    done = home_.write_file_atomically("data/postgresql.conf", settings, PostgresHome::Sync::kNo);
-  if (!done) return done;
+  if (result)
+    result = home_.write_file_atomically("data/postgresql.conf", settings, PostgresHome::Sync::kNo);
+  if (!result) return result;
   const FileHandle answer_pipe = home_.open_file("answers", O_RDWR);
   const auto answer_wal_request = [&](std::string_view line) {
     if (!archive_reader_ || !line.starts_with(kWalRequestPrefix)) return;
     const Result<bool> is_fetched =
         fetch_wal_file(std::string(line.substr(kWalRequestPrefix.size())));
-    if (!is_fetched) done = is_fetched.error();
+    if (!is_fetched) result = is_fetched.error();
     (void)backup::write_all(answer_pipe.fd(), is_fetched && *is_fetched ? "yes\n" : "no\n", {});
   };
-  const Result<void> replayed = run_single_user(
+  const Result<void> replay_result = run_single_user(
       "postgres",
       "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
       "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
           quote_sql(home_.path_for_subprocess("databases")),
       answer_wal_request);
-  return replayed || !done ? done
-                           : Error{"the SQL database does not start: " + replayed.error().text};
+  return replay_result || !result
+             ? result
+             : Error{"the SQL database does not start: " + replay_result.error().text};
 }
 
 // Writes the archived WAL file `name` to the file "fetched", for restore_command. Returns false if
 // PostgreSQL should look for the file in pg_wal instead.
 inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
-  const std::optional<Lsn> start = parse_segment_start_lsn(name);
-  if (!start || *start + kWalSegmentBytes <= backup_end_lsn_ || *start >= target_commit_.next)
+  const std::optional<Lsn> start_lsn = parse_segment_start_lsn(name);
+  if (!start_lsn || *start_lsn + kWalSegmentBytes <= backup_end_lsn_ ||
+      *start_lsn >= target_commit_.next)
     return false;
-  for (const std::string& old : home_.list(kWalDirectory)) {
-    const Lsn at = parse_segment_start_lsn(old).value_or(0);
-    if (!must_keep_replayed_wal_ && at > backup_end_lsn_ && at + kWalSegmentBytes < *start)
-      home_.remove_all(std::string(kWalDirectory) + old);
+  for (const std::string& old_name : home_.list(kWalDirectory)) {
+    const Lsn old_start_lsn = parse_segment_start_lsn(old_name).value_or(0);
+    if (!must_keep_replayed_wal_ && old_start_lsn > backup_end_lsn_ &&
+        old_start_lsn + kWalSegmentBytes < *start_lsn)
+      home_.remove_all(std::string(kWalDirectory) + old_name);
   }
   if (Result<void> written = home_.write_file_atomically(
-          "fetched", archive_reader_->assemble_segment(*start), PostgresHome::Sync::kNo);
+          "fetched", archive_reader_->assemble_segment(*start_lsn), PostgresHome::Sync::kNo);
       !written)
     return written.error();
   return true;
@@ -296,13 +302,15 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
       return Error{
           "at " + format_iso_time(target_commit_.committed_at_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
-    std::string detail;  // PostgreSQL's DETAIL line, which names a missing locale
-    const Result<void> opened = run_single_user(name, "SELECT", [&](std::string_view output_line) {
-      if (output_line.starts_with("DETAIL:")) detail = output_line;
-    });
-    if (opened) continue;
-    detail.insert(0, "the database " + name + " can't be opened: " + opened.error().text + " ");
-    if (!force) return Error{detail + " (seshat restore --force accepts that)"};
+    std::string error_detail;  // PostgreSQL's DETAIL line, which names a missing locale
+    const Result<void> open_result =
+        run_single_user(name, "SELECT", [&](std::string_view output_line) {
+          if (output_line.starts_with("DETAIL:")) error_detail = output_line;
+        });
+    if (open_result) continue;
+    error_detail.insert(
+        0, "the database " + name + " can't be opened: " + open_result.error().text + " ");
+    if (!force) return Error{error_detail + " (seshat restore --force accepts that)"};
     unusable_databases_.push_back(name);
   }
   return {};

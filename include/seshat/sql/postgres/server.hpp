@@ -87,15 +87,15 @@ class Server final : public sql::Postgres {
   // is ready.
   [[nodiscard]] sql::LocalCopyMetadata load_copy_metadata() override {
     if (!swap_in_new_data_dir()) return {};
-    const Result<sql::LocalCopyMetadata> copy =
+    const Result<sql::LocalCopyMetadata> metadata =
         sql::decode<sql::LocalCopyMetadata>(home_.read_file_or_empty("copy"));
-    return copy && home_.contains("data/PG_VERSION") ? *copy : sql::LocalCopyMetadata{};
+    return metadata && home_.contains("data/PG_VERSION") ? *metadata : sql::LocalCopyMetadata{};
   }
-  // Syncs the WAL files, and then durably stores `copy`, the metadata of this node's database
+  // Syncs the WAL files, and then durably stores `metadata`, the metadata of this node's database
   // files.
-  [[nodiscard]] Result<void> save_copy_metadata(const sql::LocalCopyMetadata& copy) override {
+  [[nodiscard]] Result<void> save_copy_metadata(const sql::LocalCopyMetadata& metadata) override {
     if (Result<void> synced = wal_files_.sync_and_close_segment(); !synced) return synced;
-    return home_.write_file_atomically("copy", sql::encode(copy), PostgresHome::Sync::kYes);
+    return home_.write_file_atomically("copy", sql::encode(metadata), PostgresHome::Sync::kYes);
   }
   [[nodiscard]] Result<void> write_wal(const sql::WalPiece& piece) override {
     return wal_files_.write(piece);
@@ -110,23 +110,25 @@ class Server final : public sql::Postgres {
 
   void begin_database_copy(const CopyPlan& plan) override {
     failure_cause_ = FailureCause::kOther;
-    if (Result<void> finished = swap_in_new_data_dir(); !finished)
-      return stop_with_error(finished.error());
+    if (Result<void> swap_result = swap_in_new_data_dir(); !swap_result)
+      return stop_with_error(swap_result.error());
     data_dir_builder_.emplace(
         DataDirectoryBuilder::Environment{config_, home_, *installation_, logger_, group_,
                                           min_free_disk_bytes_},
         plan);
     state_ = LifecycleState::kCopying;
   }
-  [[nodiscard]] Result<void> install_database_copy(const sql::LocalCopyMetadata& copy) override {
+  [[nodiscard]] Result<void> install_database_copy(
+      const sql::LocalCopyMetadata& metadata) override {
     (void)wal_files_.sync_and_close_segment();  // the open WAL file is about to be replaced
     const Result<void> marked_complete =
-        home_.write_file_atomically("next-copy", sql::encode(copy), PostgresHome::Sync::kYes);
+        home_.write_file_atomically("next-copy", sql::encode(metadata), PostgresHome::Sync::kYes);
     return marked_complete ? swap_in_new_data_dir() : marked_complete;
   }
-  void try_demote_to_standby(const sql::WalMetadata& log) override;
+  void try_demote_to_standby(const sql::WalMetadata& wal_metadata) override;
   void start(sql::LocalCopyMetadata::Kind role) override;
-  [[nodiscard]] Result<ReplayProgress> replay_progress(const sql::WalMetadata& log) override;
+  [[nodiscard]] Result<ReplayProgress> replay_progress(
+      const sql::WalMetadata& wal_metadata) override;
   void terminate_sessions() override {
     (void)query_row(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) "
@@ -137,8 +139,8 @@ class Server final : public sql::Postgres {
     target_state_ = LifecycleState::kPrimary;
     state_ = LifecycleState::kStarting;
     terminate_sessions();
-    const auto requested = query_row("SELECT pg_promote(false)", 1);
-    if (!requested) stop_with_error(requested.error());
+    const auto promote_row = query_row("SELECT pg_promote(false)", 1);
+    if (!promote_row) stop_with_error(promote_row.error());
   }
   // Queries the primary's timeline and WAL positions.
   [[nodiscard]] Result<PrimaryWalState> primary_wal_state() override;
@@ -161,9 +163,9 @@ class Server final : public sql::Postgres {
   // Starts or polls a checkpoint. Returns true if the checkpoint has ended or can't be started.
   [[nodiscard]] bool start_or_poll_checkpoint() override {
     if (checkpoint_connection_) return checkpoint_connection_->socket().wait_until_readable({});
-    auto opened = Connection::open(home_, {});
-    if (!opened) return true;
-    checkpoint_connection_ = *std::move(opened);
+    auto connection = Connection::open(home_, {});
+    if (!connection) return true;
+    checkpoint_connection_ = *std::move(connection);
     return !checkpoint_connection_->socket().write(
         pgwire::MessageBuilder().add_cstring("CHECKPOINT").to_message('Q'));
   }
@@ -186,14 +188,15 @@ class Server final : public sql::Postgres {
     stop_immediately();
     unreported_failure_ = error;
   }
-  [[nodiscard]] Result<Connection::Row> query_row(std::string_view query, std::size_t columns) {
+  [[nodiscard]] Result<Connection::Row> query_row(std::string_view query,
+                                                  std::size_t min_column_count) {
     if (!control_connection_) {
-      auto opened =
+      auto connection =
           Connection::open(home_, {UnixSocketPort::kLocalServer, "postgres", false, kReplyTimeout});
-      if (!opened) return opened.error();
-      control_connection_ = *std::move(opened);
+      if (!connection) return connection.error();
+      control_connection_ = *std::move(connection);
     }
-    return control_connection_->query_row(query, columns);
+    return control_connection_->query_row(query, min_column_count);
   }
   void handle_log_line(std::string_view line);
   [[nodiscard]] Result<void> swap_in_new_data_dir();
@@ -227,8 +230,8 @@ class Server final : public sql::Postgres {
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
   MinimumSettings replica_minimum_settings_;
-  std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
-  std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
+  std::string last_wal_wait_message_;          // the server's last "waiting for WAL" log line
+  std::atomic<int> wal_wait_repeat_count_{0};  // repetitions of `last_wal_wait_message_`
   // Whether to drop the remaining lines of the current log message, because they may contain a
   // password.
   bool is_redacting_message_ = false;
@@ -249,8 +252,9 @@ class Server final : public sql::Postgres {
 inline Result<sql::DatabaseIdentity> Server::check_compatibility(
     const sql::DatabaseIdentity& database) {
   const std::uint32_t major = database.major != 0 ? database.major : initial_major_version_;
-  const bool is_new_version = major != 0 && major != searched_major_version_;
-  if (is_new_version || (!installation_ && clock_.now_ms() >= installation_search_due_at_ms_)) {
+  const bool needs_other_version = major != 0 && major != searched_major_version_;
+  if (needs_other_version ||
+      (!installation_ && clock_.now_ms() >= installation_search_due_at_ms_)) {
     installation_ = find_installation(config_.postgres_dir, major);
     searched_major_version_ = major;
     installation_search_due_at_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
@@ -260,9 +264,9 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
     return Error{"programs of an earlier start still run; `fuser " + home_.absolute_path("lock") +
                  "` shows them"};
   }
-  utsname system{};
-  ::uname(&system);
-  const std::string platform = system.machine;
+  utsname system_info{};
+  ::uname(&system_info);
+  const std::string platform = system_info.machine;
   if (database.token == 0 || database.platform == platform)
     return sql::DatabaseIdentity{0, installation_->major_version, platform};
   return Error{"the database was made on " + database.platform + ", and can't run on " + platform};
@@ -284,8 +288,8 @@ inline Server::Status Server::poll() {
     early_commit_counter_.watch_server_log(nullptr);
     postgres_process_.reset();
     checkpoint_connection_.reset();
-    const bool is_planned = state_ == LifecycleState::kShuttingDown && *exit_result;
-    if (should_run && !is_planned)
+    const bool is_clean_shutdown = state_ == LifecycleState::kShuttingDown && *exit_result;
+    if (should_run && !is_clean_shutdown)
       unreported_failure_ =
           *exit_result ? Error{"something has stopped PostgreSQL"} : exit_result->error();
   }
@@ -327,7 +331,7 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
     }
   }
   if (!setup_result) return stop_with_error(setup_result.error());
-  wal_wait_message_repeats_ = 0;
+  wal_wait_repeat_count_ = 0;
   postgres_process_.emplace(
       home_, Subprocess::Options{
                  {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
@@ -345,8 +349,8 @@ inline void Server::handle_log_line(std::string_view line) {
   if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
     failure_cause_ = FailureCause::kBackendCrash;
   if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
-    wal_wait_message_repeats_ =
-        std::exchange(last_wal_wait_message_, line) == line ? wal_wait_message_repeats_ + 1 : 0;
+    wal_wait_repeat_count_ =
+        std::exchange(last_wal_wait_message_, line) == line ? wal_wait_repeat_count_ + 1 : 0;
     return;
   }
   if (parsed.pid.empty() && is_redacting_message_) return;
@@ -360,24 +364,25 @@ inline void Server::handle_log_line(std::string_view line) {
 // sql/next as complete. The function can be repeated after a crash at any point.
 inline Result<void> Server::swap_in_new_data_dir() {
   if (old_data_deletion_.valid() && !home_.contains("next-copy")) return {};
-  Result<void> done;
+  Result<void> result;
   if (home_.contains("next-copy")) {
-    if (home_.contains("next") && home_.contains("data")) done = home_.rename("data", "old");
-    if (done && home_.contains("next")) done = home_.rename("next", "data");
-    if (done) done = home_.rename("next-copy", "copy");
+    if (home_.contains("next") && home_.contains("data")) result = home_.rename("data", "old");
+    if (result && home_.contains("next")) result = home_.rename("next", "data");
+    if (result) result = home_.rename("next-copy", "copy");
   }
-  if (done)
+  if (result)
     old_data_deletion_ = std::async(std::launch::async, [this] { home_.remove_all("old"); });
-  return done;
+  return result;
 }
 
-// Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and `log`
+// Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and `wal_metadata`
 // contains the shutdown checkpoint. That checkpoint is the primary's last WAL record.
-inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
+inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) {
   auto control_file = read_control_file();
   const Lsn checkpoint_lsn = parse_lsn(control_file["Latest checkpoint location"]);
-  if (control_file["Database cluster state"] != "shut down" || checkpoint_lsn >= log.end ||
-      wal_files_.is_record_incomplete(log.current_timeline().number, checkpoint_lsn, log.end))
+  if (control_file["Database cluster state"] != "shut down" || checkpoint_lsn >= wal_metadata.end ||
+      wal_files_.is_record_incomplete(wal_metadata.current_timeline().number, checkpoint_lsn,
+                                      wal_metadata.end))
     return;
   // Ignore a write error. If standby.signal is missing, pg_rewind later makes the server a replica.
   (void)home_.write_file_atomically("data/standby.signal", {}, PostgresHome::Sync::kYes);
@@ -385,17 +390,17 @@ inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
 
 // Runs pg_controldata, and returns the values that it prints, by label.
 inline std::map<std::string, std::string> Server::read_control_file() {
-  std::map<std::string, std::string> values;
+  std::map<std::string, std::string> values_by_label;
   const auto parse_line = [&](std::string_view line) {
     const auto contains = [&](const char* part) {
       return line.find(part) != std::string_view::npos;
     };
     if (contains("CRC checksum") || contains("global/pg_control"))
       failure_cause_ = FailureCause::kDataCorruption;
-    const std::size_t colon = line.find(':');
-    const std::size_t value_offset = line.find_first_not_of(": ", colon);
+    const std::size_t colon_offset = line.find(':');
+    const std::size_t value_offset = line.find_first_not_of(": ", colon_offset);
     if (value_offset != std::string_view::npos)
-      values.emplace(line.substr(0, colon), line.substr(value_offset));
+      values_by_label.emplace(line.substr(0, colon_offset), line.substr(value_offset));
   };
   (void)run_program(
       home_,
@@ -404,7 +409,7 @@ inline std::map<std::string, std::string> Server::read_control_file() {
        -1,
        parse_line},
       false);
-  return values;
+  return values_by_label;
 }
 
 // Returns the primary's limits, such as max_connections, from PostgreSQL's control file. A
@@ -422,7 +427,7 @@ inline MinimumSettings Server::replica_minimum_settings() {
 // last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
   constexpr int kMaxWalWaitMessageRepeats = 500;  // ten seconds, at one retry every 20 ms
-  if (!control_connection_ && wal_wait_message_repeats_ > kMaxWalWaitMessageRepeats) {
+  if (!control_connection_ && wal_wait_repeat_count_ > kMaxWalWaitMessageRepeats) {
     failure_cause_ = FailureCause::kDataCorruption;
     return stop_with_error({"the replica lacks WAL that it needs to start"});
   }
@@ -447,9 +452,10 @@ inline void Server::stop_immediately() {
 }
 
 // Returns how far the PostgreSQL replica has replayed the WAL. The replay is complete when at
-// most a partial record is left in `log`. A promotion must wait for a complete replay, because a
+// most a partial record is left in `wal_metadata`. A promotion must wait for a complete replay, because a
 // promoted server does not look for more WAL in its files.
-inline Result<Server::ReplayProgress> Server::replay_progress(const sql::WalMetadata& log) {
+inline Result<Server::ReplayProgress> Server::replay_progress(
+    const sql::WalMetadata& wal_metadata) {
   const auto row = query_row(
       "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
       "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
@@ -457,12 +463,13 @@ inline Result<Server::ReplayProgress> Server::replay_progress(const sql::WalMeta
       3);
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
-  ReplayProgress replay{parse_lsn((*row)[0]), (*row)[1] == "t"};
-  replay.is_complete =
-      replay.position >= log.end ||
-      (replay.is_waiting_for_wal && replay.position > log.current_timeline().begins_at &&
-       wal_files_.is_record_incomplete(log.current_timeline().number, replay.position, log.end));
-  return replay;
+  ReplayProgress progress{parse_lsn((*row)[0]), (*row)[1] == "t"};
+  progress.is_complete = progress.position >= wal_metadata.end ||
+                         (progress.is_waiting_for_wal &&
+                          progress.position > wal_metadata.current_timeline().begins_at &&
+                          wal_files_.is_record_incomplete(wal_metadata.current_timeline().number,
+                                                          progress.position, wal_metadata.end));
+  return progress;
 }
 
 inline Result<Server::PrimaryWalState> Server::primary_wal_state() {

@@ -40,7 +40,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
 
 // Returns the text of postgresql.conf. Later lines override earlier ones. Seshat's defaults come
 // first, then sql.settings, and last the settings that users can't change.
-[[nodiscard]] inline std::string postgresql_conf_text(const Config::Sql& sql,
+[[nodiscard]] inline std::string postgresql_conf_text(const Config::Sql& sql_config,
                                                       const PostgresHome& home,
                                                       const MinimumSettings& minimums,
                                                       bool is_read_only) {
@@ -49,8 +49,9 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   // deliver queued Redis commands (outbox.hpp). The reserved connections are for the node, and for
   // processes that are exiting.
   constexpr std::uint64_t kReservedConnections = 16;
-  const std::uint64_t connections = 2 * (sql.max_connections + kFairShareExtraConnections) +
-                                    kExtraLoginConnections + 3 * kReservedConnections;
+  const std::uint64_t connection_limit =
+      2 * (sql_config.max_connections + kFairShareExtraConnections) + kExtraLoginConnections +
+      3 * kReservedConnections;
   config::SqlSettings settings = {
       // Makes a running query check its connection every second. Otherwise a long query would keep
       // running after PostgreSQL's main process has died.
@@ -60,12 +61,12 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
       {"log_checkpoints", "off"},
       {"max_locks_per_transaction", "64"},
       {"max_worker_processes", "8"},
-      {"max_standby_archive_delay", std::to_string(sql.max_replica_delay_ms)},
+      {"max_standby_archive_delay", std::to_string(sql_config.max_replica_delay_ms)},
       {"search_path", "\"$user\", public, extensions"},
       {"timezone", "UTC"},
       {"wal_keep_size", "512MB"},  // pg_rewind needs the WAL since the last common checkpoint
       {"wal_retrieve_retry_interval", "20ms"}};
-  const Result<config::SqlSettings> user_settings = config::parse_sql_settings(sql.settings);
+  const Result<config::SqlSettings> user_settings = config::parse_sql_settings(sql_config.settings);
   if (user_settings) settings.insert(settings.end(), user_settings->begin(), user_settings->end());
   settings.insert(
       settings.end(),
@@ -73,7 +74,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"log_error_verbosity", "terse"},  // verbose log messages could reveal passwords
        {"log_line_prefix", std::string(kLogLinePrefix)},
        {"log_min_error_statement", "panic"},
-       {"max_connections", std::to_string(connections)},
+       {"max_connections", std::to_string(connection_limit)},
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(UnixSocketPort::kLocalServer))},
@@ -87,9 +88,9 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   for (const auto& [name, minimum] : minimums) {
     const auto configured = std::ranges::find(settings.rbegin(), settings.rend(), name,
                                               &config::SqlSettings::value_type::first);
-    const bool is_enough =
+    const bool meets_minimum =
         configured != settings.rend() && parse_number<std::uint64_t>(configured->second) >= minimum;
-    if (!is_enough) settings.emplace_back(name, std::to_string(minimum));
+    if (!meets_minimum) settings.emplace_back(name, std::to_string(minimum));
   }
   if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
   std::string text = "# Seshat writes this file at each start. Use sql.settings to change it.\n";
@@ -99,21 +100,21 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
 }
 
 // Writes pg_hba.conf and postgresql.conf into the data directory `folder`, which is in `home`.
-[[nodiscard]] inline Result<void> write_config_files(const Config::Sql& sql,
+[[nodiscard]] inline Result<void> write_config_files(const Config::Sql& sql_config,
                                                      const PostgresHome& home,
                                                      const std::string& folder,
                                                      const MinimumSettings& minimums = {},
                                                      bool is_read_only = false) {
-  const std::string admin(kSuperuserName);
-  const std::string pg_hba_text = "local replication " + admin + " trust\nlocal all " + admin +
-                                  "," + std::string(kPasswordlessLocalRole) +
+  const std::string superuser(kSuperuserName);
+  const std::string pg_hba_text = "local replication " + superuser + " trust\nlocal all " +
+                                  superuser + "," + std::string(kPasswordlessLocalRole) +
                                   ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
-  if (Result<void> done =
+  if (Result<void> written =
           home.write_file_atomically(folder + "/pg_hba.conf", pg_hba_text, PostgresHome::Sync::kNo);
-      !done)
-    return done;
+      !written)
+    return written;
   return home.write_file_atomically(folder + "/postgresql.conf",
-                                    postgresql_conf_text(sql, home, minimums, is_read_only),
+                                    postgresql_conf_text(sql_config, home, minimums, is_read_only),
                                     PostgresHome::Sync::kNo);
 }
 

@@ -29,24 +29,24 @@ namespace detail {
 [[nodiscard]] inline Result<std::string> test_settings_on_new_database(const Config::Sql& config,
                                                                        const PostgresHome& home,
                                                                        const std::string& bin_dir) {
-  const std::string data = home.path_for_subprocess("data");
-  Result<void> done =
+  const std::string data_dir = home.path_for_subprocess("data");
+  Result<void> result =
       run_program(home,
                   {{bin_dir + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
-                    "--username=" + std::string(kSuperuserName), data}},
+                    "--username=" + std::string(kSuperuserName), data_dir}},
                   false);
-  if (done) done = write_config_files(config, home, "data");
-  if (!done) return done.error();
-  done =
-      run_program(home, {{bin_dir + "/postgres", "-C", "shared_memory_size", "-D", data}}, false);
-  if (done) {
-    done = run_program(home,
-                       {{bin_dir + "/postgres", "--single", "-D", data, "-F", "-B", "128", "-c",
-                         "huge_pages=off", "postgres"}},
+  if (result) result = write_config_files(config, home, "data");
+  if (!result) return result.error();
+  result = run_program(home, {{bin_dir + "/postgres", "-C", "shared_memory_size", "-D", data_dir}},
                        false);
+  if (result) {
+    result = run_program(home,
+                         {{bin_dir + "/postgres", "--single", "-D", data_dir, "-F", "-B", "128",
+                           "-c", "huge_pages=off", "postgres"}},
+                         false);
   }
-  if (done) return std::string();
-  const std::string& text = done.error().text;
+  if (result) return std::string();
+  const std::string& text = result.error().text;
   return "PostgreSQL refuses sql.settings: " + text.substr(0, text.find(" in file \""));
 }
 
@@ -56,24 +56,24 @@ namespace detail {
 // run.
 [[nodiscard]] inline Result<std::string> find_sql_settings_error(const Config& config) {
   if (!config.sql.enabled || config.sql.settings.empty()) return std::string();
-  const auto not_checked_error = [](const Error& why) {
-    return Error{"sql.settings was not checked: " + why.text};
+  const auto not_checked_error = [](const Error& cause) {
+    return Error{"sql.settings was not checked: " + cause.text};
   };
-  const auto found = find_installation(config.sql.postgres_dir,
-                                       data_directory_version(config.node.data_dir + "/sql/data"));
-  if (!found) return not_checked_error(found.error());
+  const auto installation = find_installation(
+      config.sql.postgres_dir, data_directory_major_version(config.node.data_dir + "/sql/data"));
+  if (!installation) return not_checked_error(installation.error());
   std::error_code error;
   std::string folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
   if (::mkdtemp(folder.data()) == nullptr)
     return not_checked_error(error_from_errno(folder + " can't be created (set TMPDIR)"));
   const Result<PostgresHome> home = PostgresHome::open(folder, config.sql.user);
-  const Result<std::string> problem =
-      home ? detail::test_settings_on_new_database(config.sql, *home, found->bin_dir)
+  const Result<std::string> settings_error =
+      home ? detail::test_settings_on_new_database(config.sql, *home, installation->bin_dir)
            : home.error();
   if (home) home->remove_all("data");
   ::rmdir((folder + "/sql").c_str());
   ::rmdir(folder.c_str());
-  return problem ? problem : not_checked_error(problem.error());
+  return settings_error ? settings_error : not_checked_error(settings_error.error());
 }
 
 }  // namespace seshat::postgres

@@ -110,7 +110,7 @@ class Subprocess {
     std::array<std::pair<int, int>, 5>
         fd_mappings;  // file descriptors: {in the parent, in the child}
     std::optional<OsAccount> account;
-    pid_t parent;
+    pid_t parent_pid;
     int max_open_files;
   };
 
@@ -143,9 +143,10 @@ class Subprocess {
     if (exit_info.si_code == CLD_EXITED && exit_info.si_status == 0) {
       set_exit_result({});
     } else {
-      const std::string how =
+      const std::string exit_description =
           exit_info.si_code == CLD_EXITED ? " has ended with code " : " was killed by signal ";
-      set_exit_result(Error{program_name() + how + std::to_string(exit_info.si_status) +
+      set_exit_result(Error{program_name() + exit_description +
+                            std::to_string(exit_info.si_status) +
                             (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr,
@@ -159,8 +160,8 @@ class Subprocess {
 
   // Reads and handles the child process's output until end of file.
   void read_output_until_eof() {
-    for (pollfd watched{output_pipe_.fd(), POLLIN, 0};;) {
-      ::poll(&watched, 1, -1);
+    for (pollfd poll_request{output_pipe_.fd(), POLLIN, 0};;) {
+      ::poll(&poll_request, 1, -1);
       const std::lock_guard lock(output_mutex_);
       if (read_output_chunk() == 0) return;
     }
@@ -207,8 +208,8 @@ class Subprocess {
         ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
     if (input.fd() < 0) return -1;
     std::vector<std::string> environment_variables = {"LC_ALL=C", "PATH=/usr/bin:/bin", "TZ=UTC"};
-    if (const char* libraries = std::getenv("LD_LIBRARY_PATH")) {
-      environment_variables.push_back(std::string("LD_LIBRARY_PATH=") + libraries);
+    if (const char* library_path = std::getenv("LD_LIBRARY_PATH")) {
+      environment_variables.push_back(std::string("LD_LIBRARY_PATH=") + library_path);
     }
     SpawnPlan plan{to_c_string_array(options_.arguments),
                    to_c_string_array(environment_variables),
@@ -220,9 +221,9 @@ class Subprocess {
                    home_.owner_account(),
                    ::getpid(),
                    static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
-    sigset_t all{};
-    sigfillset(&all);
-    ::pthread_sigmask(SIG_BLOCK, &all, nullptr);
+    sigset_t all_signals{};
+    sigfillset(&all_signals);
+    ::pthread_sigmask(SIG_BLOCK, &all_signals, nullptr);
     return fork_and_exec(plan);
   }
   // Returns a null-terminated array of pointers to `texts`, as execve() expects.
@@ -252,21 +253,21 @@ class Subprocess {
     for (const auto& [parent_fd, child_fd] : plan.fd_mappings) ::dup2(parent_fd, child_fd);
     close_fds_from(PostgresHome::kInheritedDirectoryFd + 1, plan.max_open_files);
     if (::chdir("/") == 0 && drop_privileges(plan)) {
-      sigset_t none{};
-      sigemptyset(&none);
-      ::sigprocmask(SIG_SETMASK, &none, nullptr);
+      sigset_t no_signals{};
+      sigemptyset(&no_signals);
+      ::sigprocmask(SIG_SETMASK, &no_signals, nullptr);
       ::execve(plan.arguments[0], plan.arguments.data(), plan.environment_variables.data());
     }
     constexpr std::string_view kExecFailedMessage = "error: sql.user can't run this program\n";
     ::_exit(::write(2, kExecFailedMessage.data(), kExecFailedMessage.size()) < 0 ? 126 : 127);
   }
-  // Closes all file descriptors from `first` on. If close_range() is unavailable, closes only those
-  // below `end`.
-  static void close_fds_from(int first, int end) {
+  // Closes all file descriptors from `first_fd` on. If close_range() is unavailable, closes only those
+  // below `end_fd`.
+  static void close_fds_from(int first_fd, int end_fd) {
 #ifdef SYS_close_range
-    if (::syscall(SYS_close_range, first, ~0U, 0) == 0) return;
+    if (::syscall(SYS_close_range, first_fd, ~0U, 0) == 0) return;
 #endif
-    for (int fd = first; fd < end; ++fd) ::close(fd);
+    for (int fd = first_fd; fd < end_fd; ++fd) ::close(fd);
   }
   // Switches the child to `plan.account`. On Linux, also arranges for the child to get SIGQUIT when
   // the parent dies. The Linux code uses raw system calls, because after vfork() the C library's
@@ -275,13 +276,13 @@ class Subprocess {
     const std::optional<OsAccount>& account = plan.account;
 #ifdef __linux__
     const bool has_switched_account = !account || (::syscall(SYS_setgroups, 0, nullptr) == 0 &&
-                                                   ::syscall(SYS_setgid, account->group) == 0 &&
-                                                   ::syscall(SYS_setuid, account->user) == 0);
+                                                   ::syscall(SYS_setgid, account->gid) == 0 &&
+                                                   ::syscall(SYS_setuid, account->uid) == 0);
     return has_switched_account && ::prctl(PR_SET_PDEATHSIG, SIGQUIT) == 0 &&
-           ::getppid() == plan.parent;
+           ::getppid() == plan.parent_pid;
 #else
-    return !account || (::setgroups(0, nullptr) == 0 && ::setgid(account->group) == 0 &&
-                        ::setuid(account->user) == 0);
+    return !account || (::setgroups(0, nullptr) == 0 && ::setgid(account->gid) == 0 &&
+                        ::setuid(account->uid) == 0);
 #endif
   }
 

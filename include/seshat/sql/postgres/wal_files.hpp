@@ -57,9 +57,9 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
 [[nodiscard]] inline TimelineSwitchPoints parse_timeline_history(std::string_view history) {
   TimelineSwitchPoints switch_points;
   for (const std::string_view line : split(history, "\n")) {
-    const std::vector<std::string_view> words = split(line, "\t");
-    const auto timeline = words.size() < 2 ? std::nullopt : parse_number<std::uint32_t>(words[0]);
-    if (timeline) switch_points[*timeline] = parse_lsn(words[1]);
+    const std::vector<std::string_view> fields = split(line, "\t");
+    const auto timeline = fields.size() < 2 ? std::nullopt : parse_number<std::uint32_t>(fields[0]);
+    if (timeline) switch_points[*timeline] = parse_lsn(fields[1]);
   }
   return switch_points;
 }
@@ -71,12 +71,13 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
   return position + (position % kWalSegmentBytes == 0 ? 40 : 24);
 }
 // Returns where a record ends, given its start and its length in bytes. Padding is not included.
-[[nodiscard]] constexpr Lsn wal_record_end_lsn(Lsn position, std::uint64_t length) {
-  while (length > 0) {
+[[nodiscard]] constexpr Lsn wal_record_end_lsn(Lsn position, std::uint64_t length_bytes) {
+  while (length_bytes > 0) {
     position = skip_page_header(position);
-    const std::uint64_t part = std::min(length, kWalPageBytes - position % kWalPageBytes);
-    position += part;
-    length -= part;
+    const std::uint64_t bytes_in_page =
+        std::min(length_bytes, kWalPageBytes - position % kWalPageBytes);
+    position += bytes_in_page;
+    length_bytes -= bytes_in_page;
   }
   return position;
 }
@@ -94,18 +95,19 @@ class WalFiles {
       if (Result<void> created = create_timeline_files(piece); !created) return created;
     }
     Lsn position = piece.offset;
-    for (std::string_view rest = piece.bytes; !rest.empty();) {
+    for (std::string_view unwritten_bytes = piece.bytes; !unwritten_bytes.empty();) {
       if (Result<void> opened = open_segment(segment_path(piece.timeline, position)); !opened)
         return opened;
-      const Lsn offset = position % kWalSegmentBytes;
-      const ssize_t size = ::pwrite(open_segment_file_.fd(), rest.data(),
-                                    std::min<std::size_t>(rest.size(), kWalSegmentBytes - offset),
-                                    static_cast<off_t>(offset));
-      if (size <= 0)
+      const Lsn segment_offset = position % kWalSegmentBytes;
+      const ssize_t written_bytes =
+          ::pwrite(open_segment_file_.fd(), unwritten_bytes.data(),
+                   std::min<std::size_t>(unwritten_bytes.size(), kWalSegmentBytes - segment_offset),
+                   static_cast<off_t>(segment_offset));
+      if (written_bytes <= 0)
         return error_from_errno(base_directory_.absolute_path(open_segment_path_) +
                                 " can't be written");
-      rest.remove_prefix(static_cast<std::size_t>(size));
-      position += static_cast<Lsn>(size);
+      unwritten_bytes.remove_prefix(static_cast<std::size_t>(written_bytes));
+      position += static_cast<Lsn>(written_bytes);
     }
     return {};
   }
@@ -114,37 +116,38 @@ class WalFiles {
   // it, or a new copy of the database may replace the whole data directory.
   [[nodiscard]] Result<void> sync_and_close_segment() {
     const FileHandle file = std::exchange(open_segment_file_, FileHandle());
-    const std::string name = std::exchange(open_segment_path_, {});
+    const std::string segment_file_path = std::exchange(open_segment_path_, {});
     if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
-    return error_from_errno(base_directory_.absolute_path(name) + " can't be synced");
+    return error_from_errno(base_directory_.absolute_path(segment_file_path) + " can't be synced");
   }
 
-  // Returns whether the WAL record at `position` extends beyond `end`. Returns false if in doubt.
-  [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
+  // Returns whether the WAL record at `position` extends beyond `end_lsn`. Returns false if in doubt.
+  [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end_lsn) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
-    if (wal_record_end_lsn(position, kRecordHeaderBytes) > end) return true;
-    const std::string length = read_file_range(segment_path(timeline, position),
-                                               skip_page_header(position) % kWalSegmentBytes, 4);
-    if (length.size() != 4 || wal_record_end_lsn(position, read_little_endian(length)) <= end)
+    if (wal_record_end_lsn(position, kRecordHeaderBytes) > end_lsn) return true;
+    const std::string length_field = read_file_range(
+        segment_path(timeline, position), skip_page_header(position) % kWalSegmentBytes, 4);
+    if (length_field.size() != 4 ||
+        wal_record_end_lsn(position, read_little_endian(length_field)) <= end_lsn)
       return false;
     // Check that each later page header has the flag for a continued record. The flag is missing if
     // a primary has abandoned the record after a crash, and written new records in its place.
-    for (Lsn page = position - position % kWalPageBytes + kWalPageBytes;
-         skip_page_header(page) <= end; page += kWalPageBytes) {
-      const std::string flags =
-          read_file_range(segment_path(timeline, page), page % kWalSegmentBytes + 2, 2);
-      if (flags.empty() || (read_little_endian(flags) & 1) == 0) return false;
+    for (Lsn page_start_lsn = position - position % kWalPageBytes + kWalPageBytes;
+         skip_page_header(page_start_lsn) <= end_lsn; page_start_lsn += kWalPageBytes) {
+      const std::string page_flags = read_file_range(segment_path(timeline, page_start_lsn),
+                                                     page_start_lsn % kWalSegmentBytes + 2, 2);
+      if (page_flags.empty() || (read_little_endian(page_flags) & 1) == 0) return false;
     }
     return true;
   }
 
-  // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
+  // Returns whether all WAL files from `start_lsn` up to `end_lsn` exist, on `timeline` or its ancestors.
   // If the timeline changes in the middle of a file, only the newest timeline's version of that
   // file is required.
-  [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn first, Lsn end) const {
+  [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn start_lsn, Lsn end_lsn) const {
     const TimelineSwitchPoints switch_points = parse_timeline_history(
         base_directory_.read_file_or_empty(wal_subdirectory_ + history_file_name(timeline)));
-    for (Lsn position = first - first % kWalSegmentBytes; position < end;
+    for (Lsn position = start_lsn - start_lsn % kWalSegmentBytes; position < end_lsn;
          position += kWalSegmentBytes) {
       const auto ancestor = std::ranges::find_if(switch_points, [&](const auto& switch_point) {
         return switch_point.second >= position + kWalSegmentBytes;
@@ -160,11 +163,11 @@ class WalFiles {
   // such WAL files behind. They must go, because another server may reuse their timeline number for
   // a different fork.
   void remove_aborted_timelines() const {
-    for (const std::string& name : base_directory_.list(wal_subdirectory_)) {
-      const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
-      if (name.size() != 24 || timeline <= 1) continue;
+    for (const std::string& file_name : base_directory_.list(wal_subdirectory_)) {
+      const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(file_name.substr(0, 8)));
+      if (file_name.size() != 24 || timeline <= 1) continue;
       if (!base_directory_.contains(wal_subdirectory_ + history_file_name(timeline))) {
-        base_directory_.remove_all(wal_subdirectory_ + name);
+        base_directory_.remove_all(wal_subdirectory_ + file_name);
       }
     }
   }
@@ -174,29 +177,31 @@ class WalFiles {
   [[nodiscard]] std::string segment_path(std::uint32_t timeline, Lsn position) const {
     return wal_subdirectory_ + segment_file_name(timeline, position);
   }
-  // Returns `size_bytes` bytes of the file `name` from `offset`, or "" if they can't be read.
-  [[nodiscard]] std::string read_file_range(const std::string& name, Lsn offset,
+  // Returns `size_bytes` bytes of the file `relative_path` from `offset`, or "" if they can't be read.
+  [[nodiscard]] std::string read_file_range(const std::string& relative_path, Lsn offset,
                                             std::size_t size_bytes) const {
-    const FileHandle file = base_directory_.open_file(name, O_RDONLY);
+    const FileHandle file = base_directory_.open_file(relative_path, O_RDONLY);
     std::string bytes(size_bytes, '\0');
-    const ssize_t size = ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
-    return size == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
+    const ssize_t bytes_read =
+        ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
+    return bytes_read == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
   }
 
-  // Opens the WAL file `name` for writing, and creates it if needed. Syncs the previous file first.
-  [[nodiscard]] Result<void> open_segment(const std::string& name) {
-    if (name == open_segment_path_) return {};
+  // Opens the WAL file `segment_file_path` for writing, and creates it if needed. Syncs the previous file first.
+  [[nodiscard]] Result<void> open_segment(const std::string& segment_file_path) {
+    if (segment_file_path == open_segment_path_) return {};
     if (Result<void> synced = sync_and_close_segment(); !synced) return synced;
-    if (!base_directory_.contains(name)) {
-      if (Result<void> made = base_directory_.write_file_atomically(
-              name, {}, PostgresHome::Sync::kYes, kWalSegmentBytes);
-          !made)
-        return made;
+    if (!base_directory_.contains(segment_file_path)) {
+      if (Result<void> created = base_directory_.write_file_atomically(
+              segment_file_path, {}, PostgresHome::Sync::kYes, kWalSegmentBytes);
+          !created)
+        return created;
     }
-    open_segment_file_ = base_directory_.open_file(name, O_WRONLY);
+    open_segment_file_ = base_directory_.open_file(segment_file_path, O_WRONLY);
     if (open_segment_file_.fd() < 0)
-      return error_from_errno(base_directory_.absolute_path(name) + " can't be opened");
-    open_segment_path_ = name;
+      return error_from_errno(base_directory_.absolute_path(segment_file_path) +
+                              " can't be opened");
+    open_segment_path_ = segment_file_path;
     return {};
   }
 
@@ -205,18 +210,18 @@ class WalFiles {
   // The new WAL file begins with a copy of the parent timeline's WAL. If PostgreSQL has already
   // removed the parent's file, zeros take the place of that copy.
   [[nodiscard]] Result<void> create_timeline_files(const sql::WalPiece& piece) {
-    const std::string name = segment_path(piece.timeline, piece.offset);
-    if (!base_directory_.contains(name)) {
+    const std::string segment_file_path = segment_path(piece.timeline, piece.offset);
+    if (!base_directory_.contains(segment_file_path)) {
       const std::string parent = segment_path(piece.beginning->parent, piece.offset);
       const std::size_t parent_wal_bytes =
           base_directory_.contains(parent) ? piece.offset % kWalSegmentBytes : 0;
       const std::string parent_wal = read_file_range(parent, 0, parent_wal_bytes);
       if (parent_wal.size() != parent_wal_bytes)
         return error_from_errno(base_directory_.absolute_path(parent) + " can't be read");
-      if (Result<void> made = base_directory_.write_file_atomically(
-              name, parent_wal, PostgresHome::Sync::kYes, kWalSegmentBytes);
-          !made)
-        return made;
+      if (Result<void> created = base_directory_.write_file_atomically(
+              segment_file_path, parent_wal, PostgresHome::Sync::kYes, kWalSegmentBytes);
+          !created)
+        return created;
     }
     return base_directory_.write_file_atomically(
         wal_subdirectory_ + history_file_name(piece.timeline), piece.beginning->history,

@@ -65,10 +65,10 @@ class WalStream {
     next_lsn_ = feed_->first_piece().offset;
     // Errors are ignored, because the slot may already exist.
     (void)connection_->execute("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");
-    const Result<void> begun =
+    const Result<void> started =
         connection_->execute("START_REPLICATION SLOT seshat PHYSICAL " + format_lsn(next_lsn_) +
                              " TIMELINE " + std::to_string(feed_->first_piece().timeline));
-    if (!begun) return false;
+    if (!started) return false;
     feed_->set_acknowledge_callback([this](sql::Lsn acknowledged_lsn) {
       connection_->socket().write_or_close(
           standby_status_message(acknowledged_lsn, should_request_reply_.exchange(false)));
@@ -79,20 +79,23 @@ class WalStream {
   // Passes the WAL from PostgreSQL's replication stream to `feed_`, until the stream ends, fails or
   // times out.
   void receive_wal() {
-    PgMessageReader& messages = connection_->message_reader();
-    for (int unanswered_pings = 0; !feed_->is_broken() && unanswered_pings < kMaxUnansweredPings;) {
+    PgMessageReader& message_reader = connection_->message_reader();
+    for (int unanswered_ping_count = 0;
+         !feed_->is_broken() && unanswered_ping_count < kMaxUnansweredPings;) {
       if (!feed_->wait_for_capacity(kPingInterval)) continue;
-      if (messages.unread_bytes().empty() &&
+      if (message_reader.unread_bytes().empty() &&
           !connection_->socket().wait_until_readable(kPingInterval)) {
-        ++unanswered_pings;
+        ++unanswered_ping_count;
         should_request_reply_ = true;
         feed_->repeat_acknowledgement();
         continue;
       }
-      unanswered_pings = 0;
-      if (!messages.read_next() || messages.type() == 'E' || messages.type() == 'c') return;
-      pgwire::Reader in(messages.body());
-      if (messages.type() != 'd' || in.read_bytes(1) != "w") continue;
+      unanswered_ping_count = 0;
+      if (!message_reader.read_next() || message_reader.type() == 'E' ||
+          message_reader.type() == 'c')
+        return;
+      pgwire::Reader in(message_reader.body());
+      if (message_reader.type() != 'd' || in.read_bytes(1) != "w") continue;
       if (in.read_integer(8) != next_lsn_) return;
       in.read_bytes(16);  // skips two fields: the end of the server's WAL, and the send time
       next_lsn_ += in.unread_bytes().size();

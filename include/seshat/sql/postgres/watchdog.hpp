@@ -36,10 +36,10 @@ class SessionWatchdog {
   // How often the owner should call end_offending_sessions().
   static constexpr std::chrono::milliseconds kCheckInterval{100};
 
-  // Creates a watchdog that tries to keep `reserve_bytes` of the disk free
+  // Creates a watchdog that tries to keep `min_free_disk_bytes` of the disk free
   // (limits.min_free_disk_mb).
-  SessionWatchdog(const PostgresHome& home, std::uint64_t reserve_bytes, Logger logger)
-      : home_(home), min_free_disk_bytes_(reserve_bytes), logger_(std::move(logger)) {}
+  SessionWatchdog(const PostgresHome& home, std::uint64_t min_free_disk_bytes, Logger logger)
+      : home_(home), min_free_disk_bytes_(min_free_disk_bytes), logger_(std::move(logger)) {}
 
   // Ends sessions that fill the disk, hoard locks, or belong to a locked-out user. Call it every
   // kCheckInterval while PostgreSQL runs. Set `is_lock_table_full` if a new connection has found
@@ -72,12 +72,12 @@ class SessionWatchdog {
     const auto rows = run_query(
         "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
         "'seshat_keys', 'MEMBER')");
-    if (!rows || rows->at(0).at(0) == roles_with_key_access_) return;
+    if (!rows || rows->at(0).at(0) == key_access_role_oids_) return;
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" +
-                     roles_with_key_access_ +
+                     key_access_role_oids_ +
                      "') AND NOT pg_has_role(usesysid, 'seshat_keys', 'MEMBER')",
                  "its user may no longer use keys");
-    if (connection_) roles_with_key_access_ = rows->at(0).at(0);
+    if (connection_) key_access_role_oids_ = rows->at(0).at(0);
   }
 
   // Ends sessions to make room in the lock table of a PostgreSQL replica. WAL replay needs locks,
@@ -86,17 +86,17 @@ class SessionWatchdog {
   // is banned for ten minutes.
   void free_locks_for_replay() {
     const std::lock_guard lock(mutex_);
-    const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
-                                 std::string(kUserLockUsageQuery));
-    if (!users || users->empty()) return;
-    for (const Connection::Row& user : *users) {
-      if (user.at(2) == "t") ban_role(user.at(0), user.at(1));
+    const auto lock_usage_rows = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
+                                           std::string(kUserLockUsageQuery));
+    if (!lock_usage_rows || lock_usage_rows->empty()) return;
+    for (const Connection::Row& usage_row : *lock_usage_rows) {
+      if (usage_row.at(2) == "t") ban_role(usage_row.at(0), usage_row.at(1));
     }
-    for (int round = 0;
-         round < 20 &&
+    for (int attempt = 0;
+         attempt < 20 &&
          end_sessions(kReplicaLockHoardersQuery,
                       "the replica needs room in the lock table (max_locks_per_transaction)");
-         ++round)
+         ++attempt)
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
   }
 
@@ -163,13 +163,13 @@ WHERE total > 0.75 * size)sql";
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
   // Ends the sessions of `role`, and refuses that role for ten minutes.
-  void ban_role(const std::string& oid, const std::string& role) {
+  void ban_role(const std::string& role_oid, const std::string& role) {
     constexpr std::uint64_t kBanDurationMs = 600'000;
     {
       const std::lock_guard lock(bans_mutex_);
       banned_until_ms_[role] = clock_.now_ms() + kBanDurationMs;
     }
-    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
+    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + role_oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
   }
   // Ends sessions that fill the disk. When free space nears `min_free_disk_bytes_`, the session
@@ -181,33 +181,35 @@ WHERE total > 0.75 * size)sql";
     if (free_bytes < min_free_disk_bytes_ + min_free_disk_bytes_ / 2) {
       end_sessions("SELECT " + pid_with_largest_temp_files(), "its temporary files fill the disk");
     }
-    const std::uint64_t step_bytes = min_free_disk_bytes_ / 8;
+    const std::uint64_t tolerance_bytes = min_free_disk_bytes_ / 8;
     free_disk_baseline_bytes_ = std::min(std::max(free_disk_baseline_bytes_, free_bytes),
-                                         min_free_disk_bytes_ - 2 * step_bytes);
-    if (free_bytes + step_bytes >= free_disk_baseline_bytes_) return;
+                                         min_free_disk_bytes_ - 2 * tolerance_bytes);
+    if (free_bytes + tolerance_bytes >= free_disk_baseline_bytes_) return;
     if (end_sessions(kWritingSessionsQuery, "it writes although the disk is nearly full"))
       free_disk_baseline_bytes_ = free_bytes;
   }
   // Returns the pid of the process with the largest temporary files, or "0" if none has over 1 MB.
   // These files and folders are named pgsql_tmp<pid>.<number>.
   [[nodiscard]] std::string pid_with_largest_temp_files() const {
-    const std::string folder = "data/base/pgsql_tmp/";
+    const std::string temp_directory = "data/base/pgsql_tmp/";
     std::map<std::uint64_t, std::uint64_t> bytes_by_pid = {{0, 1 << 20}};
-    for (const std::string& name : home_.list(folder)) {
-      const std::vector<std::string_view> name_parts = split(name, "pgsql_tm.");
+    for (const std::string& file_name : home_.list(temp_directory)) {
+      const std::vector<std::string_view> name_parts = split(file_name, "pgsql_tm.");
       if (!name_parts.empty())
-        bytes_by_pid[parse_uint_or_zero(name_parts[0])] += home_.disk_usage_bytes(folder + name);
+        bytes_by_pid[parse_uint_or_zero(name_parts[0])] +=
+            home_.disk_usage_bytes(temp_directory + file_name);
     }
-    return std::to_string(std::ranges::max_element(bytes_by_pid, {}, [](const auto& each) {
-                            return each.second;
+    return std::to_string(std::ranges::max_element(bytes_by_pid, {}, [](const auto& pid_and_bytes) {
+                            return pid_and_bytes.second;
                           })->first);
   }
 
   [[nodiscard]] Result<Connection::Rows> run_query(const std::string& query) {
     if (!connection_) {
       auto opened = Connection::open(home_, {.timeout = std::chrono::seconds(5)});
-      const Result<void> ready = opened ? (*opened)->execute(kLockCatalogsSql) : opened.error();
-      if (!ready) return ready.error();
+      const Result<void> catalogs_locked =
+          opened ? (*opened)->execute(kLockCatalogsSql) : opened.error();
+      if (!catalogs_locked) return catalogs_locked.error();
       connection_ = *std::move(opened);
     }
     auto rows = connection_->query(query);
@@ -217,16 +219,16 @@ WHERE total > 0.75 * size)sql";
 
   // Ends the client sessions that the query `pids_query` selects. Returns whether there were any.
   bool end_sessions(std::string_view pids_query, const char* reason) {
-    const auto ended = run_query(
+    const auto ended_session_rows = run_query(
         "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE usesysid <> "
         "10 AND backend_type = 'client backend' AND pid IN (" +
         std::string(pids_query) + ")");
 
-    if (!ended) return false;
-    for (const Connection::Row& row : *ended)
+    if (!ended_session_rows) return false;
+    for (const Connection::Row& row : *ended_session_rows)
       logger_.warn("ends an SQL session", {{"pid", row.at(0)}, {"reason", reason}});
-    return !ended->empty();
+    return !ended_session_rows->empty();
   }
 
   const PostgresHome& home_;
@@ -238,7 +240,7 @@ WHERE total > 0.75 * size)sql";
   std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string roles_with_key_access_ = "{}";  // an SQL array of role oids
+  std::string key_access_role_oids_ = "{}";  // an SQL array of role oids
   std::uint64_t next_check_at_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
   // below this baseline, the sessions that write are ended.

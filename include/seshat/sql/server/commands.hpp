@@ -55,18 +55,18 @@ class AdminCommands {
 
   explicit AdminCommands(Environment environment) : environment_(std::move(environment)) {}
 
-  // Executes SESHAT.SQL with the arguments `words`, and returns the reply in RESP3.
-  [[nodiscard]] std::string run(const std::vector<std::string>& words) {
+  // Executes SESHAT.SQL with the arguments `args`, and returns the reply in RESP3.
+  [[nodiscard]] std::string run(const std::vector<std::string>& args) {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
-    const std::string action = to_lower(words.at(0));
+    const std::string subcommand = to_lower(args.at(0));
     const SharedStatus::Snapshot status = environment_.status.current();
-    if (action == "status" && words.size() == 1) {
+    if (subcommand == "status" && args.size() == 1) {
       write_status_reply(*status, reply);
-    } else if (action == "users" && words.size() == 1 && status->is_accepting_clients()) {
+    } else if (subcommand == "users" && args.size() == 1 && status->is_accepting_clients()) {
       write_users_reply(reply);
     } else if (const Result<std::string> text =
-                   run_subcommand(action, std::span(words).subspan(1), *status);
+                   run_subcommand(subcommand, std::span(args).subspan(1), *status);
                text) {
       reply.bulk(*text);
     } else {
@@ -79,9 +79,10 @@ class AdminCommands {
   // WAL from being deleted, and could hold up the Redis commands queued by seshat.at_commit().
   void drop_idle_backups() {
     const std::lock_guard lock(backups_mutex_);
-    std::erase_if(backups_, [this](const auto& each) {
-      return each.second.backup.use_count() == 1 &&
-             environment_.clock.now_ms() > each.second.last_used_at_ms + kBackupIdleTimeoutMs;
+    std::erase_if(backups_, [this](const auto& id_and_backup) {
+      return id_and_backup.second.backup.use_count() == 1 &&
+             environment_.clock.now_ms() >
+                 id_and_backup.second.last_used_at_ms + kBackupIdleTimeoutMs;
     });
   }
 
@@ -89,26 +90,26 @@ class AdminCommands {
   static constexpr std::uint64_t kBackupIdleTimeoutMs = 30'000;
 
   using Connection = postgres::Connection;
-  using Words = std::span<const std::string>;
+  using Arguments = std::span<const std::string>;
   // A running SQL backup, and when a client last used it.
   struct RunningBackup {
     std::shared_ptr<postgres::BaseBackup> backup;
     std::uint64_t last_used_at_ms = 0;
   };
 
-  [[nodiscard]] Result<std::string> run_subcommand(const std::string& action, Words words,
+  [[nodiscard]] Result<std::string> run_subcommand(const std::string& subcommand, Arguments args,
                                                    const ServiceStatus& status) {
     if (!status.is_accepting_clients()) return Error{status.why_not_serving()};
-    if (action == "extension" && (words.size() == 2 || words.size() == 3))
-      return change_extension(words, status);
-    if (action == "log" && words.size() <= 1)
-      return dump_wal_records(words.empty() ? "20" : words[0], status);
-    if (action == "clone" && words.empty()) return request_clone(status);
-    if (action == "backup" && words.size() == 1 && to_lower(words[0]) == "begin")
+    if (subcommand == "extension" && (args.size() == 2 || args.size() == 3))
+      return change_extension(args, status);
+    if (subcommand == "log" && args.size() <= 1)
+      return dump_wal_records(args.empty() ? "20" : args[0], status);
+    if (subcommand == "clone" && args.empty()) return request_clone(status);
+    if (subcommand == "backup" && args.size() == 1 && to_lower(args[0]) == "begin")
       return begin_backup(status);
-    if (action == "backup" && words.size() == 2)
-      return run_backup_step(to_lower(words[0]), words[1]);
-    return run_user_subcommand(action, words);
+    if (subcommand == "backup" && args.size() == 2)
+      return run_backup_step(to_lower(args[0]), args[1]);
+    return run_user_subcommand(subcommand, args);
   }
   [[nodiscard]] std::uint32_t postgres_major_version() const {
     return environment_.status.current()->view.wal_metadata.database.major;
@@ -123,19 +124,20 @@ class AdminCommands {
 
   static void write_status_reply(const ServiceStatus& status, resp::Writer& reply);
   void write_users_reply(resp::Writer& reply) const;
-  [[nodiscard]] Result<std::string> run_user_subcommand(const std::string& action,
-                                                        Words words) const;
+  [[nodiscard]] Result<std::string> run_user_subcommand(const std::string& subcommand,
+                                                        Arguments args) const;
   // Installs, updates or drops a PostgreSQL extension.
-  [[nodiscard]] Result<std::string> change_extension(Words words,
+  [[nodiscard]] Result<std::string> change_extension(Arguments args,
                                                      const ServiceStatus& status) const;
-  [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count,
+  [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count_arg,
                                                      const ServiceStatus& status) const;
   // Asks this node to copy the database from the primary again. Fails on the leader.
   [[nodiscard]] Result<std::string> request_clone(const ServiceStatus& status) const;
   [[nodiscard]] Result<std::string> begin_backup(const ServiceStatus& status);
-  // Executes one step (READ, PAUSE or RESUME) of the backup `id`. READ returns the backup's next
+  // Executes one step (READ, PAUSE or RESUME) of the backup `backup_id`. READ returns the backup's next
   // bytes.
-  [[nodiscard]] Result<std::string> run_backup_step(const std::string& step, const std::string& id);
+  [[nodiscard]] Result<std::string> run_backup_step(const std::string& step_name,
+                                                    const std::string& backup_id);
 
   const Environment environment_;
   std::mutex backups_mutex_;
@@ -170,10 +172,11 @@ inline void AdminCommands::write_status_reply(const ServiceStatus& status, resp:
 }
 
 inline void AdminCommands::write_users_reply(resp::Writer& reply) const {
-  const auto primary = connect_to_primary("postgres");
-  const auto rows =
-      primary ? UserAdministration(**primary, {}, postgres_major_version()).list_users_and_groups()
-              : primary.error();
+  const auto primary_connection = connect_to_primary("postgres");
+  const auto rows = primary_connection
+                        ? UserAdministration(**primary_connection, {}, postgres_major_version())
+                              .list_users_and_groups()
+                        : primary_connection.error();
   if (!rows) return reply.error("ERR " + rows.error().text);
   reply.array(rows->size());
   for (const Connection::Row& row : *rows) {
@@ -188,29 +191,31 @@ inline void AdminCommands::write_users_reply(resp::Writer& reply) const {
   }
 }
 
-inline Result<std::string> AdminCommands::run_user_subcommand(const std::string& action,
-                                                              Words words) const {
-  const auto primary = connect_to_primary("postgres");
-  if (!primary) return primary.error();
-  UserAdministration users(
-      **primary, [this](const std::string& database) { return connect_to_primary(database); },
+inline Result<std::string> AdminCommands::run_user_subcommand(const std::string& subcommand,
+                                                              Arguments args) const {
+  const auto primary_connection = connect_to_primary("postgres");
+  if (!primary_connection) return primary_connection.error();
+  UserAdministration user_administration(
+      **primary_connection,
+      [this](const std::string& database) { return connect_to_primary(database); },
       postgres_major_version());
-  const std::string option = words.size() == 2 ? to_lower(words[1]) : "";
-  if (action == "user" && words.size() == 2) return users.upsert_database_owner(words[0], words[1]);
-  if (action == "reader" && words.size() == 3)
-    return users.upsert_read_only_user(words[0], words[1], words[2]);
-  if (action == "operator" && words.size() == 2)
-    return users.upsert_operator_user(words[0], words[1]);
-  if (action == "keys" && (option == "on" || option == "off"))
-    return users.set_redis_key_access(words[0], option == "on");
-  if (action == "group" && words.size() == 1) return users.add_group(words[0]);
-  if (const std::string on_or_off = words.size() == 3 ? to_lower(words[2]) : "";
-      action == "member" && (on_or_off == "on" || on_or_off == "off"))
-    return users.set_membership(words[0], words[1], on_or_off == "on");
-  if ((action == "lock" || action == "unlock") && words.size() == 1)
-    return users.set_user_locked(words[0], action == "lock");
-  if (action == "remove" && (words.size() == 1 || option == "force"))
-    return users.remove_user(words[0], option == "force");
+  const std::string option = args.size() == 2 ? to_lower(args[1]) : "";
+  if (subcommand == "user" && args.size() == 2)
+    return user_administration.upsert_database_owner(args[0], args[1]);
+  if (subcommand == "reader" && args.size() == 3)
+    return user_administration.upsert_read_only_user(args[0], args[1], args[2]);
+  if (subcommand == "operator" && args.size() == 2)
+    return user_administration.upsert_operator_user(args[0], args[1]);
+  if (subcommand == "keys" && (option == "on" || option == "off"))
+    return user_administration.set_redis_key_access(args[0], option == "on");
+  if (subcommand == "group" && args.size() == 1) return user_administration.add_group(args[0]);
+  if (const std::string on_or_off = args.size() == 3 ? to_lower(args[2]) : "";
+      subcommand == "member" && (on_or_off == "on" || on_or_off == "off"))
+    return user_administration.set_membership(args[0], args[1], on_or_off == "on");
+  if ((subcommand == "lock" || subcommand == "unlock") && args.size() == 1)
+    return user_administration.set_user_locked(args[0], subcommand == "lock");
+  if (subcommand == "remove" && (args.size() == 1 || option == "force"))
+    return user_administration.remove_user(args[0], option == "force");
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
       "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
@@ -220,84 +225,88 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
 
 // Installs, updates or drops an extension. Installing or updating requires the extension's files on
 // every node. Otherwise the extension would stop working after a failover.
-inline Result<std::string> AdminCommands::change_extension(Words words,
+inline Result<std::string> AdminCommands::change_extension(Arguments args,
                                                            const ServiceStatus& status) const {
-  const std::string& name = words[0];
-  const std::string& database = words[1];
-  const std::string option = words.size() == 3 ? to_lower(words[2]) : "";
+  const std::string& extension_name = args[0];
+  const std::string& database = args[1];
+  const std::string option = args.size() == 3 ? to_lower(args[2]) : "";
   if (!option.empty() && option != "update" && option != "drop")
     return Error{"say: seshat sql extension NAME DATABASE [update|drop]"};
   for (const NodeId node : option == "drop" ? std::vector<NodeId>() : status.view.members) {
-    const auto refusal = [&](const char* problem, const char* advice) {
-      return Error{"node " + std::to_string(node.value) + problem + name + advice +
+    const auto make_refusal_error = [&](const char* problem, const char* advice) {
+      return Error{"node " + std::to_string(node.value) + problem + extension_name + advice +
                    "; nothing was done"};
     };
     if (!status.reports.contains(node))
-      return refusal(" is silent, so it may lack the files of ", "");
-    if (std::ranges::count(split(status.report_of(node).extensions, " "), name) == 0) {
-      return refusal(" lacks the files of the extension ", ": install its package on every node");
+      return make_refusal_error(" is silent, so it may lack the files of ", "");
+    if (std::ranges::count(split(status.report_of(node).extensions, " "), extension_name) == 0) {
+      return make_refusal_error(" lacks the files of the extension ",
+                                ": install its package on every node");
     }
   }
-  const auto primary = connect_to_primary(database);
-  if (!primary) return primary.error();
+  const auto primary_connection = connect_to_primary(database);
+  if (!primary_connection) return primary_connection.error();
   if (option == "drop") {
-    const Result<void> dropped = postgres::drop_extension(**primary, name);
+    const Result<void> dropped = postgres::drop_extension(**primary_connection, extension_name);
     if (!dropped) return dropped.error();
-    return "dropped the extension " + name + " from the database " + database;
+    return "dropped the extension " + extension_name + " from the database " + database;
   }
-  Result<std::string> version =
-      postgres::install_or_update_extension(**primary, name, option == "update");
+  Result<std::string> version = postgres::install_or_update_extension(
+      **primary_connection, extension_name, option == "update");
   if (!version) return version;
-  return "the database " + database + " has the extension " + name + ", version " + *version;
+  return "the database " + database + " has the extension " + extension_name + ", version " +
+         *version;
 }
 
-// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. A failure
+// Returns the last `count_arg` WAL records, as pg_waldump prints them from this node's files. A failure
 // of pg_waldump is ignored if any record was printed, because the last record may just be
 // incomplete. pg_waldump is given explicit file names, because it would otherwise open an arbitrary
 // file first, and fail if that file is empty.
-inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
+inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count_arg,
                                                            const ServiceStatus& status) const {
   constexpr sql::Lsn kWalLookBackBytes = 1 << 20;
-  const auto record_count = parse_number<std::size_t>(count);
+  const auto record_count = parse_number<std::size_t>(count_arg);
   if (!record_count || *record_count == 0 || *record_count > 10'000)
     return Error{"the count must be from 1 to 10000"};
   if (status.own_report().database == 0 || status.postgres_bin_dir.empty())
     return Error{"this node has no copy of the database: ask another one"};
-  const sql::WalMetadata& log = status.view.wal_metadata;
-  const postgres::WalFiles files(environment_.home);
+  const sql::WalMetadata& wal_metadata = status.view.wal_metadata;
+  const postgres::WalFiles wal_files(environment_.home);
   // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
   // the end of a file may hold no records.
-  const auto segment_start_before = [&](sql::Lsn distance) {
-    const sql::Lsn position = log.end - std::min(log.end, distance);
-    return std::max(log.current_timeline().begins_at, position - position % sql::kWalSegmentBytes);
+  const auto segment_start_before = [&](sql::Lsn distance_bytes) {
+    const sql::Lsn position = wal_metadata.end - std::min(wal_metadata.end, distance_bytes);
+    return std::max(wal_metadata.current_timeline().begins_at,
+                    position - position % sql::kWalSegmentBytes);
   };
-  const sql::Lsn start_lsn =
-      segment_start_before(files.has_all_segments(log.current_timeline().number,
-                                                  segment_start_before(kWalLookBackBytes), log.end)
-                               ? kWalLookBackBytes
-                               : 1);
-  std::deque<std::string> lines;
+  const sql::Lsn start_lsn = segment_start_before(
+      wal_files.has_all_segments(wal_metadata.current_timeline().number,
+                                 segment_start_before(kWalLookBackBytes), wal_metadata.end)
+          ? kWalLookBackBytes
+          : 1);
+  std::deque<std::string> record_lines;
   const auto collect_record = [&](std::string_view line) {
-    if (line.starts_with("rmgr:")) lines.emplace_back(line);
-    if (lines.size() > *record_count) lines.pop_front();
+    if (line.starts_with("rmgr:")) record_lines.emplace_back(line);
+    if (record_lines.size() > *record_count) record_lines.pop_front();
   };
-  const Result<void> done = postgres::run_program(
+  const Result<void> dumped = postgres::run_program(
       environment_.home,
       {{status.postgres_bin_dir + "/pg_waldump",
         "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
-        "--timeline=" + std::to_string(log.current_timeline().number),
-        "--start=" + postgres::format_lsn(start_lsn), "--end=" + postgres::format_lsn(log.end),
-        postgres::segment_file_name(log.current_timeline().number, start_lsn),
-        postgres::segment_file_name(log.current_timeline().number, log.end - 1)},
+        "--timeline=" + std::to_string(wal_metadata.current_timeline().number),
+        "--start=" + postgres::format_lsn(start_lsn),
+        "--end=" + postgres::format_lsn(wal_metadata.end),
+        postgres::segment_file_name(wal_metadata.current_timeline().number, start_lsn),
+        postgres::segment_file_name(wal_metadata.current_timeline().number, wal_metadata.end - 1)},
        {},
        -1,
        collect_record},
       false);
-  if (!done && lines.empty()) return done.error();
-  std::string text = "the SQL group has committed " + std::to_string(log.next) +
-                     " pieces of WAL, up to " + postgres::format_lsn(log.end) + " of timeline " +
-                     std::to_string(log.current_timeline().number);
-  for (const std::string& line : lines) text.append("\n").append(line);
+  if (!dumped && record_lines.empty()) return dumped.error();
+  std::string text = "the SQL group has committed " + std::to_string(wal_metadata.next) +
+                     " pieces of WAL, up to " + postgres::format_lsn(wal_metadata.end) +
+                     " of timeline " + std::to_string(wal_metadata.current_timeline().number);
+  for (const std::string& line : record_lines) text.append("\n").append(line);
   return text;
 }
 
@@ -321,33 +330,34 @@ inline Result<std::string> AdminCommands::begin_backup(const ServiceStatus& stat
     if (backups_.size() >= kMaxConcurrentBackups)
       return Error{"too many backups are under way on this node"};
   }
-  const std::string id = random_hex(16);
-  auto backup = postgres::BaseBackup::begin(environment_.home, status.postgres_bin_dir, id,
+  const std::string backup_id = random_hex(16);
+  auto backup = postgres::BaseBackup::begin(environment_.home, status.postgres_bin_dir, backup_id,
                                             status.view.database_history_id());
   if (!backup) return backup.error();
   const std::lock_guard lock(backups_mutex_);
-  backups_[id] = {*std::move(backup), environment_.clock.now_ms()};
-  return id;
+  backups_[backup_id] = {*std::move(backup), environment_.clock.now_ms()};
+  return backup_id;
 }
 
-inline Result<std::string> AdminCommands::run_backup_step(const std::string& step,
-                                                          const std::string& id) {
+inline Result<std::string> AdminCommands::run_backup_step(const std::string& step_name,
+                                                          const std::string& backup_id) {
   std::unique_lock lock(backups_mutex_);
-  const auto found = backups_.find(id);
+  const auto found = backups_.find(backup_id);
   if (found == backups_.end() || found->second.backup.use_count() != 1)
     return Error{"this backup has ended, or is in use"};
   const std::shared_ptr<postgres::BaseBackup> backup = found->second.backup;
   lock.unlock();
-  Result<std::string> bytes = std::string();
-  Result<void> done = Error{"a step of a backup is BEGIN, READ, PAUSE or RESUME"};
-  if (step == "pause") done = backup->pause_outbox_and_mark_end(environment_.home);
-  if (step == "resume") done = backup->resume_outbox();
-  if (step == "read") bytes = backup->read_next_chunk();
-  if (step != "read" && !done) bytes = done.error();
+  Result<std::string> reply_bytes = std::string();
+  Result<void> step_result = Error{"a step of a backup is BEGIN, READ, PAUSE or RESUME"};
+  if (step_name == "pause") step_result = backup->pause_outbox_and_mark_end(environment_.home);
+  if (step_name == "resume") step_result = backup->resume_outbox();
+  if (step_name == "read") reply_bytes = backup->read_next_chunk();
+  if (step_name != "read" && !step_result) reply_bytes = step_result.error();
   lock.lock();
-  backups_[id].last_used_at_ms = environment_.clock.now_ms();
-  if (!bytes || (step == "read" && bytes->empty() && backup->is_complete())) backups_.erase(id);
-  return bytes;
+  backups_[backup_id].last_used_at_ms = environment_.clock.now_ms();
+  if (!reply_bytes || (step_name == "read" && reply_bytes->empty() && backup->is_complete()))
+    backups_.erase(backup_id);
+  return reply_bytes;
 }
 
 }  // namespace seshat::sql_server

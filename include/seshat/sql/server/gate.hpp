@@ -29,8 +29,8 @@ namespace seshat::sql_server {
 class ReplyGate {
  public:
   ReplyGate(sql::RaftGroup& group, const postgres::PostgresHome& home,
-            postgres::EarlyCommitCounter& early_commits)
-      : group_(group), home_(home), early_commit_counter_(early_commits) {}
+            postgres::EarlyCommitCounter& early_commit_counter)
+      : group_(group), home_(home), early_commit_counter_(early_commit_counter) {}
 
   // Waits until a reply of the primary is safe to send. Call it after reading the reply. Returns
   // false if the reply must never be sent.
@@ -42,8 +42,10 @@ class ReplyGate {
 
   // Returns true if a reply is safe to send without waiting. Otherwise, call await_safe_to_reply().
   [[nodiscard]] bool is_safe_to_reply(sql::Term term) {
-    const std::optional<std::uint64_t> count = early_commit_counter_.drain_log_and_count();
-    return count && *count <= logged_early_commit_count_ && group_.has_lease(term);
+    const std::optional<std::uint64_t> early_commit_count =
+        early_commit_counter_.drain_log_and_count();
+    return early_commit_count && *early_commit_count <= logged_early_commit_count_ &&
+           group_.has_lease(term);
   }
 
   // Returns whether this node still leads in `term`. Without a leader lease, the node asks a
@@ -67,13 +69,15 @@ class ReplyGate {
   // Waits until all early commits are in the Raft log. An early commit is one that PostgreSQL made
   // visible before it was replicated. Returns false on failure.
   [[nodiscard]] bool await_early_commits_in_log() {
-    const std::optional<std::uint64_t> count = early_commit_counter_.drain_log_and_count();
-    if (!count || *count <= logged_early_commit_count_) return count.has_value();
+    const std::optional<std::uint64_t> early_commit_count =
+        early_commit_counter_.drain_log_and_count();
+    if (!early_commit_count || *early_commit_count <= logged_early_commit_count_)
+      return early_commit_count.has_value();
     const std::lock_guard lock(wal_wait_mutex_);
-    if (*count <= logged_early_commit_count_) return true;
+    if (*early_commit_count <= logged_early_commit_count_) return true;
     const auto connection = postgres::Connection::open(home_, {});
     if (!connection || !(*connection)->await_wal_in_raft_log()) return false;
-    logged_early_commit_count_ = *count;
+    logged_early_commit_count_ = *early_commit_count;
     return true;
   }
 

@@ -42,9 +42,9 @@ namespace seshat::sql_server {
 // Returns whether PostgreSQL accepts `bytes` as text: valid UTF-8 without a zero byte.
 [[nodiscard]] inline bool is_valid_postgres_text(std::string_view bytes) {
   while (!bytes.empty()) {
-    const std::size_t length = log_detail::utf8_sequence_length(bytes);
-    if (length == 0 || bytes.front() == '\0') return false;
-    bytes.remove_prefix(length);
+    const std::size_t character_bytes = log_detail::utf8_sequence_length(bytes);
+    if (character_bytes == 0 || bytes.front() == '\0') return false;
+    bytes.remove_prefix(character_bytes);
   }
   return true;
 }
@@ -83,21 +83,22 @@ class RedisQueryHandler {
            ready_for_query_message();
   }
 
-  // Answers queries until the client disconnects. `received` has the bytes already read from
+  // Answers queries until the client disconnects. `received_bytes` has the bytes already read from
   // `client`.
-  void serve_client(postgres::Pipe& client, std::string received) {
-    postgres::PgMessageReader messages(client, environment_.max_query_bytes, std::move(received));
-    while (messages.read_next() && messages.type() != 'X') {
+  void serve_client(postgres::Pipe& client, std::string received_bytes) {
+    postgres::PgMessageReader message_reader(client, environment_.max_query_bytes,
+                                             std::move(received_bytes));
+    while (message_reader.read_next() && message_reader.type() != 'X') {
       if (environment_.may_use_redis_keys && !environment_.may_use_redis_keys()) {
         return (void)client.write(pgwire::encode_error_or_notice(
             "FATAL", "57P01",
             "the primary or the rights of this user have changed: connect again"));
       }
       std::string reply;
-      if (messages.type() == 'Q')
-        reply = answer_query(pgwire::Reader(messages.body()).read_cstring()) +
+      if (message_reader.type() == 'Q')
+        reply = answer_query(pgwire::Reader(message_reader.body()).read_cstring()) +
                 ready_for_query_message();
-      if (messages.type() == 'S') {
+      if (message_reader.type() == 'S') {
         reply = pgwire::encode_error_or_notice("ERROR", "0A000",
                                                "the database keys takes only simple queries; in "
                                                "other databases, use seshat.call()") +
@@ -116,14 +117,16 @@ class RedisQueryHandler {
     return pgwire::MessageBuilder().add_cstring(tag).to_message('C');
   }
   [[nodiscard]] static std::string encode_error_response(std::string_view error) {
-    const std::string_view code = error.substr(0, error.find(' '));
-    const bool is_transient = code == "CLUSTERDOWN" || code == "NOQUORUM" || code == "LOADING";
-    if (code == "ERR") error.remove_prefix(std::min(error.size(), code.size() + 1));
+    const std::string_view redis_error_code = error.substr(0, error.find(' '));
+    const bool is_transient = redis_error_code == "CLUSTERDOWN" || redis_error_code == "NOQUORUM" ||
+                              redis_error_code == "LOADING";
+    if (redis_error_code == "ERR")
+      error.remove_prefix(std::min(error.size(), redis_error_code.size() + 1));
     return pgwire::encode_error_or_notice(
         "ERROR",
-        is_transient          ? "57P03"
-        : code == "WRONGTYPE" ? "42809"
-                              : "22023",
+        is_transient                      ? "57P03"
+        : redis_error_code == "WRONGTYPE" ? "42809"
+                                          : "22023",
         is_valid_postgres_text(error) ? std::string(error) : to_bytea_hex(error));
   }
 
@@ -207,23 +210,23 @@ class RedisQueryHandler {
   // Encodes a Redis reply as a PostgreSQL result set with one text column, "value".
   [[nodiscard]] std::string encode_result_set(const resp::Value& reply) const {
     constexpr std::uint32_t kTextTypeOid = 25;
-    pgwire::MessageBuilder column;
-    column.add_integer(1, 2)
+    pgwire::MessageBuilder row_description;
+    row_description.add_integer(1, 2)
         .add_cstring("value")
         .add_integer(0, 6)
         .add_integer(kTextTypeOid, 4)
         .add_integer(~0ULL, 6)
         .add_integer(0, 2);
-    std::string out = column.to_message('T');
-    const std::size_t rows = append_rows(reply, out);
-    return out + command_complete_message("SELECT " + std::to_string(rows));
+    std::string out = row_description.to_message('T');
+    const std::size_t row_count = append_rows(reply, out);
+    return out + command_complete_message("SELECT " + std::to_string(row_count));
   }
   // Appends a DataRow message to `out` for each scalar in `value`. Returns the number of rows.
   std::size_t append_rows(const resp::Value& value, std::string& out) const {
     if (value.kind == resp::Kind::kArray) {
-      std::size_t rows = 0;
-      for (const resp::Value& element : value.elements) rows += append_rows(element, out);
-      return rows;
+      std::size_t row_count = 0;
+      for (const resp::Value& element : value.elements) row_count += append_rows(element, out);
+      return row_count;
     }
     std::string text =
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;

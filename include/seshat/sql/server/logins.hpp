@@ -55,15 +55,15 @@ class LoginAuthorizer {
   // Returns whether any SQL user has a password. A user who has deleted its own password still
   // counts as having one.
   [[nodiscard]] Result<bool> any_user_has_password(sql::Term term) {
-    if (passwords_seen_in_term_ == term.value) return true;
+    if (last_term_with_passwords_ == term.value) return true;
     Result<bool> has_password = any_row_exists(
         "pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
         std::string(postgres::kManagedRolesQuery));
-    if (has_password && *has_password) passwords_seen_in_term_ = term.value;
+    if (has_password && *has_password) last_term_with_passwords_ = term.value;
     return has_password;
   }
-  [[nodiscard]] Result<bool> has_database(const std::string& name) {
-    return any_row_exists("pg_database WHERE datname = " + postgres::quote_sql(name));
+  [[nodiscard]] Result<bool> has_database(const std::string& database_name) {
+    return any_row_exists("pg_database WHERE datname = " + postgres::quote_sql(database_name));
   }
   // Returns the rights of the session whose backend process is `pid`.
   [[nodiscard]] Result<SessionRights> query_session_rights(std::uint64_t pid) {
@@ -103,8 +103,8 @@ class LoginAuthorizer {
                                     " WHERE id = to_regrole('" + rights.stand_in_role + "')";
     Result<void> created;
     for (int attempt = 0; attempt < 150; ++attempt) {
-      const Result<bool> found = any_row_exists(from_clause);
-      if (!found || *found) return found ? Result<void>() : found.error();
+      const Result<bool> role_exists = any_row_exists(from_clause);
+      if (!role_exists || *role_exists) return role_exists ? Result<void>() : role_exists.error();
       // The creation fails harmlessly if another session creates the role first.
       if (attempt == 0) created = create_stand_in_role(rights);
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
@@ -115,12 +115,13 @@ class LoginAuthorizer {
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots keep one
   // user from locking out all others. To get a spare slot, a user must have fewer than two
-  // connections and must have been created by `seshat sql` (`is_managed`).
-  [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed) {
+  // connections and must have been created by `seshat sql` (`is_managed_role`).
+  [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed_role) {
     const std::lock_guard lock(users_mutex_);
-    const std::uint64_t spare_slots =
-        is_managed && connected_users_.count(user) < 2 ? postgres::kFairShareExtraConnections : 0;
-    if (connected_users_.size() >= max_connections_ + spare_slots) return false;
+    const std::uint64_t spare_slot_count = is_managed_role && connected_users_.count(user) < 2
+                                               ? postgres::kFairShareExtraConnections
+                                               : 0;
+    if (connected_users_.size() >= max_connections_ + spare_slot_count) return false;
     connected_users_.insert(user);
     return true;
   }
@@ -135,16 +136,17 @@ class LoginAuthorizer {
   // Since PostgreSQL 16, a user may already have created a role of that name. Such a role is
   // renamed first.
   [[nodiscard]] Result<void> create_stand_in_role(const SessionRights& rights) const {
-    const auto primary = postgres::Connection::open(
+    const auto primary_connection = postgres::Connection::open(
         home_, {.port = postgres::UnixSocketPort::kPrimary, .timeout = std::chrono::seconds(15)});
-    if (!primary) return primary.error();
-    const std::string& name = rights.stand_in_role;
-    return (*primary)->execute(
-        "DO $$ BEGIN IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = '" +
-        name + "') THEN EXECUTE format('ALTER ROLE " + name +
-        " RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF; END $$; CREATE ROLE " + name +
-        " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " +
-        postgres::quote_sql(rights.database_owner, '"'));
+    if (!primary_connection) return primary_connection.error();
+    const std::string& role_name = rights.stand_in_role;
+    return (*primary_connection)
+        ->execute(
+            "DO $$ BEGIN IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = '" +
+            role_name + "') THEN EXECUTE format('ALTER ROLE " + role_name +
+            " RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF; END $$; CREATE ROLE " +
+            role_name + " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " +
+            postgres::quote_sql(rights.database_owner, '"'));
   }
 
   // Returns whether a query finds any row. `from_clause` is the query's SQL text after FROM.
@@ -169,7 +171,7 @@ class LoginAuthorizer {
   const postgres::PostgresHome& home_;
   const std::uint64_t max_connections_;
   // The last Raft term in which any_user_has_password() returned true.
-  std::atomic<std::uint64_t> passwords_seen_in_term_{0};
+  std::atomic<std::uint64_t> last_term_with_passwords_{0};
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex users_mutex_;

@@ -25,24 +25,25 @@ class PrimaryServices {
  public:
   [[nodiscard]] static Result<std::shared_ptr<PrimaryServices>> start(
       const postgres::Outbox::Environment& environment, const Clock& clock) {
-    const auto control = postgres::open_control_connection(environment.home);
-    if (!control) return control.error();
-    const Result<void> upgraded = postgres::upgrade_roles_and_template0(environment.home, **control,
-                                                                        environment.database.major);
+    const auto control_connection = postgres::open_control_connection(environment.home);
+    if (!control_connection) return control_connection.error();
+    const Result<void> upgraded = postgres::upgrade_roles_and_template0(
+        environment.home, **control_connection, environment.database.major);
     if (!upgraded) return upgraded.error();
     const auto rows =
-        (*control)->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
+        (*control_connection)
+            ->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
     if (!rows) return rows.error();
-    std::set<postgres::Oid> databases;
-    for (const auto& row : *rows) databases.insert(postgres::parse_uint_or_zero(row.at(0)));
-    return std::make_shared<PrimaryServices>(environment, clock, databases);
+    std::set<postgres::Oid> database_oids;
+    for (const auto& row : *rows) database_oids.insert(postgres::parse_uint_or_zero(row.at(0)));
+    return std::make_shared<PrimaryServices>(environment, clock, database_oids);
   }
   PrimaryServices(const postgres::Outbox::Environment& environment, const Clock& clock,
-                  const std::set<postgres::Oid>& databases)
-      : outbox(environment, databases),
+                  const std::set<postgres::Oid>& database_oids)
+      : outbox(environment, database_oids),
         health_probe(environment.home, clock),
         home_(environment.home),
-        accepted_databases_(databases) {}
+        accepted_database_oids_(database_oids) {}
 
   // A function that returns why the named locale can't be used, or "" if it can.
   using LocaleCheck = std::function<std::string(const std::string&)>;
@@ -51,31 +52,34 @@ class PrimaryServices {
   // locale check of accept_or_drop_new_databases().
   [[nodiscard]] bool is_database_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
-    return accepted_databases_.contains(oid);
+    return accepted_database_oids_.contains(oid);
   }
   // Lets clients connect to each new database whose locale is installed on all nodes. If a locale
   // is missing, drops that database and returns an error. (The check has to come afterwards,
-  // because Seshat can't make CREATE DATABASE itself fail.) `condition` selects the new databases
+  // because Seshat can't make CREATE DATABASE itself fail.) `sql_condition` selects the new databases
   // from pg_database.
-  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition,
+  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition,
                                                           const LocaleCheck& why_locale_unusable) {
-    const auto control = postgres::open_control_connection(home_);
-    if (!control) return control.error();
-    const auto rows = (*control)->query(
-        "SELECT oid, datname, datcollate, datctype FROM pg_database WHERE " + condition);
+    const auto control_connection = postgres::open_control_connection(home_);
+    if (!control_connection) return control_connection.error();
+    const auto rows =
+        (*control_connection)
+            ->query("SELECT oid, datname, datcollate, datctype FROM pg_database WHERE " +
+                    sql_condition);
     if (!rows) return rows.error();
     for (const auto& row : *rows) {
       const postgres::Oid oid = postgres::parse_uint_or_zero(row.at(0));
       const std::string locale_error =
           std::max(why_locale_unusable(row.at(2)), why_locale_unusable(row.at(3)));
       std::unique_lock lock(mutex_);
-      if (locale_error.empty() && !refused_databases_.contains(oid))
-        accepted_databases_.insert(oid);
-      if (accepted_databases_.contains(oid)) continue;
-      refused_databases_.insert(oid);
+      if (locale_error.empty() && !refused_database_oids_.contains(oid))
+        accepted_database_oids_.insert(oid);
+      if (accepted_database_oids_.contains(oid)) continue;
+      refused_database_oids_.insert(oid);
       lock.unlock();
       const Result<void> dropped =
-          (*control)->execute("DROP DATABASE " + postgres::quote_sql(row[1], '"') + " (FORCE)");
+          (*control_connection)
+              ->execute("DROP DATABASE " + postgres::quote_sql(row[1], '"') + " (FORCE)");
       return Error{"the database " + row[1] +
                    (dropped ? " was not created: " : " can't be used: ") + locale_error};
     }
@@ -91,9 +95,9 @@ class PrimaryServices {
   const postgres::PostgresHome& home_;
   std::mutex mutex_;  // guards the members below
   // The databases to which clients may connect; see is_database_accepted().
-  std::set<postgres::Oid> accepted_databases_;
+  std::set<postgres::Oid> accepted_database_oids_;
   // The databases that have failed the locale check of accept_or_drop_new_databases().
-  std::set<postgres::Oid> refused_databases_;
+  std::set<postgres::Oid> refused_database_oids_;
 };
 
 }  // namespace seshat::sql_server

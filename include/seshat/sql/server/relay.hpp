@@ -91,27 +91,27 @@ class Relay {
     std::function<bool(std::string_view&)> slow_check;
   };
 
-  Relay(asio::io_context& loop, Pipe& client, Pipe& server, ForwardingChecks requests,
-        ForwardingChecks replies)
+  Relay(asio::io_context& loop, Pipe& client, Pipe& server, ForwardingChecks request_checks,
+        ForwardingChecks reply_checks)
       : loop_(loop),
         server_pipe_(server),
-        client_to_server_(*this, client, server, std::move(requests)),
-        server_to_client_(*this, server, client, std::move(replies)) {}
+        client_to_server_(*this, client, server, std::move(request_checks)),
+        server_to_client_(*this, server, client, std::move(reply_checks)) {}
   ~Relay() {
     for (auto& [fd, socket] : sockets_) socket.release();
   }
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
 
-  // Copies bytes between client and server until both directions have ended. `received` has the
+  // Copies bytes between client and server until both directions have ended. `received_bytes` has the
   // bytes already read from the client. When the client stops sending, the server's pipe is closed
-  // for writing. When the server stops sending, this thread calls `close`, which must close both
+  // for writing. When the server stops sending, this thread calls `close_pipes`, which must close both
   // pipes.
-  void run(std::string_view received, const std::function<void()>& close) {
-    client_to_server_.start(received);
+  void run(std::string_view received_bytes, const std::function<void()>& close_pipes) {
+    client_to_server_.start(received_bytes);
     server_to_client_.start({});
     run_slow_checks_until(have_replies_ended_);
-    close();
+    close_pipes();
     run_slow_checks_until(have_requests_ended_);
   }
 
@@ -124,21 +124,24 @@ class Relay {
   // that call.
   class Direction final : private postgres::PipeWatcher {
    public:
-    Direction(Relay& relay, Pipe& from, Pipe& to, ForwardingChecks check)
-        : relay_(relay), from_(from), to_(to), checks_(std::move(check)) {}
+    Direction(Relay& relay, Pipe& source_pipe, Pipe& destination_pipe, ForwardingChecks checks)
+        : relay_(relay),
+          source_pipe_(source_pipe),
+          destination_pipe_(destination_pipe),
+          checks_(std::move(checks)) {}
 
     void start(std::string_view bytes) { bytes.empty() ? read() : check_and_forward(bytes); }
     void run_slow_check() {
-      polls_on_session_thread_ = unsent_bytes_.size() >= kLargeReadBytes;
+      should_poll_on_session_thread_ = unsent_bytes_.size() >= kLargeReadBytes;
       checks_.slow_check(unsent_bytes_) ? write() : relay_.mark_direction_ended(*this);
     }
 
    private:
     void resume() { unsent_bytes_.empty() ? read() : write(); }
     void read() {
-      polls_on_session_thread_ = false;
-      const std::optional<std::string_view> bytes = from_.try_read();
-      if (!bytes) return from_.notify_when_ready(PipeEvent::kReadable, *this);
+      should_poll_on_session_thread_ = false;
+      const std::optional<std::string_view> bytes = source_pipe_.try_read();
+      if (!bytes) return source_pipe_.notify_when_ready(PipeEvent::kReadable, *this);
       bytes->empty() ? relay_.mark_direction_ended(*this) : check_and_forward(*bytes);
     }
     void check_and_forward(std::string_view bytes) {
@@ -146,20 +149,21 @@ class Relay {
       checks_.quick_check(bytes) ? write() : relay_.queue_slow_check(*this);
     }
     void write() {
-      if (!to_.try_write(unsent_bytes_)) return relay_.mark_direction_ended(*this);
-      unsent_bytes_.empty() ? from_.notify_when_ready(PipeEvent::kReadable, *this)
-                            : to_.notify_when_ready(PipeEvent::kWritable, *this);
+      if (!destination_pipe_.try_write(unsent_bytes_)) return relay_.mark_direction_ended(*this);
+      unsent_bytes_.empty() ? source_pipe_.notify_when_ready(PipeEvent::kReadable, *this)
+                            : destination_pipe_.notify_when_ready(PipeEvent::kWritable, *this);
     }
 
     void on_pipe_ready(bool may_run_inline) override {
-      polls_on_session_thread_ = false;
+      should_poll_on_session_thread_ = false;
       may_run_inline ? resume() : asio::post(relay_.loop_, [this] { resume(); });
     }
     void watch_socket(int fd, PipeEvent event) override {
       constexpr int kPollTimeoutMs = 200;
-      pollfd socket{fd, event == PipeEvent::kReadable ? short{POLLIN} : short{POLLOUT}, 0};
-      if (polls_on_session_thread_ && ::poll(&socket, 1, kPollTimeoutMs) > 0) return resume();
-      polls_on_session_thread_ = false;
+      pollfd poll_entry{fd, event == PipeEvent::kReadable ? short{POLLIN} : short{POLLOUT}, 0};
+      if (should_poll_on_session_thread_ && ::poll(&poll_entry, 1, kPollTimeoutMs) > 0)
+        return resume();
+      should_poll_on_session_thread_ = false;
       asio::dispatch(relay_.loop_, [this, fd, event] {
         const auto [entry, is_new] = relay_.sockets_.try_emplace(fd, relay_.loop_);
         asio::error_code ignored;  // if assign() fails, async_wait() reports an error
@@ -173,12 +177,12 @@ class Relay {
     }
 
     Relay& relay_;
-    Pipe& from_;
-    Pipe& to_;
+    Pipe& source_pipe_;
+    Pipe& destination_pipe_;
     const ForwardingChecks checks_;
     std::string_view unsent_bytes_;
     // Whether the session's thread, not the event loop, waits for this direction's sockets.
-    bool polls_on_session_thread_ = false;
+    bool should_poll_on_session_thread_ = false;
   };
 
   // Queues `direction`, so that the session's thread runs `slow_check` on that direction's unsent

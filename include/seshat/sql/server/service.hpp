@@ -71,11 +71,11 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     return {};
   }
 
-  void run_admin_command(std::vector<std::string> words,
+  void run_admin_command(std::vector<std::string> args,
                          std::function<void(std::string)> done) override {
-    if (equals_ignoring_case(words.at(0), "status")) return done(admin_commands_.run(words));
-    admin_thread_pool_.post([this, words = std::move(words), done = std::move(done)] {
-      done(admin_commands_.run(words));
+    if (equals_ignoring_case(args.at(0), "status")) return done(admin_commands_.run(args));
+    admin_thread_pool_.post([this, args = std::move(args), done = std::move(done)] {
+      done(admin_commands_.run(args));
     });
   }
   [[nodiscard]] sql::Metrics metrics() const override;
@@ -99,14 +99,14 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     if (!std::exchange(needs_supervisor_step_, true)) supervisor_wakeup_.notify_one();
   }
   // Handles a message from the SQL service of another node.
-  void on_message(NodeId from, const EncodedMessage& encoded) override {
-    if (sql::PostgresReport report; encoded.kind == EncodedMessageKind::kSqlReport) {
-      if (protobuf::decode<proto::SqlReport>(encoded.bytes, report))
+  void on_message(NodeId from, const EncodedMessage& encoded_message) override {
+    if (sql::PostgresReport report; encoded_message.kind == EncodedMessageKind::kSqlReport) {
+      if (protobuf::decode<proto::SqlReport>(encoded_message.bytes, report))
         update_peer_report(from, report);
       return;
     }
     TunnelMessage message;
-    if (!protobuf::decode<proto::SqlTunnel>(encoded.bytes, message)) return;
+    if (!protobuf::decode<proto::SqlTunnel>(encoded_message.bytes, message)) return;
     if (auto tunnel = tunnel_registry_.receive(from, message)) {
       const std::string host =
           message.caller == ClientKind::kInternalClient ? "" : "via a node: " + message.bytes;
@@ -119,10 +119,10 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     }
   }
   // Tries to handle an SQL tunnel message without the event loop. Returns whether it was handled.
-  bool try_receive_early(NodeId from, const EncodedMessage& encoded) override {
+  bool try_receive_early(NodeId from, const EncodedMessage& encoded_message) override {
     TunnelMessage message;
-    return encoded.kind == EncodedMessageKind::kSqlTunnel &&
-           protobuf::decode<proto::SqlTunnel>(encoded.bytes, message) &&
+    return encoded_message.kind == EncodedMessageKind::kSqlTunnel &&
+           protobuf::decode<proto::SqlTunnel>(encoded_message.bytes, message) &&
            tunnel_registry_.try_receive_on_this_thread(from, message);
   }
   // Handles a lost connection to `node`: ends its tunnels and discards its status report.
@@ -181,7 +181,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   std::atomic<bool> should_restart_primary_{false};
   std::atomic<bool> is_preparing_to_stop_{false};
   // Used only by try_prepare_shutdown().
-  std::uint64_t stop_deadline_ms_ = 0;
+  std::uint64_t leader_transfer_deadline_ms_ = 0;
   RelayEventLoopPool relay_loop_pool_;
   const Session::Environment session_environment_{
       environment_.config,       home_,           shared_status_,    tunnel_registry_,  reply_gate_,
@@ -255,11 +255,12 @@ inline bool Service::try_prepare_shutdown() {
     if (!status->view.wal_metadata.is_established ||
         std::ranges::none_of(status->view.voters, can_take_over))
       return true;
-    stop_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
+    leader_transfer_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_transfer(NodeId{});
     on_view_changed();
   }
-  return !environment_.group.view().transfer_target || clock_.now_ms() >= stop_deadline_ms_;
+  return !environment_.group.view().transfer_target ||
+         clock_.now_ms() >= leader_transfer_deadline_ms_;
 }
 
 inline void Service::start_periodic_threads() {
@@ -270,8 +271,8 @@ inline void Service::start_periodic_threads() {
   });
   periodic_threads_.emplace_back().start(
       "seshat-probe", postgres::HealthProbe::kProbeInterval, [this] {
-        if (const auto primary = shared_status_.current()->primary_services)
-          primary->health_probe.run();
+        if (const auto primary_services = shared_status_.current()->primary_services)
+          primary_services->health_probe.run();
       });
   periodic_threads_.emplace_back().start(
       "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
@@ -331,13 +332,13 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
       session_registry_.has_replica_port_clients())
     session_watchdog_.free_locks_for_replay();
   supervisor.step(clock_.now_ms());
-  const sql::RaftGroupView& view = supervisor.group_view();
+  const sql::RaftGroupView& group_view = supervisor.group_view();
   if (supervisor.own_report().primary_term != Term{} && !primary_services_) {
-    const std::size_t max_workers =
+    const std::size_t max_outbox_workers =
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
     auto started = PrimaryServices::start(
         {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
-         view.wal_metadata.database, view.database_history_id(), max_workers},
+         group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers},
         clock_);
     if (!started)
       supervisor.stop_postgres_for_restart({"the outbox can't start: " + started.error().text});
@@ -349,10 +350,10 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   if (server.installation()) add_installation_to_report(report, *server.installation());
   {
     const std::lock_guard lock(publish_mutex_);
-    last_supervisor_status_ = {view,
-                               {{view.self, report}},
+    last_supervisor_status_ = {group_view,
+                               {{group_view.self, report}},
                                server.installation() ? server.installation()->bin_dir : "",
-                               supervisor.total_failures(),
+                               supervisor.total_failure_count(),
                                supervisor.are_commits_blocked(),
                                primary_services_};
     last_supervisor_step_at_ms_ = clock_.now_ms();
@@ -403,23 +404,24 @@ inline void Service::publish_status() {
   if (own_report.problem.empty()) own_report.problem = wal_archiver_.unhealthy_reason();
   if (own_report.problem.empty() && status.primary_services)
     own_report.problem = status.primary_services->outbox.any_worker_error();
-  std::vector<NodeId> candidates;
+  std::vector<NodeId> transfer_candidates;
   for (const NodeId node : status.view.members) {
     if (const sql::PostgresReport* report = reports.fresh_report_of(node, now_ms))
       status.reports[node] = *report;
     if (status.report_of(node).can_lead && status.report_of(node).is_current)
-      candidates.push_back(node);
+      transfer_candidates.push_back(node);
   }
-  environment_.group.set_transfer_candidates(std::move(candidates));
+  environment_.group.set_transfer_candidates(std::move(transfer_candidates));
   session_registry_.close_stale_sessions(status);
   log_status_changes(own_report, status);
   shared_status_.publish(status);
-  const auto urgent_fields = [](const sql::PostgresReport& report) {
+  const auto tie_urgent_fields = [](const sql::PostgresReport& report) {
     return std::tie(report.state, report.problem, report.database, report.can_lead,
                     report.primary_term, report.admits_clients, report.replica_term,
                     report.clone_source_term, report.is_current);
   };
-  if (now_ms < next_report_at_ms_ && urgent_fields(own_report) == urgent_fields(last_sent_report_))
+  if (now_ms < next_report_at_ms_ &&
+      tie_urgent_fields(own_report) == tie_urgent_fields(last_sent_report_))
     return;
   next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
   last_sent_report_ = own_report;
@@ -482,9 +484,9 @@ inline void Service::log_status_changes(const sql::PostgresReport& report,
 
 inline sql::Metrics Service::metrics() const {
   const SharedStatus::Snapshot status = shared_status_.current();
-  const sql::WalMetadata& log = status->view.wal_metadata;
+  const sql::WalMetadata& wal_metadata = status->view.wal_metadata;
   const auto has_copy = [&](const sql::PostgresReport& report) {
-    return report.database != 0 && report.database == log.database.token;
+    return report.database != 0 && report.database == wal_metadata.database.token;
   };
   sql::Metrics metrics;
   metrics.not_serving_reason = status->why_not_serving();
@@ -500,19 +502,19 @@ inline sql::Metrics Service::metrics() const {
   metrics.are_commits_blocked = status->are_commits_blocked;
   metrics.is_archiving_failing = !wal_archiver_.unhealthy_reason().empty();
   metrics.archive_lag_secs = wal_archiver_.lag_secs();
-  metrics.archive_gaps = wal_archiver_.wal_gap_count();
-  metrics.pending_outbox_transactions =
+  metrics.archive_gap_count = wal_archiver_.wal_gap_count();
+  metrics.outbox_pending_transaction_count =
       status->primary_services ? status->primary_services->outbox.pending_transaction_count() : 0;
   metrics.has_copy = has_copy(status->own_report());
   for (const auto& [node, report] : status->reports)
-    metrics.nodes_with_copy += has_copy(report) ? 1 : 0;
-  metrics.wal_end_bytes = log.end;
-  metrics.kept_wal_bytes = log.retained_bytes();
+    metrics.nodes_with_copy_count += has_copy(report) ? 1 : 0;
+  metrics.wal_end_bytes = wal_metadata.end;
+  metrics.retained_wal_bytes = wal_metadata.retained_bytes();
   metrics.replay_lag_bytes = status->own_report().lag_bytes;
-  metrics.connections = session_registry_.client_session_count();
-  metrics.failures = status->postgres_failure_count;
-  metrics.outbox_executed = outbox_command_counts_.executed_commands;
-  metrics.outbox_failed = outbox_command_counts_.failed_commands;
+  metrics.connection_count = session_registry_.client_session_count();
+  metrics.failure_count = status->postgres_failure_count;
+  metrics.outbox_executed_count = outbox_command_counts_.executed_count;
+  metrics.outbox_failed_count = outbox_command_counts_.failed_count;
   return metrics;
 }
 

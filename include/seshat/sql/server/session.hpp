@@ -114,7 +114,7 @@ class Session {
   // longer the primary. Also ends the session if the client's login has timed out.
   void close_if_stale(const ServiceStatus& status) {
     const std::lock_guard lock(mutex_);
-    const bool has_lost_role =
+    const bool has_server_lost_role =
         (server_route_ == ServerRoute::kPrimary && (status.primary_services != primary_services_ ||
                                                     status.own_report().primary_term != term_)) ||
         (server_route_ == ServerRoute::kCloneSource &&
@@ -127,7 +127,7 @@ class Session {
         is_passwordless_login_ &&
         environment_.redis_bridge.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
     const bool must_stop = status.view.is_stopping && server_pipe_ != nullptr;
-    if ((has_lost_role || has_lost_access || must_stop) && !has_ended_.exchange(true)) {
+    if ((has_server_lost_role || has_lost_access || must_stop) && !has_ended_.exchange(true)) {
       disconnect_deadline_ms_ = environment_.clock.now_ms() + kFatalErrorSendTimeoutMs;
       server_pipe_->close();
     }
@@ -183,31 +183,31 @@ class Session {
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
-  // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `why`.
-  [[nodiscard]] static FatalError make_cannot_connect_error(const std::string& why) {
-    return {"57P03", why + "; see `seshat sql status`"};
+  // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `reason`.
+  [[nodiscard]] static FatalError make_cannot_connect_error(const std::string& reason) {
+    return {"57P03", reason + "; see `seshat sql status`"};
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
   [[nodiscard]] RedisQueryHandler make_redis_query_handler(
       RedisQueryHandler::RegisterAtCommit register_call,
-      std::function<bool()> is_allowed = {}) const {
-    const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
-    return RedisQueryHandler({environment_.redis_bridge, max_bytes, has_ended_,
-                              std::move(register_call), std::move(is_allowed)});
+      std::function<bool()> may_use_redis_keys = {}) const {
+    const std::size_t max_query_bytes = 3 * environment_.config.limits.max_request_size_bytes;
+    return RedisQueryHandler({environment_.redis_bridge, max_query_bytes, has_ended_,
+                              std::move(register_call), std::move(may_use_redis_keys)});
   }
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
            connection_.endpoint_kind == EndpointKind::kReplicaPort;
   }
-  void set_disconnect_deadline(std::uint64_t at_ms) {
+  void set_disconnect_deadline(std::uint64_t deadline_ms) {
     const std::lock_guard lock(mutex_);
-    if (!has_ended_) disconnect_deadline_ms_ = at_ms;
+    if (!has_ended_) disconnect_deadline_ms_ = deadline_ms;
   }
-  // Checks the locales of the new databases that match the SQL `condition`, and lets clients
+  // Checks the locales of the new databases that match the SQL `sql_condition`, and lets clients
   // connect to those databases. See PrimaryServices::accept_or_drop_new_databases().
-  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition) const {
+  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition) const {
     return primary_services_->accept_or_drop_new_databases(
-        condition, [status = environment_.status.current()](const std::string& locale) {
+        sql_condition, [status = environment_.status.current()](const std::string& locale) {
           return status->why_locale_unusable(locale);
         });
   }
@@ -230,7 +230,7 @@ class Session {
   // Checks that the logged-in user may connect, and reserves a connection slot for the user.
   [[nodiscard]] MaybeError authorize();
   // Reconnects an operator's session as a role that has only the rights of the database's owner.
-  [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& greeting);
+  [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& startup_messages);
   // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeError relay_until_closed();
   // The next three functions decide whether the Relay may forward bytes. Only
@@ -314,9 +314,10 @@ inline Session::MaybeError Session::serve_connection() {
 
 inline Session::MaybeError Session::serve_sql_functions() {
   const auto register_call = [this](const postgres::Outbox::AtCommitCall& call) {
-    const std::shared_ptr<PrimaryServices> primary =
+    const std::shared_ptr<PrimaryServices> primary_services =
         environment_.status.current()->primary_services;
-    return primary ? primary->outbox.register_call(call) : Error{"this node has no primary"};
+    return primary_services ? primary_services->outbox.register_call(call)
+                            : Error{"this node has no primary"};
   };
   if (client_pipe_->write(RedisQueryHandler::login_accepted_messages()))
     make_redis_query_handler(register_call).serve_client(*client_pipe_, unprocessed_input_);
@@ -369,12 +370,13 @@ inline Session::MaybeError Session::serve_client() {
   }
   set_disconnect_deadline(0);
   if (!is_keys_database_client_) return relay_until_closed();
-  const auto is_allowed = [this] {
+  const auto has_redis_key_access = [this] {
     const Result<LoginAuthorizer::SessionRights> rights =
         environment_.login_authorizer.query_session_rights(backend_pid_);
     return !has_ended_ && rights && rights->may_use_redis_keys;
   };
-  make_redis_query_handler(nullptr, is_allowed).serve_client(*client_pipe_, unprocessed_input_);
+  make_redis_query_handler(nullptr, has_redis_key_access)
+      .serve_client(*client_pipe_, unprocessed_input_);
   return std::nullopt;
 }
 
@@ -388,8 +390,8 @@ inline Session::MaybeError Session::read_first_packet() {
       "for SQL; Redis clients use node.client_addr"};
   constexpr char kTlsHandshakeByte = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
-  for (int encryption_requests = 0;;) {
-    if (encryption_requests == 0 && !has_tls && connection_.tls &&
+  for (int encryption_request_count = 0;;) {
+    if (encryption_request_count == 0 && !has_tls && connection_.tls &&
         unprocessed_input_.starts_with(kTlsHandshakeByte)) {
       client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls,
                                                std::exchange(unprocessed_input_, {}));
@@ -406,7 +408,7 @@ inline Session::MaybeError Session::read_first_packet() {
     unprocessed_input_.erase(0, first_packet_.size_bytes);
     if (first_packet_.kind != FirstPacketKind::kTls && first_packet_.kind != FirstPacketKind::kGss)
       break;
-    if (!unprocessed_input_.empty() || has_tls || ++encryption_requests > 2)
+    if (!unprocessed_input_.empty() || has_tls || ++encryption_request_count > 2)
       return invalid_packet_error;
     has_tls = first_packet_.kind == FirstPacketKind::kTls && connection_.tls != nullptr;
     (void)client_pipe_->write(has_tls ? "S" : "N");
@@ -452,29 +454,29 @@ inline Session::MaybeError Session::connect_to_server() {
   if (is_stopping()) return FatalError{"57P03", "this node is stopping: connect to another one"};
   const ServerRoute route = choose_route(*latest_status);
   if (route == ServerRoute::kNone) {
-    const std::string why =
+    const std::string reason =
         is_replica_port
             ? "this node's server is " + std::string(name_of(latest_status->own_report().state))
             : latest_status->why_not_serving();
     return make_cannot_connect_error(
-        why.empty() ? "this node is starting, or the primary has just changed" : why);
+        reason.empty() ? "this node is starting, or the primary has just changed" : reason);
   }
   if (is_tcp_client() &&
       environment_.redis_bridge.access_mode() != sql::RedisBridge::AccessMode::kOpen)
     client_kind_ = ClientKind::kRegularClient;
-  std::shared_ptr<Pipe> server;
+  std::shared_ptr<Pipe> server_pipe;
   if (route == ServerRoute::kTunnel) {
-    server = environment_.tunnel_registry.open(latest_status->view.leader, latest_status->view.term,
-                                               client_kind_, connection_.host);
+    server_pipe = environment_.tunnel_registry.open(
+        latest_status->view.leader, latest_status->view.term, client_kind_, connection_.host);
   } else {
     auto socket = environment_.home.connect(postgres::UnixSocketPort::kLocalServer);
     if (!socket) return FatalError{"57P03", socket.error().text};
-    server = *std::move(socket);
+    server_pipe = *std::move(socket);
   }
   const std::lock_guard lock(mutex_);
   server_route_ = route;
   term_ = latest_status->view.term;
-  server_pipe_ = std::move(server);
+  server_pipe_ = std::move(server_pipe);
   if (route == ServerRoute::kPrimary) primary_services_ = latest_status->primary_services;
   return has_ended_ ? MaybeError(make_cannot_connect_error(
                           "this node is stopping, or has too many connections"))
@@ -515,8 +517,8 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
                       "sql user NAME` on a node"};
   }
   if (parameters["database"] == user) {
-    const Result<bool> exists = environment_.login_authorizer.has_database(user);
-    if (exists && !*exists) parameters["database"] = postgres::kDefaultDatabase;
+    const Result<bool> database_exists = environment_.login_authorizer.has_database(user);
+    if (database_exists && !*database_exists) parameters["database"] = postgres::kDefaultDatabase;
   }
   parameters["user"] = postgres::kPasswordlessLocalRole;
   return std::nullopt;
@@ -532,65 +534,68 @@ inline Session::MaybeError Session::forward_cancel_request() {
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
 inline Session::MaybeError Session::log_in() {
-  const std::shared_ptr<Pipe> first_server = server_pipe_;
-  postgres::PgMessageReader server_messages(*first_server, kMaxLoginMessageBytes);
+  const std::shared_ptr<Pipe> initial_server_pipe = server_pipe_;
+  postgres::PgMessageReader server_messages(*initial_server_pipe, kMaxLoginMessageBytes);
   postgres::PgMessageReader client_messages(*client_pipe_, kMaxLoginMessageBytes,
                                             std::exchange(unprocessed_input_, {}));
   const bool needs_password = server_route_ != ServerRoute::kTunnel &&
                               first_packet_.parameters["user"] != postgres::kPasswordlessLocalRole;
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
-  std::string unsent;
-  std::size_t greeting_offset = 0;  // offset in `unsent` of the messages after AuthenticationOk
+  std::string unsent_messages;
+  std::size_t startup_messages_offset =
+      0;  // offset in `unsent_messages` of the messages after AuthenticationOk
 
-  bool has_password = false;
+  bool was_password_requested = false;
   while (server_messages.type() != 'Z') {
     if (!server_messages.read_next()) return make_cannot_connect_error("the primary is changing");
     const std::uint64_t pid_or_auth_code = pgwire::Reader(server_messages.body()).read_integer(4);
     if (server_messages.type() == 'K') backend_pid_ = pid_or_auth_code;
-    unsent += server_messages.encoded_message();
+    unsent_messages += server_messages.encoded_message();
     if (server_messages.type() == 'E') {
       login_error_ = pgwire::find_error_field(server_messages.body(), 'M');
       if (pgwire::find_error_field(server_messages.body(), 'C') == "57P01")
         return make_cannot_connect_error("the primary is changing");
-      (void)client_pipe_->write(unsent);
+      (void)client_pipe_->write(unsent_messages);
       return std::nullopt;
     }
     if (server_messages.type() == 'R' && pid_or_auth_code == 0) {
-      if (needs_password && !has_password)
+      if (needs_password && !was_password_requested)
         return FatalError{"28000", "this role is for Seshat itself"};
-      greeting_offset = unsent.size();
+      startup_messages_offset = unsent_messages.size();
     }
     if (server_messages.type() != 'R' || (pid_or_auth_code != 10 && pid_or_auth_code != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
-    has_password = true;
-    if (!client_pipe_->write(std::exchange(unsent, {})) || !client_messages.read_next())
+    was_password_requested = true;
+    if (!client_pipe_->write(std::exchange(unsent_messages, {})) || !client_messages.read_next())
       return std::nullopt;
     (void)server_pipe_->write(client_messages.encoded_message());
   }
   if (MaybeError fatal_error = authorize()) return fatal_error;
-  std::string_view rest = server_messages.unread_bytes();
+  std::string_view unread_server_bytes = server_messages.unread_bytes();
   if (!rights_.stand_in_role.empty()) {
-    unsent.resize(greeting_offset);
-    rest = {};
-    if (MaybeError fatal_error = reconnect_as_stand_in_role(unsent)) return fatal_error;
+    unsent_messages.resize(startup_messages_offset);
+    unread_server_bytes = {};
+    if (MaybeError fatal_error = reconnect_as_stand_in_role(unsent_messages)) return fatal_error;
   }
   unprocessed_input_ = client_messages.unread_bytes();
-  is_passwordless_login_ = is_tcp_client() && !has_password;
+  is_passwordless_login_ = is_tcp_client() && !was_password_requested;
   has_logged_in_ = true;
 
-  if (!client_pipe_->write(unsent) || !await_replies_approved(rest) || !client_pipe_->write(rest))
+  if (!client_pipe_->write(unsent_messages) || !await_replies_approved(unread_server_bytes) ||
+      !client_pipe_->write(unread_server_bytes))
     has_logged_in_ = false;
   return std::nullopt;
 }
 
 // Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights
 // of the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
-// `greeting`.
-inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& greeting) {
-  const Result<void> prepared = environment_.login_authorizer.ensure_stand_in_role(rights_);
-  const auto socket = prepared ? environment_.home.connect(postgres::UnixSocketPort::kLocalServer)
-                               : prepared.error();
+// `startup_messages`.
+inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& startup_messages) {
+  const Result<void> role_ensured = environment_.login_authorizer.ensure_stand_in_role(rights_);
+  const auto socket = role_ensured
+                          ? environment_.home.connect(postgres::UnixSocketPort::kLocalServer)
+                          : role_ensured.error();
   if (!socket) return FatalError{"57P03", socket.error().text};
   {
     const std::lock_guard lock(mutex_);
@@ -610,7 +615,7 @@ inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& gree
     if (type == 'K') backend_pid_ = pgwire::Reader(server_messages.body()).read_integer(4);
     // Skip the authentication ('R') and protocol version ('v') messages, because the client gets
     // them from its original login.
-    if (type != 'R' && type != 'v') greeting += server_messages.encoded_message();
+    if (type != 'R' && type != 'v') startup_messages += server_messages.encoded_message();
     if (type == 'Z') return std::nullopt;
   }
   return make_cannot_connect_error("the primary is changing");
@@ -645,10 +650,12 @@ inline Session::MaybeError Session::authorize() {
   }
   if (!primary_services_) return std::nullopt;
   database_oid_ = rights->database_oid;
-  Result<void> ready = primary_services_->outbox.scan_for_pending_commands(database_oid_);
-  if (ready && !primary_services_->is_database_accepted(database_oid_))
-    ready = accept_or_drop_new_databases("oid = " + std::to_string(database_oid_));
-  return ready ? MaybeError() : make_cannot_connect_error(ready.error().text);
+  Result<void> database_prepared =
+      primary_services_->outbox.scan_for_pending_commands(database_oid_);
+  if (database_prepared && !primary_services_->is_database_accepted(database_oid_))
+    database_prepared = accept_or_drop_new_databases("oid = " + std::to_string(database_oid_));
+  return database_prepared ? MaybeError()
+                           : make_cannot_connect_error(database_prepared.error().text);
 }
 
 // Returns false if the request must wait because it might drop or copy a database. That is unsafe
@@ -659,10 +666,10 @@ inline bool Session::can_forward_request_now(std::string_view bytes) {
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";
   if (!primary_services_ || primary_services_->outbox.is_initial_scan_done()) return true;
-  const std::string text = previous_request_tail_ + to_lower(bytes);
-  previous_request_tail_ =
-      text.substr(text.size() - std::min(text.size(), kDatabaseKeyword.size()));
-  return text.find(kDatabaseKeyword) == std::string::npos;
+  const std::string lowercase_request = previous_request_tail_ + to_lower(bytes);
+  previous_request_tail_ = lowercase_request.substr(
+      lowercase_request.size() - std::min(lowercase_request.size(), kDatabaseKeyword.size()));
+  return lowercase_request.find(kDatabaseKeyword) == std::string::npos;
 }
 
 inline Session::MaybeError Session::relay_until_closed() {
@@ -690,10 +697,11 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
   const char type = reply.type();
   if (type == 'E' && pgwire::find_error_field(reply.body(), 'C') == "25006")
     return ReplyKind::kReadOnlyError;
-  const std::string_view tag = type == 'C' ? pgwire::Reader(reply.body()).read_cstring() : "";
-  if (tag == "CREATE DATABASE") return ReplyKind::kDatabaseCreated;
-  if (tag == "COMMIT PREPARED") return ReplyKind::kPreparedCommit;
-  return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT")
+  const std::string_view command_tag =
+      type == 'C' ? pgwire::Reader(reply.body()).read_cstring() : "";
+  if (command_tag == "CREATE DATABASE") return ReplyKind::kDatabaseCreated;
+  if (command_tag == "COMMIT PREPARED") return ReplyKind::kPreparedCommit;
+  return (type == 'Z' && reply.body() == "I") || command_tag.starts_with("COMMIT")
              ? ReplyKind::kPossibleCommit
              : ReplyKind::kOther;
 }
@@ -723,13 +731,14 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
 // transaction's at_commit commands have run. Returns a notice for the client, "" if there is none,
 // or nullopt if the message must not be sent.
 inline std::optional<std::string> Session::prepare_to_forward_reply() {
-  const auto notice = [](std::string_view code, const std::string& text) {
+  const auto encode_warning = [](std::string_view code, const std::string& text) {
     return text.empty() ? text : pgwire::encode_error_or_notice("WARNING", code, text);
   };
   const ReplyKind kind = classify_reply(reply_scanner_);
   if (kind == ReplyKind::kReadOnlyError) {
-    const std::string why = environment_.status.current()->own_report().problem;
-    return notice("53100", why.starts_with("transactions are read-only") ? why : "");
+    const std::string problem_text = environment_.status.current()->own_report().problem;
+    return encode_warning(
+        "53100", problem_text.starts_with("transactions are read-only") ? problem_text : "");
   }
   if (kind == ReplyKind::kDatabaseCreated) {
     const Result<void> accepted =
@@ -742,7 +751,7 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
   if (kind == ReplyKind::kOther) return "";
   const std::optional<std::string> warning = primary_services_->outbox.await_commands(
       database_oid_, kind == ReplyKind::kPreparedCommit ? 0 : backend_pid_);
-  return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
+  return warning ? std::optional(encode_warning("01000", *warning)) : std::nullopt;
 }
 
 // Waits until the reply `bytes` may be forwarded, and inserts Seshat's warnings into `bytes`.
@@ -751,17 +760,18 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
 inline bool Session::await_replies_approved(std::string_view& bytes) {
   replies_with_notices_.clear();
   std::size_t copied_bytes = 0;  // how much of `bytes` was copied to `replies_with_notices_`
-  for (std::string_view rest = bytes; !rest.empty();) {
+  for (std::string_view unscanned_bytes = bytes; !unscanned_bytes.empty();) {
     const bool is_message_start = reply_scanner_.is_between_messages();
-    const std::size_t begin = bytes.size() - rest.size();
-    if (!reply_scanner_.try_read_next_message(rest) || database_oid_ == 0) continue;
+    const std::size_t scan_start_offset = bytes.size() - unscanned_bytes.size();
+    if (!reply_scanner_.try_read_next_message(unscanned_bytes) || database_oid_ == 0) continue;
     const std::optional<std::string> notice = prepare_to_forward_reply();
     if (!notice) {
       has_ended_ = true;
       return false;
     }
     if (notice->empty()) continue;
-    const std::size_t insert_offset = is_message_start ? begin : bytes.size() - rest.size();
+    const std::size_t insert_offset =
+        is_message_start ? scan_start_offset : bytes.size() - unscanned_bytes.size();
     replies_with_notices_.append(bytes.substr(copied_bytes, insert_offset - copied_bytes))
         .append(*notice);
     copied_bytes = insert_offset;

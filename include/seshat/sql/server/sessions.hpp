@@ -45,7 +45,7 @@ class SessionRegistry {
 
   SessionRegistry(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
       : environment_(environment), tls_context_(std::move(tls)) {
-    const std::size_t max_open_files = open_file_budget(environment.config).sql;
+    const std::size_t max_open_files = open_file_budget(environment.config).sql_files;
     max_client_sessions_ = std::min<std::size_t>(environment.config.sql.max_connections +
                                                      postgres::kFairShareExtraConnections +
                                                      postgres::kExtraLoginConnections,
@@ -53,7 +53,7 @@ class SessionRegistry {
   }
   ~SessionRegistry() {
     close();
-    for (auto& [id, running] : running_sessions_) running.thread.join();
+    for (auto& [id, running_session] : running_sessions_) running_session.thread.join();
   }
   SessionRegistry(const SessionRegistry&) = delete;
   SessionRegistry& operator=(const SessionRegistry&) = delete;
@@ -64,7 +64,7 @@ class SessionRegistry {
     is_closed_ = true;
     acceptors_.stop();
     const std::lock_guard lock(mutex_);
-    for (const auto& [id, running] : running_sessions_) running.session->abort();
+    for (const auto& [id, running_session] : running_sessions_) running_session.session->abort();
   }
 
   // Starts a session for a new connection, or refuses the connection if there are too many clients.
@@ -75,7 +75,8 @@ class SessionRegistry {
   void close_stale_sessions(const ServiceStatus& status) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
-    for (const auto& [id, running] : running_sessions_) running.session->close_if_stale(status);
+    for (const auto& [id, running_session] : running_sessions_)
+      running_session.session->close_if_stale(status);
   }
   void set_tls_context(std::shared_ptr<const tls::Context> tls) {
     const std::lock_guard lock(mutex_);
@@ -87,8 +88,8 @@ class SessionRegistry {
   // Returns whether any client has logged in through the replica port (sql.replica_addr).
   [[nodiscard]] bool has_replica_port_clients() {
     const std::lock_guard lock(mutex_);
-    return std::ranges::any_of(running_sessions_, [](const auto& each) {
-      return each.second.session->is_replica_port_client();
+    return std::ranges::any_of(running_sessions_, [](const auto& id_and_session) {
+      return id_and_session.second.session->is_replica_port_client();
     });
   }
 
@@ -148,11 +149,12 @@ inline Result<void> SessionRegistry::listen() {
   }
   if (!listen_result) return listen_result;
   for (const UnixSocketPort port : {UnixSocketPort::kPrimary, UnixSocketPort::kRedisKeys}) {
-    const std::string name = postgres::PostgresHome::socket_file_name(port);
-    const std::string path = environment_.home.syscall_path(name);
+    const std::string socket_name = postgres::PostgresHome::socket_file_name(port);
+    const std::string path = environment_.home.syscall_path(socket_name);
     const auto endpoint_kind = port == UnixSocketPort::kRedisKeys ? EndpointKind::kRedisKeysSocket
                                                                   : EndpointKind::kPrimarySocket;
-    const postgres::ScopedFilesystemUser owner = environment_.home.impersonate_owner();
+    const postgres::ScopedFilesystemUser owner_impersonation =
+        environment_.home.impersonate_owner();
     listen_result = acceptors_.listen_unix(path, [this, endpoint_kind](int,
                                                                        Acceptors::Socket& socket) {
       start_session({move_socket_into_pipe(socket), endpoint_kind, ClientKind::kInternalClient});
@@ -169,14 +171,14 @@ inline Result<void> SessionRegistry::listen_on_tcp(const std::string& addr,
                                                    const std::string& setting_name,
                                                    EndpointKind endpoint_kind) {
   const HostPort address = split_host_port(addr).value_or(HostPort{});
-  const Result<std::uint16_t> port =
+  const Result<std::uint16_t> bound_port =
       acceptors_.listen_tcp(address.host, std::to_string(address.port),
                             [this, endpoint_kind](int, Acceptors::Socket& socket) {
                               accept_client(socket, endpoint_kind);
                             });
-  if (port) return {};
+  if (bound_port) return {};
   return Error{
-      "can't listen on " + setting_name + " " + addr + ": " + port.error().text +
+      "can't listen on " + setting_name + " " + addr + ": " + bound_port.error().text +
       "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
 }
 
@@ -205,10 +207,10 @@ inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) con
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
   const auto user_settings = config::parse_sql_settings(environment_.config.sql.settings);
-  const auto set_tcp_option = [&](int option, std::string_view name, int value) {
+  const auto set_tcp_option = [&](int option, std::string_view setting_name, int value) {
     for (std::size_t i = 0; user_settings && i < user_settings->size(); ++i) {
-      if ((*user_settings)[i].first == name)
-        value = config::parse_tcp_setting(name, (*user_settings)[i].second).value_or(0);
+      if ((*user_settings)[i].first == setting_name)
+        value = config::parse_tcp_setting(setting_name, (*user_settings)[i].second).value_or(0);
     }
     if (value != 0) ::setsockopt(socket.native_handle(), IPPROTO_TCP, option, &value, sizeof value);
   };
@@ -229,7 +231,7 @@ inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) con
 inline void SessionRegistry::start_session(Session::NewConnection connection) {
   const std::string host = connection.host;
   const std::shared_ptr<postgres::Pipe> client = connection.client;
-  const auto refuse = [&] {
+  const auto refuse_connection = [&] {
     (void)client->write(
         is_closed_ ? pgwire::encode_error_or_notice("FATAL", "57P03", "this node is stopping")
                    : pgwire::encode_error_or_notice(
@@ -239,38 +241,38 @@ inline void SessionRegistry::start_session(Session::NewConnection connection) {
   };
   const std::lock_guard lock(mutex_);
   const bool is_external = !host.empty();
-  if (is_closed_ || (is_external && !try_make_room_for_client())) return refuse();
+  if (is_closed_ || (is_external && !try_make_room_for_client())) return refuse_connection();
   if (environment_.config.has_sql_tls() && is_external &&
       connection.endpoint_kind != EndpointKind::kTunnel)
     connection.tls = tls_context_;
   const std::uint64_t id = next_session_id_++;
-  RunningSession& running = running_sessions_[id];
-  running.session = std::make_unique<Session>(environment_, std::move(connection));
+  RunningSession& running_session = running_sessions_[id];
+  running_session.session = std::make_unique<Session>(environment_, std::move(connection));
   try {
-    running.thread = std::thread([&running] {
+    running_session.thread = std::thread([&running_session] {
       name_this_thread("seshat-sql");
-      running.session->run();
-      running.session->release_client_slot();
-      running.has_ended = true;
+      running_session.session->run();
+      running_session.session->release_client_slot();
+      running_session.has_ended = true;
     });
   } catch (const std::system_error&) {
     running_sessions_.erase(id);
-    return refuse();
+    return refuse_connection();
   }
-  running.is_external_client = is_external;
+  running_session.is_external_client = is_external;
   if (is_external) ++client_session_count_;
   if (is_external) unauthenticated_connections_.add(id, host);
 }
 
 inline void SessionRegistry::remove_ended_sessions() {
-  for (auto at = running_sessions_.begin(); at != running_sessions_.end();) {
-    RunningSession& running = at->second;
-    const bool has_ended = running.has_ended;
-    if (has_ended || running.session->has_logged_in())
-      unauthenticated_connections_.remove(at->first);
-    if (has_ended) running.thread.join();
-    if (has_ended && running.is_external_client) --client_session_count_;
-    at = has_ended ? running_sessions_.erase(at) : std::next(at);
+  for (auto it = running_sessions_.begin(); it != running_sessions_.end();) {
+    RunningSession& running_session = it->second;
+    const bool has_ended = running_session.has_ended;
+    if (has_ended || running_session.session->has_logged_in())
+      unauthenticated_connections_.remove(it->first);
+    if (has_ended) running_session.thread.join();
+    if (has_ended && running_session.is_external_client) --client_session_count_;
+    it = has_ended ? running_sessions_.erase(it) : std::next(it);
   }
 }
 
@@ -280,11 +282,11 @@ inline void SessionRegistry::remove_ended_sessions() {
 inline bool SessionRegistry::try_make_room_for_client() {
   if (client_session_count_ >= max_client_sessions_) remove_ended_sessions();
   if (client_session_count_ < max_client_sessions_) return true;
-  const std::optional<UnauthenticatedConnections::Id> oldest =
+  const std::optional<UnauthenticatedConnections::Id> session_id_to_close =
       unauthenticated_connections_.next_to_close();
-  if (!oldest || client_session_count_ >= max_client_sessions_ + 64) return false;
-  unauthenticated_connections_.remove(*oldest);
-  running_sessions_.at(*oldest).session->abort();
+  if (!session_id_to_close || client_session_count_ >= max_client_sessions_ + 64) return false;
+  unauthenticated_connections_.remove(*session_id_to_close);
+  running_sessions_.at(*session_id_to_close).session->abort();
   return true;
 }
 

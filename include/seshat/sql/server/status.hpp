@@ -59,10 +59,10 @@ struct ServiceStatus {
   // Returns an error message if a node lacks `locale`, otherwise "". Nodes that have not reported
   // their locales are ignored.
   [[nodiscard]] std::string why_locale_unusable(const std::string& locale) const {
-    const std::string name = postgres::normalize_locale(locale);
+    const std::string normalized_locale = postgres::normalize_locale(locale);
     for (const auto& [node, report] : reports) {
-      if (name == "c.utf8" || report.locales.empty() ||
-          std::ranges::count(split(report.locales, " "), name) != 0)
+      if (normalized_locale == "c.utf8" || report.locales.empty() ||
+          std::ranges::count(split(report.locales, " "), normalized_locale) != 0)
         continue;
       return "node " + std::to_string(node.value) + " lacks the locale " + locale +
              ". Install it on every node, or use C.UTF-8";
@@ -78,12 +78,13 @@ struct ServiceStatus {
     if (view.leader == NodeId{})
       return "no leader: an election is under way, or no majority can be reached";
     const sql::PostgresReport& leader = report_of(view.leader);
-    const std::string name = "node " + std::to_string(view.leader.value);
-    if (!leader.problem.empty()) return name + " leads, but: " + leader.problem;
+    const std::string leader_name = "node " + std::to_string(view.leader.value);
+    if (!leader.problem.empty()) return leader_name + " leads, but: " + leader.problem;
     if (has_primary())
       return "the database is new, and a majority of the nodes has no copy of it yet";
-    if (leader.state == sql::PostgresState::kCreating) return name + " is creating the database";
-    return "the server of " + name + ", the leader, is starting";
+    if (leader.state == sql::PostgresState::kCreating)
+      return leader_name + " is creating the database";
+    return "the server of " + leader_name + ", the leader, is starting";
   }
 };
 
@@ -93,9 +94,9 @@ class SharedStatus {
   using Snapshot = std::shared_ptr<const ServiceStatus>;
 
   void publish(ServiceStatus status) {
-    auto next = std::make_shared<const ServiceStatus>(std::move(status));
+    auto new_status = std::make_shared<const ServiceStatus>(std::move(status));
     const std::lock_guard lock(mutex_);
-    latest_status_ = std::move(next);
+    latest_status_ = std::move(new_status);
     status_changed_.notify_all();
   }
   // Returns the most recently published status.

@@ -21,28 +21,28 @@ namespace seshat::sql_server {
 // A Pipe that encrypts another Pipe with TLS.
 class TlsPipe final : public postgres::Pipe {
  public:
-  // Wraps the pipe `transport` in TLS. `received` has the bytes that were already read from
+  // Wraps the pipe `transport` in TLS. `received_bytes` has the bytes that were already read from
   // `transport`.
   TlsPipe(std::shared_ptr<Pipe> transport, std::shared_ptr<const tls::Context> context,
-          std::string received = {})
+          std::string received_bytes = {})
       : transport_(std::move(transport)),
         tls_context_(std::move(context)),
         tls_session_(*tls_context_),
-        initial_input_(std::move(received)) {}
+        initial_input_(std::move(received_bytes)) {}
 
   [[nodiscard]] std::string_view read() override {
-    std::size_t plaintext_bytes = 0;
-    while (plaintext_bytes == 0 && !tls_session_.has_ended()) {
+    std::size_t plaintext_size_bytes = 0;
+    while (plaintext_size_bytes == 0 && !tls_session_.has_ended()) {
       const std::string initial_input = std::exchange(initial_input_, {});
       const std::string_view bytes = initial_input.empty() ? transport_->read() : initial_input;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = tls_session_.is_established();
-      (void)tls_session_.decrypt(bytes, plaintext_, plaintext_bytes);
+      (void)tls_session_.decrypt(bytes, plaintext_, plaintext_size_bytes);
       if (!was_established && !transport_->write(std::exchange(tls_session_.pending_output(), {})))
         break;
     }
-    return {plaintext_.data(), plaintext_bytes};
+    return {plaintext_.data(), plaintext_size_bytes};
   }
   [[nodiscard]] bool write(std::string_view bytes) override {
     std::string encrypted(bytes);
@@ -66,11 +66,11 @@ class TlsPipe final : public postgres::Pipe {
     if (has_tls_session_ended()) return "";
     const std::optional<std::string_view> bytes = transport_->try_read();
     if (!bytes || bytes->empty()) return bytes;
-    std::size_t plaintext_bytes = 0;
+    std::size_t plaintext_size_bytes = 0;
     const std::lock_guard lock(mutex_);
-    (void)tls_session_.decrypt(*bytes, plaintext_, plaintext_bytes);
-    if (plaintext_bytes == 0) return std::nullopt;
-    return std::string_view(plaintext_.data(), plaintext_bytes);
+    (void)tls_session_.decrypt(*bytes, plaintext_, plaintext_size_bytes);
+    if (plaintext_size_bytes == 0) return std::nullopt;
+    return std::string_view(plaintext_.data(), plaintext_size_bytes);
   }
   // Encrypts and writes `bytes` without blocking. The view `bytes` stays unchanged until all of
   // its TLS records are written, and is then emptied.

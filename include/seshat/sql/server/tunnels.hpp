@@ -112,10 +112,10 @@ class Tunnel final : public postgres::Pipe {
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     const std::lock_guard lock(mutex_);
     while (!bytes.empty() && !is_closed_ && is_writable()) {
-      const std::string_view part = bytes.substr(0, kMaxPayloadBytes);
-      total_written_bytes_ += part.size();
-      send({.kind = TunnelMessage::Kind::kData, .bytes = std::string(part)});
-      bytes.remove_prefix(part.size());
+      const std::string_view payload_chunk = bytes.substr(0, kMaxPayloadBytes);
+      total_written_bytes_ += payload_chunk.size();
+      send({.kind = TunnelMessage::Kind::kData, .bytes = std::string(payload_chunk)});
+      bytes.remove_prefix(payload_chunk.size());
     }
     return !is_closed_;
   }
@@ -142,10 +142,11 @@ class Tunnel final : public postgres::Pipe {
     if (!can_accept_message(message) || message.kind != TunnelMessage::Kind::kData ||
         message.bytes.empty())
       return false;
-    postgres::PipeWatcher* reader = std::exchange(read_watcher_, nullptr);
+    postgres::PipeWatcher* read_watcher = std::exchange(read_watcher_, nullptr);
     accept_message(message);
     lock.unlock();
-    if (reader != nullptr) reader->on_pipe_ready(message.bytes.size() <= kMaxInlineDeliveryBytes);
+    if (read_watcher != nullptr)
+      read_watcher->on_pipe_ready(message.bytes.size() <= kMaxInlineDeliveryBytes);
     return true;
   }
   // Closes the tunnel if the peer has timed out. Sends a ping if the tunnel is idle. The ping's
@@ -235,13 +236,13 @@ class TunnelRegistry {
  public:
   TunnelRegistry(sql::RaftGroup& group, const Clock& clock) : group_(group), clock_(clock) {}
 
-  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, ClientKind caller,
+  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, ClientKind client_kind,
                                              const std::string& host) {
-    const std::uint64_t id = system_random();
-    auto tunnel = std::make_shared<Tunnel>(group_, leader, id, clock_);
+    const std::uint64_t tunnel_id = system_random();
+    auto tunnel = std::make_shared<Tunnel>(group_, leader, tunnel_id, clock_);
     const std::lock_guard lock(mutex_);
-    tunnels_[{leader, id}] = tunnel;
-    tunnel->open(term, caller, host);
+    tunnels_[{leader, tunnel_id}] = tunnel;
+    tunnel->open(term, client_kind, host);
     return tunnel;
   }
 
@@ -276,13 +277,15 @@ class TunnelRegistry {
   // Closes all tunnels to `node`, because the connection to that node has ended.
   void on_node_disconnected(NodeId node) {
     const std::lock_guard lock(mutex_);
-    for (const auto& [key, tunnel] : tunnels_) {
-      if (key.first == node) tunnel->close();
+    for (const auto& [peer_and_id, tunnel] : tunnels_) {
+      if (peer_and_id.first == node) tunnel->close();
     }
   }
   void tick() {
     const std::lock_guard lock(mutex_);
-    std::erase_if(tunnels_, [](const auto& each) { return !each.second->ping_or_time_out(); });
+    std::erase_if(tunnels_, [](const auto& key_and_tunnel) {
+      return !key_and_tunnel.second->ping_or_time_out();
+    });
   }
 
  private:

@@ -33,13 +33,13 @@ class UserAdministration {
   using DatabaseConnector =
       std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
 
-  // Manages users through `primary`, a connection to the primary's database `postgres`. `connect_to_database`
-  // connects to other databases. `major` is PostgreSQL's major version.
-  UserAdministration(Connection& primary, DatabaseConnector connect_to_database,
-                     std::uint32_t major)
-      : primary_connection_(primary),
+  // Manages users through `primary_connection`, a connection to the primary's database `postgres`. `connect_to_database`
+  // connects to other databases. `postgres_major_version` is PostgreSQL's major version.
+  UserAdministration(Connection& primary_connection, DatabaseConnector connect_to_database,
+                     std::uint32_t postgres_major_version)
+      : primary_connection_(primary_connection),
         connect_to_database_(std::move(connect_to_database)),
-        postgres_major_version_(major) {}
+        postgres_major_version_(postgres_major_version) {}
 
   // Creates a user who owns a database of the same name, or changes that user's password.
   [[nodiscard]] Result<std::string> upsert_database_owner(const std::string& name,
@@ -61,7 +61,7 @@ class UserAdministration {
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
   [[nodiscard]] Result<std::string> set_user_locked(const std::string& name, bool is_locked);
   // Removes the user `name`, and the roles that this user has created.
-  [[nodiscard]] Result<std::string> remove_user(const std::string& name, bool drops_data);
+  [[nodiscard]] Result<std::string> remove_user(const std::string& name, bool should_drop_data);
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
   [[nodiscard]] Result<Connection::Rows> list_users_and_groups() {
@@ -98,14 +98,14 @@ class UserAdministration {
   [[nodiscard]] static std::string quote_identifier(const std::string& name) {
     return postgres::quote_sql(name, '"');
   }
-  [[nodiscard]] static Result<std::string> success_message_or_error(const Result<void>& done,
-                                                                    std::string text) {
-    if (!done) return done.error();
-    return text;
+  [[nodiscard]] static Result<std::string> success_message_or_error(const Result<void>& result,
+                                                                    std::string success_message) {
+    if (!result) return result.error();
+    return success_message;
   }
-  // Runs "SELECT `query`", and returns its single value, or "" if there is no row.
-  [[nodiscard]] Result<std::string> query_single_value(const std::string& query) {
-    const auto row = primary_connection_.query_row("SELECT (SELECT " + query + ")");
+  // Runs "SELECT `select_clause`", and returns its single value, or "" if there is no row.
+  [[nodiscard]] Result<std::string> query_single_value(const std::string& select_clause) {
+    const auto row = primary_connection_.query_row("SELECT (SELECT " + select_clause + ")");
     if (!row) return row.error();
     return row->front();
   }
@@ -122,16 +122,16 @@ class UserAdministration {
   [[nodiscard]] Result<bool> validate_and_check_if_new(const std::string& name,
                                                        const std::string& password,
                                                        const std::string& kind);
-  // Sets a user's password without logging it. `statements` run first, in the same transaction.
-  [[nodiscard]] Result<void> set_password(const std::string& statements, const std::string& name,
-                                          const std::string& password) {
+  // Sets a user's password without logging it. `preceding_statements` run first, in the same transaction.
+  [[nodiscard]] Result<void> set_password(const std::string& preceding_statements,
+                                          const std::string& name, const std::string& password) {
     const Result<void> logging_disabled = primary_connection_.execute(
         "SET log_statement = none; SET log_min_duration_statement = -1; SET track_activities = "
         "off; SET pg_stat_statements.track = 'none'");
-    return logging_disabled
-               ? primary_connection_.execute(statements + "; ALTER ROLE " + quote_identifier(name) +
-                                             " PASSWORD " + postgres::quote_sql(password))
-               : logging_disabled;
+    return logging_disabled ? primary_connection_.execute(preceding_statements + "; ALTER ROLE " +
+                                                          quote_identifier(name) + " PASSWORD " +
+                                                          postgres::quote_sql(password))
+                            : logging_disabled;
   }
   // Returns an SQL list of role oids, such as "(1, 2)". The list contains the user `name` and the
   // roles that this user has created. It also contains the related stand-in roles, under which
@@ -142,10 +142,10 @@ class UserAdministration {
   // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
   // interrupted revoke_role() leaves the user locked out.
   [[nodiscard]] std::string locked_user_hint(const std::string& name) {
-    const auto is_locked = query_single_value(
+    const auto locked_flag = query_single_value(
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " +
         role_oid_sql(name));
-    return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
+    return locked_flag && *locked_flag == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
   // Transfers the objects that the role seshat_keys owns to seshat_nobody, in all databases.
   [[nodiscard]] Result<void> reassign_keys_role_objects();
@@ -162,7 +162,7 @@ class UserAdministration {
     const auto rows = connection.query(query);
     if (!rows) return rows.error();
     for (const Connection::Row& row : *rows) {
-      if (Result<void> done = connection.execute(row.at(0)); !done) return done;
+      if (Result<void> executed = connection.execute(row.at(0)); !executed) return executed;
     }
     return {};
   }
@@ -191,12 +191,13 @@ inline Result<bool> UserAdministration::validate_and_check_if_new(const std::str
   if (password.starts_with("md5") && password.size() == 35)
     return Error{
         "nobody could log in with an MD5 hash: give the password, or its SCRAM-SHA-256 hash"};
-  const Result<std::string> found = role_kind_of(name);
-  if (!found) return found.error();
-  if (found->empty() || *found == kind) return found->empty();
-  const std::string creator = *found == "other" ? "another user" : "`seshat sql " + *found + "`";
+  const Result<std::string> existing_kind = role_kind_of(name);
+  if (!existing_kind) return existing_kind.error();
+  if (existing_kind->empty() || *existing_kind == kind) return existing_kind->empty();
+  const std::string creator =
+      *existing_kind == "other" ? "another user" : "`seshat sql " + *existing_kind + "`";
   return Error{creator + " has made the role " + name +
-               (*found == "other" || *found == "group"
+               (*existing_kind == "other" || *existing_kind == "group"
                     ? ": "
                     : ": repeat that command to change its password, or ") +
                "choose another name; nothing was done"};
@@ -211,28 +212,31 @@ inline Result<std::string> UserAdministration::upsert_database_owner(const std::
   if (!is_new) return is_new.error();
   const std::string local_role(postgres::kPasswordlessLocalRole);
   const Result<std::string> owner = database_owner_of(name);
-  const Result<std::string> local_kind = role_kind_of(local_role);
-  if (!owner || !local_kind) return owner ? local_kind : owner;
-  const bool renames_local_role = name == postgres::kDefaultDatabase && *local_kind == "user";
+  const Result<std::string> local_role_kind = role_kind_of(local_role);
+  if (!owner || !local_role_kind) return owner ? local_role_kind : owner;
+  const bool should_rename_local_role =
+      name == postgres::kDefaultDatabase && *local_role_kind == "user";
   const bool has_other_owner =
-      !owner->empty() && *owner != (renames_local_role ? local_role : name);
+      !owner->empty() && *owner != (should_rename_local_role ? local_role : name);
   const std::string other_owner_message = "the database " + name + " belongs to " + *owner;
   if (*is_new && has_other_owner)
     return Error{other_owner_message +
                  ": choose another name, or rename that database; nothing was done"};
-  const std::string role = quote_identifier(name);
+  const std::string quoted_role = quote_identifier(name);
   const std::string create_role_sql =
-      (renames_local_role ? "ALTER ROLE " + local_role + " RENAME TO " + role
-                          : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
-      "; ALTER ROLE " + role + " LOGIN CREATEDB" +
+      (should_rename_local_role
+           ? "ALTER ROLE " + local_role + " RENAME TO " + quoted_role
+           : "CREATE ROLE " + quoted_role + " IN ROLE seshat_users ADMIN seshat_operator") +
+      "; ALTER ROLE " + quoted_role + " LOGIN CREATEDB" +
       (postgres_major_version_ >= 16 ? " CREATEROLE" : "");
-  Result<void> done = set_password(*is_new ? create_role_sql : "", name, password);
-  if (done && owner->empty())
-    done = primary_connection_.execute("CREATE DATABASE " + role + " OWNER " + role);
+  Result<void> result = set_password(*is_new ? create_role_sql : "", name, password);
+  if (result && owner->empty())
+    result =
+        primary_connection_.execute("CREATE DATABASE " + quoted_role + " OWNER " + quoted_role);
   return success_message_or_error(
-      done, *is_new ? "created the user " + name + ", who owns the database of the same name"
-                    : "changed the password of " + name +
-                          (has_other_owner ? "; " + other_owner_message : ""));
+      result, *is_new ? "created the user " + name + ", who owns the database of the same name"
+                      : "changed the password of " + name +
+                            (has_other_owner ? "; " + other_owner_message : ""));
 }
 
 // Creates or updates a user who may only read `database`. The user gets a separate grant for each
@@ -249,16 +253,16 @@ inline Result<std::string> UserAdministration::upsert_read_only_user(const std::
     return Error{"no user has a database " + database + "; see seshat sql users"};
   const auto connection = connect_to_database_(database);
   if (!connection) return connection.error();
-  const std::string role = quote_identifier(name);
-  Result<void> done =
-      set_password(*is_new ? "CREATE ROLE " + role + " LOGIN IN ROLE seshat_readers; ALTER ROLE " +
-                                 role + " SET default_transaction_read_only = on"
-                           : "",
-                   name, password);
-  if (!done) return done.error();
-  done = run_generated_statements(**connection, "BEGIN; SELECT format('%s TO %I', what, " +
-                                                    postgres::quote_sql(name) +
-                                                    R"sql() FROM (
+  const std::string quoted_role = quote_identifier(name);
+  Result<void> result = set_password(
+      *is_new ? "CREATE ROLE " + quoted_role + " LOGIN IN ROLE seshat_readers; ALTER ROLE " +
+                    quoted_role + " SET default_transaction_read_only = on"
+              : "",
+      name, password);
+  if (!result) return result.error();
+  result = run_generated_statements(**connection, "BEGIN; SELECT format('%s TO %I', what, " +
+                                                      postgres::quote_sql(name) +
+                                                      R"sql() FROM (
       SELECT format('GRANT CONNECT ON DATABASE %I', current_database())
       UNION ALL SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT %s', datdba::regrole, later)
         FROM pg_database, unnest('{USAGE ON SCHEMAS,SELECT ON TABLES,SELECT ON SEQUENCES}'::text[]) AS later
@@ -267,8 +271,8 @@ inline Result<std::string> UserAdministration::upsert_read_only_user(const std::
       UNION ALL SELECT format('GRANT SELECT ON %s', oid::regclass) FROM pg_class
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relpersistence <> 't'
           AND relowner NOT IN (10, 'seshat_owner'::regrole)) AS grants(what))sql");
-  if (done) done = (*connection)->execute("COMMIT");
-  return success_message_or_error(done, name + " may read the database " + database);
+  if (result) result = (*connection)->execute("COMMIT");
+  return success_message_or_error(result, name + " may read the database " + database);
 }
 
 // Creates an operator, or changes an existing operator's password. A new operator's search_path is
@@ -301,13 +305,14 @@ inline Result<std::string> UserAdministration::set_redis_key_access(const std::s
         primary_connection_.execute("GRANT seshat_keys TO " + quote_identifier(name)),
         name + " may read and change all keys");
   if (Result<void> revoked = revoke_role("seshat_keys", name); !revoked) return revoked.error();
-  Result<std::string> groups = query_single_value(
+  Result<std::string> group_names = query_single_value(
       "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
       "'seshat_keys', 'MEMBER') AND member = " +
       role_oid_sql(name));
-  if (!groups) return groups;
-  if (groups->empty()) return name + " may not use keys" + locked_user_hint(name);
-  return Error{name + " may still use keys, as a member of " + *groups + ": see seshat sql member"};
+  if (!group_names) return group_names;
+  if (group_names->empty()) return name + " may not use keys" + locked_user_hint(name);
+  return Error{name + " may still use keys, as a member of " + *group_names +
+               ": see seshat sql member"};
 }
 
 inline Result<std::string> UserAdministration::add_group(const std::string& name) {
@@ -358,46 +363,48 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
   const std::string grants_from_clause =
       " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
       " AND member = " + role_oid_sql(name);
-  const auto state = primary_connection_.query_row(
+  const auto role_status_row = primary_connection_.query_row(
       "SELECT EXISTS (SELECT" + grants_from_clause + ") OR EXISTS (SELECT " +
           std::string(kObjectsOwnedByKeysRoleSql) +
           "), rolcanlogin, EXISTS (SELECT FROM pg_prepared_xacts WHERE pg_has_role(r.oid, owner, "
           "'MEMBER')) FROM pg_authid r WHERE oid = " +
           role_oid_sql(name),
       3);
-  if (!state) return state.error();
-  if ((*state)[0] == "f") return {};
-  if ((*state)[2] == "t")
+  if (!role_status_row) return role_status_row.error();
+  if ((*role_status_row)[0] == "f") return {};
+  if ((*role_status_row)[2] == "t")
     return Error{
         name +
         " has prepared transactions: finish them first (pg_prepared_xacts); nothing was done"};
-  const bool must_lock_user = (*state)[1] == "t";
-  Result<void> done = must_lock_user ? lock_and_disconnect(name) : Result<void>();
-  if (done)
-    done = run_generated_statements(
+  const bool must_lock_user = (*role_status_row)[1] == "t";
+  Result<void> result = must_lock_user ? lock_and_disconnect(name) : Result<void>();
+  if (result)
+    result = run_generated_statements(
         primary_connection_, std::string("SELECT format('REVOKE %s FROM %s") +
                                  (postgres_major_version_ >= 16 ? " GRANTED BY %s" : "") +
                                  " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
                                  grants_from_clause);
-  if (done)
-    done = primary_connection_.execute(
+  if (result)
+    result = primary_connection_.execute(
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
         "pg_has_role(usesysid, " +
         role_oid_sql(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + role_oid_sql(role) +
         ", 'MEMBER')");
-  if (done) done = reassign_keys_role_objects();
-  if (!must_lock_user) return done;
-  if (done) done = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN");
-  return done ? done
-              : Error{done.error().text + "; repeat the command, and then run: seshat sql unlock " +
-                      name};
+  if (result) result = reassign_keys_role_objects();
+  if (!must_lock_user) return result;
+  if (result)
+    result = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN");
+  return result ? result
+                : Error{result.error().text +
+                        "; repeat the command, and then run: seshat sql unlock " + name};
 }
 
 inline Result<void> UserAdministration::reassign_keys_role_objects() {
   const std::string oids_query = "SELECT dbid " + std::string(kObjectsOwnedByKeysRoleSql);
-  const Result<void> done =
+  const Result<void> reassigned =
       run_in_databases(oids_query, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
-  const auto remaining_objects = done ? primary_connection_.query(oids_query) : done.error();
+  const auto remaining_objects =
+      reassigned ? primary_connection_.query(oids_query) : reassigned.error();
   if (!remaining_objects) return remaining_objects.error();
   return remaining_objects->empty()
              ? Result<void>()
@@ -406,22 +413,22 @@ inline Result<void> UserAdministration::reassign_keys_role_objects() {
 
 inline Result<void> UserAdministration::run_in_databases(const std::string& oids_query,
                                                          const std::string& statement) {
-  const auto databases = primary_connection_.query(
+  const auto database_rows = primary_connection_.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datname = 'postgres' OR oid IN (" +
       oids_query + ") ORDER BY datname <> 'postgres'");
-  if (!databases) return databases.error();
-  for (const Connection::Row& row : *databases) {
+  if (!database_rows) return database_rows.error();
+  for (const Connection::Row& row : *database_rows) {
     const auto set_allow_connections = [&](const char* value) {
       return row.at(1) == "t"
                  ? Result<void>()
                  : primary_connection_.execute("ALTER DATABASE " + quote_identifier(row[0]) +
                                                " ALLOW_CONNECTIONS " + value);
     };
-    Result<void> done = set_allow_connections("true");
-    const auto connection = done ? connect_to_database_(row[0]) : done.error();
-    if (done) done = set_allow_connections("false");
-    if (done) done = connection ? (*connection)->execute(statement) : connection.error();
-    if (!done) return done;
+    Result<void> result = set_allow_connections("true");
+    const auto connection = result ? connect_to_database_(row[0]) : result.error();
+    if (result) result = set_allow_connections("false");
+    if (result) result = connection ? (*connection)->execute(statement) : connection.error();
+    if (!result) return result;
   }
   return {};
 }
@@ -466,7 +473,7 @@ inline Result<std::string> UserAdministration::set_user_locked(const std::string
 inline Result<void> UserAdministration::lock_and_disconnect(const std::string& name) {
   constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
-  for (int round = 0; round < kMaxAttempts; ++round) {
+  for (int attempt = 0; attempt < kMaxAttempts; ++attempt) {
     Result<std::string> ended_session_count = query_single_value(
         "count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
         postgres::quote_sql(name) + " OR usesysid <> 10 AND NOT " +
@@ -475,7 +482,7 @@ inline Result<void> UserAdministration::lock_and_disconnect(const std::string& n
     if (locked && *ended_session_count == "0") return {};
     if (!locked)
       locked = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " NOLOGIN");
-    std::this_thread::sleep_for(std::chrono::milliseconds(10 * round));
+    std::this_thread::sleep_for(std::chrono::milliseconds(10 * attempt));
   }
   return locked
              ? Error{name +
@@ -486,7 +493,7 @@ inline Result<void> UserAdministration::lock_and_disconnect(const std::string& n
 // Removes a user and the roles that it has created. The user's objects are dropped, not reassigned,
 // because reassigned functions would run with the rights of their new owner.
 inline Result<std::string> UserAdministration::remove_user(const std::string& name,
-                                                           bool drops_data) {
+                                                           bool should_drop_data) {
   Result<std::string> role_oids = own_and_dependent_role_oids(name);
   if (!role_oids) return role_oids;
   Result<std::string> databases_with_data = query_single_value(
@@ -494,36 +501,36 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
       " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " + *role_oids +
       ")");
   if (!databases_with_data) return databases_with_data;
-  if (!databases_with_data->empty() && !drops_data) {
+  if (!databases_with_data->empty() && !should_drop_data) {
     return Error{name + " owns data in " + *databases_with_data +
                  ": `seshat sql lock` keeps it, and --force deletes it; nothing was done"};
   }
-  Result<std::string> members = query_single_value(
+  Result<std::string> member_names = query_single_value(
       "string_agg(member::regrole::text, ', ') FROM pg_auth_members WHERE NOT admin_option AND "
       "member <> 'seshat_operator'::regrole AND roleid = " +
       role_oid_sql(name) + " AND member NOT IN " + *role_oids);
-  if (!members) return members;
-  if (!members->empty() && !drops_data)
-    return Error{name + " has the members " + *members +
+  if (!member_names) return member_names;
+  if (!member_names->empty() && !should_drop_data)
+    return Error{name + " has the members " + *member_names +
                  ": --force takes its rights from them; nothing was done"};
   if (Result<void> locked = lock_and_disconnect(name); !locked) return locked.error();
   if (role_oids = own_and_dependent_role_oids(name); !role_oids) return role_oids;
-  Result<void> done =
+  Result<void> result =
       run_generated_statements(primary_connection_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
                                "DATABASE %I IS_TEMPLATE false', 'DROP DATABASE %I']) AS step "
                                "WHERE (datistemplate OR step ~ '^DROP') AND datdba IN " +
                                    *role_oids + " ORDER BY step");
-  const auto roles = query_single_value(
+  const auto role_names = query_single_value(
       "string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *role_oids);
-  if (!roles) return roles.error();
-  if (done)
-    done = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *role_oids,
-                            "DROP OWNED BY " + *roles);
-  if (done) done = reassign_keys_role_objects();
-  if (done) done = primary_connection_.execute("DROP ROLE " + *roles);
-  if (!done) return Error{name + " is locked, but not removed: " + done.error().text};
-  return "removed " + *roles +
+  if (!role_names) return role_names.error();
+  if (result)
+    result = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *role_oids,
+                              "DROP OWNED BY " + *role_names);
+  if (result) result = reassign_keys_role_objects();
+  if (result) result = primary_connection_.execute("DROP ROLE " + *role_names);
+  if (!result) return Error{name + " is locked, but not removed: " + result.error().text};
+  return "removed " + *role_names +
          (databases_with_data->empty() ? "" : ", and its data in " + *databases_with_data);
 }
 
