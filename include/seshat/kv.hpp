@@ -48,8 +48,8 @@ struct Limits {
   std::size_t max_request_size_bytes = 1 << 20;
   // The maximum total size of a transaction's writes and replies.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
-  std::uint32_t database_count =
-      kStandardDatabaseCount;           // number of databases that clients may select
+  // Number of databases that clients may select.
+  std::uint32_t database_count = kStandardDatabaseCount;
   std::uint64_t max_memory_bytes = 0;   // memory limit of scripts that run as reads; 0: 256 MB
   std::uint64_t max_retry_ms = 30'000;  // how long to retry if keys are locked or moving
   // The CPU limit of a read or read-only script, in steps. A step is about the work of one Lua

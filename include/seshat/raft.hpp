@@ -1032,8 +1032,8 @@ class Raft {
   Term current_term_;
   NodeId voted_for_;
   Log log_;
-  Position
-      catch_up_position_;  // the log position to reach before voting again, after losing entries
+  // The log position to reach before voting again, after losing entries.
+  Position catch_up_position_;
 
   // The memberships in the log, oldest first; the first one is committed. The last one is in
   // effect. If the log is truncated, an earlier one takes effect again.
@@ -1067,8 +1067,8 @@ class Raft {
   // majority answers.
   std::uint64_t election_timer_started_at_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
-  std::uint64_t heartbeat_sent_at_ms_ =
-      0;  // when the last heartbeat was sent, by timeout_clock_ms()
+  // When the last heartbeat was sent, by timeout_clock_ms().
+  std::uint64_t heartbeat_sent_at_ms_ = 0;
   std::uint64_t withhold_votes_until_ms_;
   bool has_lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().

@@ -68,8 +68,8 @@ inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_vi
                                                                   int exponent) {
   FixedPoint units = 0;
   const std::size_t point_index = std::min(digits.find('.'), digits.size());
-  int place =
-      kDecimalPlaces + exponent + static_cast<int>(point_index);  // next digit: 10^(place - 1)
+  // Next digit: 10^(place - 1).
+  int place = kDecimalPlaces + exponent + static_cast<int>(point_index);
   for (const char c : digits) {
     if (c == '.') continue;
     --place;

@@ -92,8 +92,8 @@ class LogQueue {
     std::mutex mutex;
     std::condition_variable queue_changed;
     std::string queued_lines;  // complete lines that are not written yet
-    std::uint64_t dropped_line_count =
-        0;  // lines that were dropped because `queued_lines` was full
+    // Lines that were dropped because `queued_lines` was full.
+    std::uint64_t dropped_line_count = 0;
     bool is_closing = false;
     // Whether all queued lines were written. It is atomic because the crash handler must not lock.
     std::atomic<bool> is_idle = true;

@@ -95,8 +95,8 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   if (!names) return names.error();
   if (backup::is_url(location) && names->size() == 1 && location.ends_with("/" + names->front()))
     return location;
-  std::map<std::string, std::string>
-      newest_by_cluster;  // cluster suffix -> name of its newest backup
+  // Cluster suffix -> name of its newest backup.
+  std::map<std::string, std::string> newest_by_cluster;
   for (const std::string& name : *names) {
     const auto cluster_suffix = read_backup_cluster_suffix(location, name);
     if (cluster_suffix && (!until_us || parse_backup_time_us(name) <= until_us))

@@ -33,8 +33,8 @@ struct Subcommand {
   // The RESP command to send. It is empty for a subcommand that runs locally; such a subcommand
   // accepts the same flags as the server.
   std::string_view resp_command;
-  std::string_view argument_placeholder =
-      {};  // placeholder for the positional argument, such as "ID"
+  // Placeholder for the positional argument, such as "ID".
+  std::string_view argument_placeholder = {};
   bool takes_force_flag = false;
   bool takes_all_flag = false;
   bool takes_yes_flag = false;

@@ -147,8 +147,8 @@ class EventWriter final : public RaftListener {
   struct VoteDecision {
     NodeId candidate;
     bool is_pre_vote = false;
-    std::optional<std::string>
-        refusal_reason;  // why the vote is refused; nullopt if the vote is granted
+    // Why the vote is refused; nullopt if the vote is granted.
+    std::optional<std::string> refusal_reason;
   };
   // The state of a group as it was last reported in events.
   struct ReportedGroupState {

@@ -147,8 +147,8 @@ inline void decode_integer_or_detail(Outcome& outcome, std::int64_t encoded_numb
 // for all other entries.
 struct AwaitedEntries {
   Index first_index = {};  // the first awaited entry
-  std::vector<Index> skipped_indexes =
-      {};  // indexes after `first_index` that need no reply; sorted
+  // Indexes after `first_index` that need no reply; sorted.
+  std::vector<Index> skipped_indexes = {};
 
   [[nodiscard]] bool includes(Index index) const {
     return index >= first_index &&

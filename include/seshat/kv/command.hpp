@@ -56,8 +56,8 @@ struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
   bool is_read_only_client;  // whether the client has sent READONLY
-  bool is_applied_time_fresh =
-      false;  // whether a log entry has advanced the clock since the request arrived
+  // Whether a log entry has advanced the clock since the request arrived.
+  bool is_applied_time_fresh = false;
 };
 
 // The arguments and context of one call of a read command.

@@ -183,8 +183,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
   const std::uint64_t move_number_;
   GroupId pending_step_shard_;
-  std::string
-      encoded_pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
+  // The encoded MoveStep that is being proposed; empty if there is none.
+  std::string encoded_pending_step_;
   // Whether the leader may delay `encoded_pending_step_` until key locks are released.
   bool step_may_wait_for_locks_ = false;
   // Whether a proposal or a disk read is in flight.

@@ -85,8 +85,8 @@ class SendWindow {
 
   std::size_t min_size_bytes_;
   std::uint64_t total_sent_bytes_ = 0;
-  std::uint64_t ack_requested_total_bytes_ =
-      0;  // the last total that the peer was asked to acknowledge
+  // The last total that the peer was asked to acknowledge.
+  std::uint64_t ack_requested_total_bytes_ = 0;
   std::uint64_t total_delivered_bytes_ = 0;
   std::deque<Delivery> recent_deliveries_;  // deliveries within the last kMeasurementPeriodMs
   std::size_t recently_delivered_bytes_ = 0;

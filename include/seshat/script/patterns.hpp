@@ -220,8 +220,8 @@ class PatternMatcher {
   }
 
   [[nodiscard]] std::size_t match_back_reference(std::size_t subject_offset, char digit) {
-    const auto capture_index =
-        static_cast<std::size_t>(digit - '1');  // "%0" wraps, and fails below
+    // "%0" wraps, and fails below.
+    const auto capture_index = static_cast<std::size_t>(digit - '1');
     if (capture_index >= capture_count_ || captures_[capture_index].size == kUnfinishedCapture)
       raise_error(lua_, "invalid capture index");
     if (captures_[capture_index].size == kPositionCapture) return kNoMatch;

@@ -752,8 +752,8 @@ inline void RedisServer::set_client_limit(std::size_t requested_limit) {
 
 inline void RedisServer::reload_config() {
   systemd::notify_reloading();
-  Settings reloaded_settings =
-      reload_settings_();  // reads files, so it runs without the loop's lock
+  // Reads files, so it runs without the loop's lock.
+  Settings reloaded_settings = reload_settings_();
   loop_.wrap_in_iteration([&] {
     const CommandLine& command_line = reloaded_settings.command_line;
     for (const ConfigDiagnostic& problem : command_line.problems) {

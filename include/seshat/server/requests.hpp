@@ -548,8 +548,8 @@ class InFlightRequests {
   const RoutingTable& routing;
   // The number of running reads. Some requests may not start until it is 0 (see admission.hpp).
   std::size_t running_read_count = 0;
-  std::size_t running_watch_count =
-      0;  // running WATCH commands; also counted in running_read_count
+  // Running WATCH commands; also counted in running_read_count.
+  std::size_t running_watch_count = 0;
   // The number of reads so far that the leader has executed, remotely or through its log.
   std::uint64_t leader_read_count = 0;
   // The number of requests in flight that affect later ones: transactions that change the session

@@ -50,8 +50,8 @@ struct CompactionStep {
 
 // A compaction of all rows that existed when it began. It runs as a series of CompactionSteps.
 struct FullCompactionPlan {
-  std::uint64_t max_sequence_number =
-      0;  // highest RocksDB sequence number when the compaction began
+  // Highest RocksDB sequence number when the compaction began.
+  std::uint64_t max_sequence_number = 0;
   // The highest number of a table file when the compaction began.
   std::uint64_t max_file_number = 0;
 };

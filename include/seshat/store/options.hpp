@@ -211,8 +211,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   db_options.max_total_wal_size =
       options.write_buffer_size_bytes / 4 * 3 -
       options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
-  db_options.max_background_jobs =
-      3;  // a flush, a compaction, and one more if compactions fall behind
+  // A flush, a compaction, and one more if compactions fall behind.
+  db_options.max_background_jobs = 3;
   // Let Raft log writes proceed while WriteBehindFlusher writes a large batch. The cost is that a
   // RocksDB snapshot may contain only part of that batch. A RocksDB checkpoint never contains a
   // partial batch, because it waits for running writes.

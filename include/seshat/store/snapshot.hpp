@@ -299,8 +299,8 @@ class SnapshotDirectory {
   [[nodiscard]] Result<void> finalize_snapshot(const std::string& directory,
                                                const SnapshotPtr& snapshot);
   void register_snapshot(const SnapshotPtr& snapshot) {
-    std::vector<SnapshotPtr>
-        replaced_snapshots;  // destroyed after unlocking: deleting files blocks
+    // Destroyed after unlocking: deleting files blocks.
+    std::vector<SnapshotPtr> replaced_snapshots;
     const std::lock_guard lock(mutex_);
     const GroupId group = snapshot->metadata.group;
     SnapshotPtr& registered_snapshot =

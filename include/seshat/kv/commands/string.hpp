@@ -164,8 +164,8 @@ struct SetOptions {
   bool keep_ttl = false;
   bool persist = false;
   std::optional<std::string_view> if_equal_to;  // IFEQ: the old value must equal this string
-  std::optional<std::string_view>
-      if_not_equal_to;  // IFNE: the old value must differ from this string
+  // IFNE: the old value must differ from this string.
+  std::optional<std::string_view> if_not_equal_to;
   std::optional<ExpireTimeArgument> expire_time;
 };
 

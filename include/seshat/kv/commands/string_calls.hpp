@@ -107,8 +107,8 @@ template <class Visit>
   // visiting, and only record the version of that key and of each later key. The loop below then
   // reads and visits the recorded keys.
   std::size_t next_key_index = 0;
-  std::vector<std::optional<Index>>
-      deferred_mod_indexes;  // each key's mod_index; nullopt: the key is absent
+  // Each key's mod_index; nullopt: the key is absent.
+  std::vector<std::optional<Index>> deferred_mod_indexes;
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
     if (deferred_mod_indexes.empty() &&
         (value == nullptr || value->type != ValueType::kPagedString)) {

@@ -215,8 +215,8 @@ class TransactionExecutor {
     if (needs_log_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
     const std::size_t queued_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
-    const std::size_t value_count =
-        max_values_in_replies(transaction);  // must precede take_commands()
+    // Must precede take_commands().
+    const std::size_t value_count = max_values_in_replies(transaction);
     auto& request = requests_.add<TransactionRequest>(&exec_command, queued_bytes, value_count,
                                                       transaction.take_commands());
     requests_.replies.set_memory_usage(request, memory_bytes);

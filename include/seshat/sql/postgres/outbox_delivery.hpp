@@ -72,8 +72,8 @@ class OutboxDelivery {
     std::vector<Xid> finished_xids;  // transactions that have no pending rows left
     std::vector<std::pair<Xid, std::string>> errors;
     std::set<raft::GroupId> completed_shards;  // shards that have completed a batch
-    std::uint64_t completed_row_count =
-        0;  // number of outbox rows completed, including failed ones
+    // Number of outbox rows completed, including failed ones.
+    std::uint64_t completed_row_count = 0;
     // The (transaction, shard) pairs whose outbox rows were queued.
     std::vector<std::pair<Xid, raft::GroupId>> queued_xid_shards;
     // The (transaction, shard) pairs whose outbox rows are now all executed.

@@ -107,8 +107,8 @@ class Subprocess {
   struct SpawnPlan {
     std::vector<char*> arguments;
     std::vector<char*> environment_variables;
-    std::array<std::pair<int, int>, 5>
-        fd_mappings;  // file descriptors: {in the parent, in the child}
+    // File descriptors: {in the parent, in the child}.
+    std::array<std::pair<int, int>, 5> fd_mappings;
     std::optional<OsAccount> account;
     pid_t parent_pid;
     int max_open_files;

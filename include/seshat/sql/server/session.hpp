@@ -543,8 +543,8 @@ inline Session::MaybeError Session::log_in() {
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent_messages;
-  std::size_t startup_messages_offset =
-      0;  // offset in `unsent_messages` of the messages after AuthenticationOk
+  // Offset in `unsent_messages` of the messages after AuthenticationOk.
+  std::size_t startup_messages_offset = 0;
 
   bool was_password_requested = false;
   while (server_messages.type() != 'Z') {
