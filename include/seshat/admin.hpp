@@ -41,14 +41,14 @@ class HttpEndpoint {
   struct Options {
     int listener_fd = -1;  // a listening socket; the endpoint closes it
     HttpAccessRules access_rules;
-    HttpsCredentials tls;
+    HttpsCredentials https_credentials;
     // Callback that asks the event loop to call publish_metrics() soon. It runs on the HTTP thread.
     std::function<void()> request_metrics;
     // Callback that tells the event loop to start (true) or stop (false) writing to event_feed().
     // It runs on the HTTP thread.
     std::function<void(bool)> set_events_enabled = [](bool) {};
     // Time limit of a connection, from accept to close. Event streams are exempt.
-    std::chrono::milliseconds max_connection_time{10'000};
+    std::chrono::milliseconds max_connection_lifetime{10'000};
     std::size_t max_connections = 256;  // limit on open connections; must be at least 4
   };
 
@@ -66,7 +66,7 @@ class HttpEndpoint {
   // this node's event stream.
   virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
-  virtual void set_tls_files(HttpsCredentials tls) = 0;
+  virtual void set_https_credentials(HttpsCredentials https_credentials) = 0;
   // Returns the feed to which the event loop writes the events for /events.
   [[nodiscard]] virtual EventFeed& event_feed() = 0;
 

@@ -54,7 +54,7 @@ class Writer final : public RecordSink {
 
   Writer(const BackupInfo& info, WriteCallback write);
   // Appends a chunk of the SQL database. Must be called before add().
-  [[nodiscard]] Result<void> add_sql(std::string_view bytes);
+  [[nodiscard]] Result<void> add_sql_chunk(std::string_view bytes);
   // Replaces the metadata given to the constructor. A backup with SQL needs this, because its
   // metadata is known only after the SQL data was written. Must be called before add().
   void set_info(const BackupInfo& info);
@@ -119,23 +119,25 @@ class Reader final : public RecordSource {
   // Reads up to `size` bytes into `block_buffer_`. Returns false if the file ends earlier.
   [[nodiscard]] Result<bool> read_into_block_buffer(std::size_t size) {
     block_buffer_.resize(size);
-    const Result<std::size_t> read_result = read_callback_(block_buffer_.data(), size);
-    if (!read_result) return read_result.error();
-    bytes_read_ += *read_result;
-    return *read_result == size;
+    const Result<std::size_t> chunk_bytes = read_callback_(block_buffer_.data(), size);
+    if (!chunk_bytes) return chunk_bytes.error();
+    bytes_read_ += *chunk_bytes;
+    return *chunk_bytes == size;
   }
   [[nodiscard]] Error incomplete_file_error() const {
     return Error{
         "the file is incomplete: it ends after " + std::to_string(bytes_read_) +
         " bytes, before the end of the backup; use another copy of it, or an older backup"};
   }
-  [[nodiscard]] Result<void> decompress_block(std::size_t size, std::string& out) {
+  [[nodiscard]] Result<void> decompress_block(std::size_t decompressed_size_bytes,
+                                              std::string& out) {
     const std::size_t old_size_bytes = out.size();
-    out.resize(old_size_bytes + size);
+    out.resize(old_size_bytes + decompressed_size_bytes);
     const std::size_t decompressed_bytes =
-        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + old_size_bytes, size,
-                            block_buffer_.data(), block_buffer_.size());
-    if (ZSTD_isError(decompressed_bytes) == 0 && decompressed_bytes == size) return {};
+        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + old_size_bytes,
+                            decompressed_size_bytes, block_buffer_.data(), block_buffer_.size());
+    if (ZSTD_isError(decompressed_bytes) == 0 && decompressed_bytes == decompressed_size_bytes)
+      return {};
     return corruption_error("a block can't be decompressed");
   }
   [[nodiscard]] Error corruption_error(std::string_view reason) const {
@@ -191,8 +193,9 @@ inline std::string_view field_value(std::string_view name, std::string_view line
     const std::size_t line_end = std::min(lines.find('\n'), lines.size());
     const std::string_view line = lines.substr(0, line_end);
     lines.remove_prefix(std::min(line_end + 1, lines.size()));
-    const std::size_t space = std::min(line.find(' '), line.size());
-    if (line.substr(0, space) == name) return line.substr(std::min(space + 1, line.size()));
+    const std::size_t space_index = std::min(line.find(' '), line.size());
+    if (line.substr(0, space_index) == name)
+      return line.substr(std::min(space_index + 1, line.size()));
   }
   return {};
 }
@@ -206,13 +209,13 @@ inline std::uint64_t numeric_field_value(std::string_view name, std::string_view
 inline std::string format_info(const BackupInfo& info) {
   std::string lines;
   append_field("cluster", info.cluster_id, lines);
-  append_field("index", std::to_string(info.index), lines);
-  append_field("term", std::to_string(info.term), lines);
+  append_field("index", std::to_string(info.last_included_index), lines);
+  append_field("term", std::to_string(info.last_included_term), lines);
   append_field("taken-at-ms", std::to_string(info.taken_at_ms), lines);
   append_field("keys", std::to_string(info.key_count), lines);
-  append_field("version", info.version, lines);
+  append_field("version", info.server_version, lines);
   if (info.is_database_0_unsharded) append_field("keep-database-0", "yes", lines);
-  if (info.has_sql_file) append_field("sql", "yes", lines);
+  if (info.has_separate_sql_file) append_field("sql", "yes", lines);
   if (info.has_databases_above_15) append_field("high-databases", "yes", lines);
   for (const auto& [shard, index, term] : info.shard_log_positions) {
     append_field("shard",
@@ -226,13 +229,13 @@ inline std::string format_info(const BackupInfo& info) {
 inline BackupInfo parse_info(std::string_view lines) {
   BackupInfo info;
   info.cluster_id = field_value("cluster", lines);
-  info.index = numeric_field_value("index", lines);
-  info.term = numeric_field_value("term", lines);
+  info.last_included_index = numeric_field_value("index", lines);
+  info.last_included_term = numeric_field_value("term", lines);
   info.taken_at_ms = numeric_field_value("taken-at-ms", lines);
   info.key_count = numeric_field_value("keys", lines);
-  info.version = field_value("version", lines);
+  info.server_version = field_value("version", lines);
   info.is_database_0_unsharded = field_value("keep-database-0", lines) == "yes";
-  info.has_sql_file = field_value("sql", lines) == "yes";
+  info.has_separate_sql_file = field_value("sql", lines) == "yes";
   info.has_databases_above_15 = field_value("high-databases", lines) == "yes";
   std::istringstream text{std::string(lines)};
   for (std::string line; std::getline(text, line);) {
@@ -256,13 +259,14 @@ inline Result<void> Writer::write_block(std::string_view tag, std::string_view c
     const std::string_view file_header =
         tag == detail::kSqlBlockTag ? detail::kFileHeaderWithSql : detail::kFileHeader;
     checksum_ = crc32c(file_header);
-    if (Result<void> written = write_callback_(file_header); !written) return written;
+    if (Result<void> write_result = write_callback_(file_header); !write_result)
+      return write_result;
   }
   if (tag != detail::kSqlBlockTag && !unwritten_info_text_.empty()) {
-    if (Result<void> written =
+    if (Result<void> write_result =
             write_block(detail::kInfoBlockTag, std::exchange(unwritten_info_text_, {}));
-        !written)
-      return written;
+        !write_result)
+      return write_result;
   }
   const std::size_t max_compressed_bytes = ZSTD_compressBound(contents.size());
   block_buffer_.resize(detail::kBlockHeaderBytes + max_compressed_bytes);
@@ -288,12 +292,12 @@ inline void Writer::set_info(const BackupInfo& info) {
   unwritten_info_text_ = detail::format_info(info);
 }
 
-inline Result<void> Writer::add_sql(std::string_view bytes) {
+inline Result<void> Writer::add_sql_chunk(std::string_view bytes) {
   for (std::size_t offset = 0; offset < bytes.size(); offset += kBlockSizeBytes) {
-    if (Result<void> written =
+    if (Result<void> write_result =
             write_block(detail::kSqlBlockTag, bytes.substr(offset, kBlockSizeBytes));
-        !written)
-      return written;
+        !write_result)
+      return write_result;
   }
   return {};
 }
@@ -304,9 +308,9 @@ inline Result<void> Writer::add(const Record& record) {
   std::string_view remaining_records = unwritten_records_;
   for (; remaining_records.size() >= kBlockSizeBytes;
        remaining_records.remove_prefix(kBlockSizeBytes)) {
-    Result<void> written =
+    Result<void> write_result =
         write_block(detail::kDataBlockTag, remaining_records.substr(0, kBlockSizeBytes));
-    if (!written) return written;
+    if (!write_result) return write_result;
   }
   if (remaining_records.size() < unwritten_records_.size())
     unwritten_records_.erase(0, unwritten_records_.size() - remaining_records.size());
@@ -315,8 +319,9 @@ inline Result<void> Writer::add(const Record& record) {
 
 inline Result<void> Writer::finish() {
   if (!unwritten_records_.empty()) {
-    if (Result<void> written = write_block(detail::kDataBlockTag, unwritten_records_); !written)
-      return written;
+    if (Result<void> write_result = write_block(detail::kDataBlockTag, unwritten_records_);
+        !write_result)
+      return write_result;
   }
   std::string end_block_text;
   detail::append_field("records", std::to_string(record_count_), end_block_text);
@@ -348,10 +353,11 @@ inline Result<void> Reader::read_block() {
   const auto uint32_at = [this](std::size_t offset) {
     return read_little_endian(std::string_view(block_buffer_).substr(offset, 4));
   };
-  const std::size_t contents_bytes = uint32_at(4);
+  const std::size_t uncompressed_bytes = uint32_at(4);
   const std::size_t compressed_bytes = uint32_at(8);
   const std::uint64_t stored_checksum = uint32_at(12);
-  if (contents_bytes > kBlockSizeBytes || compressed_bytes > ZSTD_compressBound(kBlockSizeBytes)) {
+  if (uncompressed_bytes > kBlockSizeBytes ||
+      compressed_bytes > ZSTD_compressBound(kBlockSizeBytes)) {
     return corruption_error("a block has an impossible size");
   }
   checksum_ = crc32c(std::string_view(block_buffer_).substr(0, 12), checksum_);
@@ -360,9 +366,10 @@ inline Result<void> Reader::read_block() {
   if (checksum_ != stored_checksum) return corruption_error("a checksum is wrong");
   if (has_read_info_block_ == (tag == detail::kInfoBlockTag || tag == detail::kSqlBlockTag))
     return corruption_error("its blocks are in the wrong order");
-  if (tag == detail::kDataBlockTag) return decompress_block(contents_bytes, decompressed_records_);
+  if (tag == detail::kDataBlockTag)
+    return decompress_block(uncompressed_bytes, decompressed_records_);
   std::string contents;
-  if (Result<void> result = decompress_block(contents_bytes, contents); !result) return result;
+  if (Result<void> result = decompress_block(uncompressed_bytes, contents); !result) return result;
   if (tag == detail::kSqlBlockTag) return on_sql_chunk_ ? on_sql_chunk_(contents) : Result<void>();
   if (tag == detail::kEndBlockTag) return check_end_block(contents);
   if (tag != detail::kInfoBlockTag) return corruption_error("it contains an unknown kind of block");
@@ -378,10 +385,10 @@ inline Result<void> Reader::check_end_block(std::string_view contents) {
     return corruption_error("some records are missing");
   }
   char extra_byte = 0;
-  const Result<std::size_t> read_result = read_callback_(&extra_byte, 1);
-  if (!read_result) return read_result.error();
-  return *read_result == 0 ? Result<void>()
-                           : corruption_error("something follows the end of the backup");
+  const Result<std::size_t> extra_byte_count = read_callback_(&extra_byte, 1);
+  if (!extra_byte_count) return extra_byte_count.error();
+  return *extra_byte_count == 0 ? Result<void>()
+                                : corruption_error("something follows the end of the backup");
 }
 
 inline Result<bool> Reader::next(Record& record) {

@@ -122,8 +122,8 @@ class ArgumentParser {
 
   void read_positional_argument(const std::string& argument) {
     const Subcommand& subcommand = *options_.subcommand;
-    if (subcommand.is_backup && argument == "verify" && !options_.verify) {
-      options_.verify = true;
+    if (subcommand.is_backup && argument == "verify" && !options_.should_verify) {
+      options_.should_verify = true;
     } else if (subcommand.is_sql) {
       options_.command_words.push_back(argument);
       options_.positional_argument = options_.command_words.front();
@@ -163,7 +163,7 @@ class ArgumentParser {
     if (!options_.fallback_addresses.empty() && options_.backup_interval_secs == 0)
       record_usage_error("several addresses need --every TIME");
     if (options_.backup_interval_secs != 0 &&
-        (options_.verify || options_.positional_argument == "-"))
+        (options_.should_verify || options_.positional_argument == "-"))
       record_usage_error("--every makes backups in a folder");
     if (subcommand.is_restore && options_.data_dir.empty() != options_.targets_running_cluster) {
       record_usage_error("say either --data-dir DIR or --into HOST:PORT");
@@ -199,30 +199,32 @@ class ArgumentParser {
   // Sets the option for a flag that takes no value. Returns false if the subcommand has no such
   // flag.
   [[nodiscard]] bool try_read_boolean_flag(std::string_view name) {
-    bool* flag_option = nullptr;
-    if (name == "--json" && !options_.subcommand->is_live_view) flag_option = &options_.prints_json;
-    if (name == "--tls") flag_option = &uses_tls_;
-    if (name == "--once" && options_.subcommand->is_backup) flag_option = &options_.runs_once;
+    bool* option_to_set = nullptr;
+    if (name == "--json" && !options_.subcommand->is_live_view)
+      option_to_set = &options_.prints_json;
+    if (name == "--tls") option_to_set = &uses_tls_;
+    if (name == "--once" && options_.subcommand->is_backup) option_to_set = &options_.runs_once;
     if (name == "--without-sql" && options_.subcommand->takes_sql_backup_flags)
-      flag_option = &options_.omits_sql;
-    if (name == "--help" || name == "-h") flag_option = &options_.shows_help;
+      option_to_set = &options_.omits_sql;
+    if (name == "--help" || name == "-h") option_to_set = &options_.shows_help;
     if (name == "--force" && options_.subcommand->takes_force_flag)
-      flag_option = &options_.is_forced;
+      option_to_set = &options_.is_forced;
     if (name == "--all" && options_.subcommand->takes_all_flag)
-      flag_option = &options_.shows_all_groups;
+      option_to_set = &options_.shows_all_groups;
     if (name == "--skip-unsupported" && options_.subcommand->is_restore)
-      flag_option = &options_.should_skip_unsupported;
+      option_to_set = &options_.should_skip_unsupported;
     if (name == "--follow" && options_.subcommand->is_import)
-      flag_option = &options_.should_follow_source;
+      option_to_set = &options_.should_follow_source;
     if (name == "--finish" && options_.subcommand->is_import)
-      flag_option = &options_.should_finish_import;
-    if (name == "--verify" && options_.subcommand->is_import) flag_option = &options_.verify;
+      option_to_set = &options_.should_finish_import;
+    if (name == "--verify" && options_.subcommand->is_import)
+      option_to_set = &options_.should_verify;
     if (name == "--cancel" && options_.subcommand->moves_keys)
-      flag_option = &options_.should_cancel_move;
+      option_to_set = &options_.should_cancel_move;
     if (name == "--keep-database-0" && options_.subcommand->is_reshard)
-      flag_option = &options_.keeps_database_0_unsharded;
-    if (flag_option != nullptr) *flag_option = true;
-    return flag_option != nullptr;
+      option_to_set = &options_.keeps_database_0_unsharded;
+    if (option_to_set != nullptr) *option_to_set = true;
+    return option_to_set != nullptr;
   }
 
   void read_flag_value(const std::string& name, const std::string& value) {
@@ -231,15 +233,16 @@ class ArgumentParser {
       std::string& destination;
       std::string_view value_description;
     };
-    auto& [certificate, private_key, ca_certificates] = options_.source_tls;
+    auto& [certificate, private_key, ca_certificates] = options_.source_tls_files;
     for (const auto& [flag_name, destination, value_description] :
-         {StringFlag{"--config", config_file_, "a file"}, StringFlag{"--user", user_, "a name"},
+         {StringFlag{"--config", config_file_, "a file"},
+          StringFlag{"--user", user_flag_value_, "a name"},
           StringFlag{"--data-dir", options_.data_dir, "a directory"},
           StringFlag{"--slots", options_.slots_to_move, "a range"},
           StringFlag{"--database", options_.database_to_move, "a number"},
           StringFlag{"--to", options_.target_shard, "a shard"},
           StringFlag{"--until", until_flag_value_, "a time"},
-          StringFlag{"--archive", archive_dir_, "a directory"},
+          StringFlag{"--archive", archive_flag_value_, "a directory"},
           StringFlag{certificate.setting_name, certificate.path, "a file"},
           StringFlag{private_key.setting_name, private_key.path, "a file"},
           StringFlag{ca_certificates.setting_name, ca_certificates.path, "a file"}}) {
@@ -264,7 +267,8 @@ class ArgumentParser {
       record_usage_error("--every " + value +
                          ": must be a number and a unit, such as 30m, 1h or 1d, and at most 365d");
     } else if (name == "--shard") {
-      options_.shard = parse_flag_number(name, value, 1, 1'000'000, "the number of a shard");
+      options_.leader_transfer_shard =
+          parse_flag_number(name, value, 1, 1'000'000, "the number of a shard");
     } else if (name == "--shards") {
       options_.shard_count = parse_flag_number(name, value, 1, kMaxShards, "a number from 1 to 32");
     } else if (name == "--timeout") {
@@ -313,30 +317,32 @@ class ArgumentParser {
 
   // Parses the source URL of `seshat import`, and validates the import flags.
   void parse_import_source_url() {
-    if ((options_.should_follow_source || options_.should_finish_import || options_.verify) &&
+    if ((options_.should_follow_source || options_.should_finish_import ||
+         options_.should_verify) &&
         !options_.targets_running_cluster)
       record_usage_error("--follow, --finish and --verify need --into HOST:PORT");
-    if (options_.should_follow_source && (options_.should_finish_import || options_.verify))
+    if (options_.should_follow_source && (options_.should_finish_import || options_.should_verify))
       record_usage_error("--follow keeps running: use --finish or --verify in a second command");
-    const Result<ServerUrl> source = parse_server_url(options_.positional_argument);
-    if (!source) return record_usage_error(source.error().text);
-    options_.source = *source;
-    options_.expects_only_database_0 = options_.target_database && !source->database;
-    if (options_.expects_only_database_0) options_.source.database = 0;
-    if (!options_.target_database) options_.target_database = source->database;
-    if (source->password.empty()) options_.source.password = environment_variable("REDISCLI_AUTH");
-    if (options_.source.password.empty() && !source->user.empty()) {
+    const Result<ServerUrl> source_url = parse_server_url(options_.positional_argument);
+    if (!source_url) return record_usage_error(source_url.error().text);
+    options_.source_url = *source_url;
+    options_.expects_only_database_0 = options_.target_database && !source_url->database;
+    if (options_.expects_only_database_0) options_.source_url.database = 0;
+    if (!options_.target_database) options_.target_database = source_url->database;
+    if (source_url->password.empty())
+      options_.source_url.password = environment_variable("REDISCLI_AUTH");
+    if (options_.source_url.password.empty() && !source_url->user.empty()) {
       record_usage_error(
           "the user name in the URL needs a password: set REDISCLI_AUTH in the environment");
     }
-    const auto& [certificate, private_key, ca_certificates] = options_.source_tls;
+    const auto& [certificate, private_key, ca_certificates] = options_.source_tls_files;
     if (certificate.path.empty() != private_key.path.empty()) {
       record_usage_error("--tls-cert-file and --tls-key-file belong together");
     }
-    if (source->uses_tls && !tls::kIsAvailable) {
+    if (source_url->uses_tls && !tls::kIsAvailable) {
       record_usage_error("rediss://: " + std::string(tls::kNotAvailableMessage));
     }
-    if (!source->uses_tls && !(certificate.path.empty() && ca_certificates.path.empty())) {
+    if (!source_url->uses_tls && !(certificate.path.empty() && ca_certificates.path.empty())) {
       record_usage_error("the --tls-...-file flags are for a URL that begins with rediss://");
     }
   }
@@ -376,47 +382,50 @@ class ArgumentParser {
   // - If the address comes from the --config file, the certificate's host name is not checked.
   void resolve_connection_options() {
     const bool has_config_file = !config_file_.empty();
-    const CommandLine settings = parse_command_line(
+    const CommandLine command_line = parse_command_line(
         has_config_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
-    if (options_.subcommand->takes_sql_backup_flags) resolve_archive_options(settings.config.sql);
-    if (has_config_file && !has_id_flag_ && settings.locations.contains("node.id"))
-      options_.node_id = settings.config.node.id;
-    const Config::Client& client = settings.config.client;
+    if (options_.subcommand->takes_sql_backup_flags)
+      resolve_archive_options(command_line.config.sql);
+    if (has_config_file && !has_id_flag_ && command_line.locations.contains("node.id"))
+      options_.node_id = command_line.config.node.id;
+    const Config::Client& client_settings = command_line.config.client;
     const bool is_address_explicit = !has_config_file || !addr_flag_value_.empty();
-    const std::string default_addr =
-        has_config_file ? settings.config.node.client_addr : environment_variable("SESHAT_ADDR");
-    if (!settings.problems.empty() && !is_address_explicit)
-      record_usage_error(settings.problems.front().text());
-    if (addr_flag_value_.empty() && !default_addr.empty()) {
-      parse_address_option(has_config_file ? "node.client_addr" : "SESHAT_ADDR", default_addr);
+    const std::string configured_addr = has_config_file ? command_line.config.node.client_addr
+                                                        : environment_variable("SESHAT_ADDR");
+    if (!command_line.problems.empty() && !is_address_explicit)
+      record_usage_error(command_line.problems.front().text());
+    if (addr_flag_value_.empty() && !configured_addr.empty()) {
+      parse_address_option(has_config_file ? "node.client_addr" : "SESHAT_ADDR", configured_addr);
     }
-    if (!user_.empty()) options_.user = user_;
+    if (!user_flag_value_.empty()) options_.user = user_flag_value_;
     if (options_.password.empty()) {
       const bool uses_file_password = has_config_file && options_.user == "default";
-      if (!settings.problems.empty() && uses_file_password)
-        record_usage_error(settings.problems.front().text());
-      options_.password = uses_file_password ? client.requirepass
+      if (!command_line.problems.empty() && uses_file_password)
+        record_usage_error(command_line.problems.front().text());
+      options_.password = uses_file_password ? client_settings.requirepass
                                              : environment_variable("SESHAT_CLIENT_REQUIREPASS");
     }
-    if (!uses_tls_ && !client.tls_only) return;
-    if (!settings.problems.empty()) record_usage_error(settings.problems.front().text());
+    if (!uses_tls_ && !client_settings.tls_only) return;
+    if (!command_line.problems.empty()) record_usage_error(command_line.problems.front().text());
     if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailableMessage));
-    if (!is_address_explicit && client.tls_port == 0) {
+    if (!is_address_explicit && client_settings.tls_port == 0) {
       record_usage_error("--tls: " + config_file_ +
                          " has no client.tls_port; --addr HOST:PORT names one");
     }
-    if (!is_address_explicit) options_.address.port = static_cast<std::uint16_t>(client.tls_port);
-    options_.tls = tls_files_from_config(client);
+    if (!is_address_explicit)
+      options_.address.port = static_cast<std::uint16_t>(client_settings.tls_port);
+    options_.tls_files = tls_files_from_config(client_settings);
     options_.verifies_host_name = is_address_explicit;
   }
 
   // Validates --archive and --until, and stores them in `options_` together with the SQL settings.
-  void resolve_archive_options(const Config::Sql& sql) {
-    options_.sql = sql;
-    if (!archive_dir_.empty() || until_flag_value_.empty()) options_.sql.archive_dir = archive_dir_;
-    if (until_flag_value_.empty() && archive_dir_.empty()) return;
-    if (backup::is_url(archive_dir_)) record_usage_error("--archive must be a directory");
-    if (options_.subcommand->is_backup && !options_.verify) {
+  void resolve_archive_options(const Config::Sql& sql_config) {
+    options_.sql_config = sql_config;
+    if (!archive_flag_value_.empty() || until_flag_value_.empty())
+      options_.sql_config.archive_dir = archive_flag_value_;
+    if (until_flag_value_.empty() && archive_flag_value_.empty()) return;
+    if (backup::is_url(archive_flag_value_)) record_usage_error("--archive must be a directory");
+    if (options_.subcommand->is_backup && !options_.should_verify) {
       if (!until_flag_value_.empty())
         record_usage_error("--until is for a restore, and for backup verify");
       if (options_.backups_to_keep == 0)
@@ -433,7 +442,7 @@ class ArgumentParser {
           "--until " + until_flag_value_ +
           ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest");
     if (options_.targets_running_cluster) record_usage_error("--until is for --data-dir");
-    if (options_.sql.archive_dir.empty())
+    if (options_.sql_config.archive_dir.empty())
       record_usage_error("--until needs --archive DIR, the sql.archive_dir of the nodes");
   }
 
@@ -442,10 +451,10 @@ class ArgumentParser {
   Options options_;
   std::string first_error_;      // empty: no error
   std::string addr_flag_value_;  // value of --addr or --into
-  std::string archive_dir_;
+  std::string archive_flag_value_;
   std::string until_flag_value_;
   bool has_id_flag_ = false;
-  std::string user_;  // value of --user
+  std::string user_flag_value_;  // value of --user
   std::string config_file_;
   bool uses_tls_ = false;
 };
@@ -530,8 +539,8 @@ inline std::string group_column_text(const resp::Value& row) {
          {"role", "term", "commit", "applied", "lag", "log-entries"}) {
       cells.push_back(field_as_text(row, name));
     }
-    const auto size_bytes = detail::field_as_number(row, "log-bytes");
-    cells.push_back(size_bytes ? format_byte_size(*size_bytes) : "");
+    const auto log_bytes = detail::field_as_number(row, "log-bytes");
+    cells.push_back(log_bytes ? format_byte_size(*log_bytes) : "");
     const std::string snapshot_index = field_as_text(row, "snapshot");
     cells.push_back(snapshot_index == "0" ? "" : snapshot_index);  // snapshot index 0: no snapshot
     cells.push_back(field_as_text(row, "state"));
@@ -762,7 +771,7 @@ inline std::optional<int> run_subcommand(Arguments& arguments, const Environment
   if (subcommand->moves_keys) return run_reshard_or_move(*options, out, err);
   if (subcommand->is_backup) {
     lower_thread_priority();  // so that the backup does not slow down a node on this machine
-    if (options->verify) return verify_backup(*options, out, err);
+    if (options->should_verify) return verify_backup(*options, out, err);
     return options->backup_interval_secs != 0 ? BackupScheduler(*options, out, err).run()
                                               : run_backup(*options, out, err);
   }

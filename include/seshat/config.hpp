@@ -307,8 +307,8 @@ class SettingsReader {
     }
     if (!config_file_path_.empty()) read_file();
     read_environment(environment);
-    for (const SettingFlag& setting : setting_flags_) {
-      read_setting_from_text(*setting.definition, {setting.flag}, setting.value);
+    for (const SettingFlag& setting_flag : setting_flags_) {
+      read_setting_from_text(*setting_flag.definition, {setting_flag.name}, setting_flag.value);
     }
     // Apply the defaults of node.profile. The user did not write these values, so an error about
     // one of them points to the place where node.profile was set.
@@ -338,7 +338,7 @@ class SettingsReader {
   // because flags take precedence.
   struct SettingFlag {
     const SettingDefinition* definition;
-    std::string flag;
+    std::string name;
     std::string value;
   };
 
@@ -711,7 +711,7 @@ class SettingsReader {
 inline std::string ConfigDiagnostic::text() const {
   std::string out;
   const auto append_escaped = [&out](std::string_view part) {  // escapes line breaks in user input
-    log_detail::append_escaped(out, part, log_detail::QuoteEscaping::kKept);
+    log_detail::append_escaped(out, part, log_detail::QuoteEscaping::kUnescaped);
   };
   append_escaped(source);
   if (line != 0) out += ":" + std::to_string(line);

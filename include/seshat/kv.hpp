@@ -50,8 +50,8 @@ struct Limits {
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
   // Number of databases that clients may select.
   std::uint32_t database_count = kStandardDatabaseCount;
-  std::uint64_t max_memory_bytes = 0;   // memory limit of scripts that run as reads; 0: 256 MB
-  std::uint64_t max_retry_ms = 30'000;  // how long to retry if keys are locked or moving
+  std::uint64_t max_memory_bytes = 0;       // memory limit of scripts that run as reads; 0: 256 MB
+  std::uint64_t retry_timeout_ms = 30'000;  // how long to retry if keys are locked or moving
   // The CPU limit of a read or read-only script, in steps. A step is about the work of one Lua
   // instruction.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
@@ -98,7 +98,7 @@ inline constexpr std::string_view kReadTooLargeError =
                                       std::uint32_t database = 0, bool must_finish_quickly = false);
 // The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no
 // work limit, so a DEL with more keys is logged as kCommand instead.
-inline constexpr std::size_t kMaxPlainDeleteKeys = 16;
+inline constexpr std::size_t kMaxCompactDeleteKeys = 16;
 // Returns the log operation for a write that has passed check_write(). A simple SET or DEL in
 // database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes
 // of `args`, so these bytes must outlive the operation.
@@ -118,10 +118,10 @@ inline constexpr std::size_t kMaxPlainDeleteKeys = 16;
 
 inline const Command* read_only_variant(const Command& command, Args args) {
   const bool is_read_only =
-      command.keys.store_position != 0
+      command.keys.min_store_position != 0
           ? store_option_key_position(command.keys, args) == 0
           : command.is_read_only_request != nullptr && command.is_read_only_request(args);
-  return is_read_only ? index().find(std::string(command.name) + "_ro") : nullptr;
+  return is_read_only ? command_index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
 // Every argument of a write command that is not a key is checked against the value size limit.
@@ -134,9 +134,9 @@ inline OversizedArgument oversized_argument(const Command& command, Args args,
     is_key_too_large = is_key_too_large || key.size() > limits.max_key_size_bytes;
   });
   if (is_key_too_large) return OversizedArgument::kKey;
-  const bool may_be_stored =
+  const bool should_check_values =
       command.is_write() && !command.has_flag(kChecksOwnSizes) && !command.has_flag(kScripting);
-  if (!may_be_stored) return OversizedArgument::kNothing;
+  if (!should_check_values) return OversizedArgument::kNothing;
   for (std::size_t i = 1; i < args.size(); ++i) {
     const bool is_too_large = args[i].size() > limits.max_value_size_bytes;
     if (is_too_large && !is_key_argument(command, i, args)) return OversizedArgument::kValue;
@@ -189,7 +189,7 @@ inline void convert_maps_to_pairs(resp::Value& reply) {
 // Converts an encoded RESP3 reply to RESP2, and appends it to `reply`. Supports only the reply
 // types of commands that access keys. Converts the bytes directly, because parsing a large reply
 // into a resp::Value tree would be expensive.
-inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
+inline void append_resp3_as_resp2(std::string_view resp3, bool writes_null_as_array,
                                   resp::Writer& reply) {
   while (!resp3.empty()) {
     const std::size_t line_end = resp3.find("\r\n");
@@ -212,7 +212,7 @@ inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
         reply.bulk(line_text);
         break;
       case resp::Kind::kNull:
-        has_null_arrays ? reply.null_array() : reply.null();
+        writes_null_as_array ? reply.null_array() : reply.null();
         break;
       default:
         reply.raw(resp3.substr(0, consumed_bytes));
@@ -234,23 +234,23 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   }
   const Resp2Conversion conversion =
       command != nullptr ? command->resp2_conversion : Resp2Conversion::kStandard;
-  const bool may_contain_any_type = command == nullptr || command->has_flag(kScripting);
-  if (!may_contain_any_type &&
+  const bool may_have_any_resp_type = command == nullptr || command->has_flag(kScripting);
+  if (!may_have_any_resp_type &&
       (conversion == Resp2Conversion::kStandard || conversion == Resp2Conversion::kNullArrays)) {
     return detail::append_resp3_as_resp2(resp3, conversion == Resp2Conversion::kNullArrays, reply);
   }
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(resp3);
   raft::require(status == resp::Status::kComplete, "the reply of an applied entry is incomplete");
-  resp::Value value = parser.take();
-  if (conversion == Resp2Conversion::kFlatPairs) detail::flatten_pairs(value);
-  if (conversion == Resp2Conversion::kPairsByKey) detail::convert_maps_to_pairs(value);
+  resp::Value parsed_reply = parser.take();
+  if (conversion == Resp2Conversion::kFlatPairs) detail::flatten_pairs(parsed_reply);
+  if (conversion == Resp2Conversion::kMapsAsPairs) detail::convert_maps_to_pairs(parsed_reply);
   const bool ends_with_null =
-      !value.elements.empty() && value.elements.back().kind == resp::Kind::kNull;
+      !parsed_reply.elements.empty() && parsed_reply.elements.back().kind == resp::Kind::kNull;
   if (conversion == Resp2Conversion::kEndsWithNullArray && ends_with_null) {
-    value.elements.back().kind = resp::Kind::kNullArray;
+    parsed_reply.elements.back().kind = resp::Kind::kNullArray;
   }
-  resp::write(reply, value);
+  resp::write(reply, parsed_reply);
 }
 
 // Returns the error text for a write that was undone because it exceeded a limit. `limit` is an
@@ -354,18 +354,19 @@ inline bool is_allowed_in_operation(OperationType type, const Command& command) 
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
   const auto transaction = decode_transaction(
       Args(operation.arguments).subspan(is_two_phase_commit_step(operation.type) ? 1 : 0));
-  if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatchedKeys) return false;
-  const auto is_watchable = [&](const auto& watched) {
-    return watched.first.size() <= limits.max_key_size_bytes &&
-           watched.second.database < limits.database_count;
+  if (!transaction || transaction->watched_keys.size() > TransactionQueue::kMaxWatchedKeys)
+    return false;
+  const auto is_watchable = [&](const auto& watched_key) {
+    return watched_key.first.size() <= limits.max_key_size_bytes &&
+           watched_key.second.database < limits.database_count;
   };
-  const auto is_runnable = [&](const DecodedTransaction::Command& queued) {
-    const Command* command = find_valid_command(queued.args, limits);
-    return command != nullptr && queued.database < limits.database_count &&
+  const auto is_runnable = [&](const DecodedTransaction::Command& queued_command) {
+    const Command* command = find_valid_command(queued_command.args, limits);
+    return command != nullptr && queued_command.database < limits.database_count &&
            !command->has_flag(kNoMulti) && !command->has_flag(kNotQueuedInMulti) &&
            is_allowed_in_operation(operation.type, *command);
   };
-  return std::ranges::all_of(transaction->watched, is_watchable) &&
+  return std::ranges::all_of(transaction->watched_keys, is_watchable) &&
          std::ranges::all_of(transaction->commands, is_runnable) &&
          is_within_transaction_limits(operation, *transaction, limits);
 }
@@ -459,12 +460,13 @@ inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::s
 inline Operation operation_of(const Command& command, Args args, const Limits& limits,
                               std::uint32_t database) {
   Operation operation;
-  const bool has_options = command.plain_operation == OperationType::kSet && args.size() > 3;
-  const bool is_plain_operation = command.plain_operation != OperationType::kCommand &&
-                                  database == 0 && !has_options &&
-                                  args.size() - 1 <= kMaxPlainDeleteKeys;
-  if (is_plain_operation) {
-    operation.type = command.plain_operation;
+  const bool is_set_with_options =
+      command.compact_log_type == OperationType::kSet && args.size() > 3;
+  const bool uses_compact_type = command.compact_log_type != OperationType::kCommand &&
+                                 database == 0 && !is_set_with_options &&
+                                 args.size() - 1 <= kMaxCompactDeleteKeys;
+  if (uses_compact_type) {
+    operation.type = command.compact_log_type;
     operation.arguments.assign(args.begin() + 1, args.end());
     return operation;
   }
@@ -494,7 +496,7 @@ inline std::string_view argument_size_error(const Command& command, Args args,
 // runs version 1.1.
 inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply) {
   if (!reply.starts_with('-') || to_apply.budget == nullptr ||
-      to_apply.keys.cluster_version() < ClusterVersion::k1_1)
+      to_apply.keyspace.cluster_version() < ClusterVersion::k1_1)
     return;
   static constexpr std::pair<std::string_view, Outcome::Limit> kLimitsByErrorPrefix[] = {
       {"ERR key too large", Outcome::kKeyTooLarge},
@@ -503,7 +505,7 @@ inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view
       {kPatternTooSlowError, Outcome::kPatternTooSlow},
       {"ERR reply too large", Outcome::kReplyTooLarge}};
   for (const auto& [error_prefix, limit] : kLimitsByErrorPrefix) {
-    if (reply.substr(1).starts_with(error_prefix)) to_apply.keys.mark_limit_exceeded(limit);
+    if (reply.substr(1).starts_with(error_prefix)) to_apply.keyspace.mark_limit_exceeded(limit);
   }
 }
 
@@ -523,60 +525,61 @@ inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);
   if (command == nullptr || !has_valid_arity(*command, args.size())) return false;
-  Keyspace& keys = to_apply.keys;
+  Keyspace& keyspace = to_apply.keyspace;
   constexpr std::uint64_t kWorkPerCommand = 500;
   constexpr std::uint64_t kWorkPerArgument = 250;
-  if (!keys.rows().try_charge_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
+  if (!keyspace.rows().try_charge_work(kWorkPerCommand + kWorkPerArgument * args.size()))
+    return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t reply_start_offset = to_apply.reply.size();
   const bool may_touch_imported_database =
-      keys.database_being_imported() &&
+      keyspace.database_being_imported() &&
       !key_scope::find_cross_shard_error(*command, args, true).empty();
-  if ((keys.is_locked_by_import() || may_touch_imported_database) && command->has_flag(kWrite) &&
-      !command->has_flag(kScripting)) {
+  if ((keyspace.is_locked_by_import() || may_touch_imported_database) &&
+      command->has_flag(kWrite) && !command->has_flag(kScripting)) {
     reply.raw(kImportInProgressReply);
     return true;
   }
   if (command->write != nullptr) {
-    keys.set_event_names_for_command(args);
-    WriteCall call{&keys,
+    keyspace.set_event_names_for_command(args);
+    WriteCall call{&keyspace,
                    command->name,
                    args,
                    to_apply.max_value_size_bytes,
                    reply,
-                   keys.selected_database(),
+                   keyspace.selected_database(),
                    kStandardDatabaseCount,
                    &to_apply};
-    call.has_waited = to_apply.has_waited;
+    call.is_blocking_retry = to_apply.is_blocking_retry;
     command->write(call);
     if (!command->has_flag(kScripting))
       undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_start_offset));
     return true;
   }
   if (command->read == nullptr) return false;
-  const std::uint32_t storage_number = keys.database_storage_number();
-  record_key_accesses(keys.key_access_times(), *command, args, storage_number);
+  const std::uint32_t storage_number = keyspace.database_storage_number();
+  record_key_accesses(keyspace.key_access_times(), *command, args, storage_number);
   if (!to_apply.is_reply_awaited) return true;
-  if (command->kind == CommandKind::kScan && keys.rows().budget().must_finish_quickly) {
-    keys.rows().mark_over_budget();
+  if (command->kind == CommandKind::kScan && keyspace.rows().budget().must_finish_quickly) {
+    keyspace.rows().mark_over_budget();
     return true;
   }
   ReadScratch scratch;
-  const ExpiryCheckTimes expiry_check_times{keys.now_ms(), keys.now_ms()};
-  ReadCall call{keys.read_only_rows(), args, 0, scratch, expiry_check_times};
+  const ExpiryCheckTimes expiry_check_times{keyspace.now_ms(), keyspace.now_ms()};
+  ReadCall call{keyspace.read_only_rows(), args, 0, scratch, expiry_check_times};
   call.first_key_position = kNoKeyPosition;
-  call.database = keys.selected_database();
+  call.database = keyspace.selected_database();
   call.database_storage_number = storage_number;
-  if (command->keys.first == 0) call.key_count = keys.key_count();  // for DBSIZE
+  if (command->keys.first == 0) call.key_count = keyspace.key_count();  // for DBSIZE
   call.is_in_transaction_or_script = true;
-  call.random_seed = keys.next_random();
-  call.cluster_version = keys.cluster_version();
+  call.random_seed = keyspace.next_random();
+  call.cluster_version = keyspace.cluster_version();
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
-  call.budget.must_finish_quickly = keys.rows().budget().must_finish_quickly;
-  if (command->read(call, reply) != Lookup::kFound) keys.mark_read_failed();
+  call.budget.must_finish_quickly = keyspace.rows().budget().must_finish_quickly;
+  if (command->read(call, reply) != Lookup::kFound) keyspace.mark_read_failed();
   undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_start_offset));
-  if (scratch.is_budget_exceeded) keys.mark_limit_exceeded();
-  keys.add_copied_bytes(scratch.read_bytes);
+  if (scratch.is_budget_exceeded) keyspace.mark_limit_exceeded();
+  keyspace.add_copied_bytes(scratch.read_bytes);
   return true;
 }
 

@@ -47,7 +47,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   Node& operator=(const Node&) = delete;
 
   [[nodiscard]] ReplicatedStore& store() override { return client_store_; }
-  [[nodiscard]] const NodeView& view() const override { return node_view_; }
+  [[nodiscard]] const NodeStatusView& status_view() const override { return node_view_; }
   // Returns the node's components, so that the simulator can check them.
   [[nodiscard]] const node_info::NodeComponents& components() const {
     return node_view_.components();
@@ -72,8 +72,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   }
   // Runs the callbacks that are queued for the event loop.
   void process_events() override {
-    mailbox_.take_all(drained_events_);
-    for (const std::function<void()>& handle_event : drained_events_) handle_event();
+    mailbox_.take_all(events_to_run_);
+    for (const std::function<void()>& handle_event : events_to_run_) handle_event();
   }
   void set_cpu_saturated(bool is_saturated) override { groups_.set_cpu_saturated(is_saturated); }
   // Returns the deadline for sending the Raft proposals that are held back for batching.
@@ -104,10 +104,10 @@ class Node final : public LocalNode, private LeadershipObserver {
     if (network_) network_->set_security(std::move(security));
   }
   // Sets the rate limit for moving keys between shards. If `mb_per_sec` is 0, the rate adapts to
-  // the latency of client requests, which `get_latencies` returns.
+  // the latency of client requests, which `get_latency_histogram` returns.
   void set_move_rate_limit(std::uint64_t mb_per_sec,
-                           std::function<Histogram()> get_latencies) override {
-    move_runner_.set_rate_limit(mb_per_sec, std::move(get_latencies));
+                           std::function<Histogram()> get_latency_histogram) override {
+    move_runner_.set_rate_limit(mb_per_sec, std::move(get_latency_histogram));
   }
   void set_write_limits(const Config::Limits& limits) override {
     write_limits_.set_configured_limits(limits);
@@ -184,7 +184,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] std::unique_ptr<SqlGroup> make_sql_group();
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
-  void start_group(const GroupInfo& info, Group& group, raft::Restored restored);
+  void start_group(const GroupInfo& info, Group& group, raft::Restored restored_raft_state);
   // Applies leader preferences, and deletes local replicas that were reassigned to other nodes.
   void tick_placement();
   // Finds the shards whose local replica or remote leader has changed, and notifies this node's
@@ -255,27 +255,27 @@ class Node final : public LocalNode, private LeadershipObserver {
       random_seed_};
 
   // Events and reports
-  RoundTripTimes round_trip_times_;
+  RoundTripTracker round_trip_tracker_;
   // Detects whether this node's data differs from that of other replicas.
   DivergenceDetector divergence_detector_{logger_};
   // Passes events from other threads to the event loop.
   NodeEventInbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_member_,
                          *snapshot_exchange_, request_forwarder_, pubsub_relay_,
-                         shard_change_notifier_, round_trip_times_, sql_group_.get(), logger_,
+                         shard_change_notifier_, round_trip_tracker_, sql_group_.get(), logger_,
                          [this] { refresh_placement(); },
                          std::bind_front(&Node::fail_fatally, this)}};
-  node_info::LiveNodeView node_view_{{config_, clock_, *storage_, cluster_member_, groups_,
-                                      *snapshot_exchange_, request_forwarder_, *background_save_,
-                                      round_trip_times_, divergence_detector_}};
+  node_info::LiveNodeStatusView node_view_{
+      {config_, clock_, *storage_, cluster_member_, groups_, *snapshot_exchange_,
+       request_forwarder_, *background_save_, round_trip_tracker_, divergence_detector_}};
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
-  std::vector<std::function<void()>> drained_events_;  // reused by process_events()
-  std::map<GroupId, NodeId> last_known_leaders_;       // 0: no leader
+  std::vector<std::function<void()>> events_to_run_;  // reused by process_events()
+  std::map<GroupId, NodeId> last_known_leaders_;      // 0: no leader
   std::uint64_t next_status_report_at_ms_ = 0;
   // After a disk stall, this node asks not to be made leader until this time.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
-  bool last_reported_disk_low_ = false;
+  bool was_disk_low_at_last_report_ = false;
   bool has_logged_disk_low_ = false;
   bool has_logged_network_partition_ = false;
   // The last cluster version that was logged. It starts as the newest version, so that a new node
@@ -304,7 +304,7 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 // Opens the peer port and starts all Raft groups. The system group starts first, because it stores
 // the list of the other groups.
 inline Result<void> Node::initialize() {
-  Result<raft::Restored> restored_system_group = cluster_member_.restore();
+  Result<raft::Restored> restored_system_group = cluster_member_.restore_system_group();
   if (!restored_system_group) return restored_system_group.error();
   if (cluster_member_.membership().record())
     logged_cluster_version_ = cluster_member_.membership().cluster_version();
@@ -313,7 +313,7 @@ inline Result<void> Node::initialize() {
                  {{"version", cluster_version_to_string(logged_cluster_version_)}});
   }
   if (Result<void> resolved = cluster_member_.resolve_origin(); !resolved) return resolved;
-  if (const NodeEnvironment::OpenNetwork open_peer_port =
+  if (const NodeEnvironment::OpenNetworkFunction open_peer_port =
           std::exchange(environment_.open_network, {})) {
     auto network = open_peer_port({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
                                    write_limits_.max_operation_size_bytes()},
@@ -327,7 +327,7 @@ inline Result<void> Node::initialize() {
               *std::move(restored_system_group));
   if (Result<void> opened = cluster_member_.open_groups(); !opened) return opened;
   if (Result<void> checked = cluster_member_.check_peer_port(); !checked) return checked;
-  cluster_member_.join();
+  cluster_member_.join_cluster();
   client_store_.start();
   storage_->start(inbox_);
   return {};
@@ -345,7 +345,7 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
       },
       [this](std::function<void()> work) {
         mailbox_.push_without_wake(std::move(work));
-        inbox_.on_batch_end();
+        inbox_.on_frame_batch_end();
       }});
 }
 
@@ -362,7 +362,7 @@ inline Group& Node::make_group(const GroupInfo& info) {
 }
 
 inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
-  const auto placed_group_count = std::ranges::count_if(groups, &GroupInfo::is_placed);
+  const auto placed_group_count = std::ranges::count_if(groups, &GroupInfo::is_on_selected_nodes);
   if (Result<void> reserved =
           environment_.reserve_script_memory(static_cast<std::size_t>(placed_group_count));
       !reserved)
@@ -370,9 +370,9 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   for (const GroupInfo& info : groups) {
     if (groups_.find(info.id) != nullptr) continue;
     Group& group = make_group(info);
-    Result<raft::Restored> restored = storage_->restore(info.id, group.state_machine());
-    if (!restored) return restored.error();
-    start_group(info, group, *std::move(restored));
+    Result<raft::Restored> restored_raft_state = storage_->restore(info.id, group.state_machine());
+    if (!restored_raft_state) return restored_raft_state.error();
+    start_group(info, group, *std::move(restored_raft_state));
   }
   // Divide the memory for Raft logs among the shards that own keys. Shards without keys are not
   // counted, because they have hardly any log entries.
@@ -380,9 +380,9 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
       key_owning_groups(client_store_.routing_table().shard_map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().set_log_memory_share(
-        environment_.raft, shards_with_keys.contains(shard->id())
-                               ? shards_with_keys.size()
-                               : client_store_.routing_table().shard_map().shards.size());
+        environment_.raft_config, shards_with_keys.contains(shard->id())
+                                      ? shards_with_keys.size()
+                                      : client_store_.routing_table().shard_map().shards.size());
   }
   refresh_placement();
   client_store_.on_shard_map_changed();
@@ -392,28 +392,29 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
 // Starts the local replica of a group and registers it. Groups that are replicated on all nodes get
 // the same random seed, so their election timeouts on this node are alike. The same node then tends
 // to win all their elections, and can send their heartbeats in one message.
-inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
-  raft::Config config = environment_.raft;
+inline void Node::start_group(const GroupInfo& info, Group& group,
+                              raft::Restored restored_raft_state) {
+  raft::Config config = environment_.raft_config;
   config.id = cluster_member_.id();
-  const auto founder = info.founders.find(config.id);
+  const auto own_founder_entry = info.founders.find(config.id);
   const NodeIdentity& identity = storage_->identity();
-  const bool joins_existing_group =
-      info.founders.empty()
-          ? identity.origin.has_join_address()
-          : founder == info.founders.end() || founder->second != identity.incarnation;
+  const bool joins_existing_group = info.founders.empty()
+                                        ? identity.origin.has_join_address()
+                                        : own_founder_entry == info.founders.end() ||
+                                              own_founder_entry->second != identity.incarnation;
   const auto add_voters = [&](const auto& founders) {
     for (const auto& founder_entry : founders) config.voters.push_back(founder_entry.first);
   };
   if (info.founders.empty()) add_voters(cluster_member_.membership().initial_members());
   if (!joins_existing_group) add_voters(info.founders);
-  config.seed = info.is_placed ? environment_.random() : random_seed_;
+  config.seed = info.is_on_selected_nodes ? environment_.random() : random_seed_;
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
   group.start({info.id,
                config,
-               std::move(restored),
+               std::move(restored_raft_state),
                config_.limits.request_timeout_secs * 1000,
                {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &raft_recorder_,
-                info.kind, info.is_placed},
+                info.kind, info.is_on_selected_nodes},
                joins_existing_group});
   groups_.add(group);
   cluster_member_.add_replica(group.replica());
@@ -430,10 +431,10 @@ inline Node::~Node() {
   storage_->stop();  // the storage may post events until stop() returns
   snapshot_exchange_.reset();
   background_save_.reset();
-  client_store_.close();
-  drained_events_.clear();
-  mailbox_.take_all(drained_events_);
-  drained_events_.clear();  // destroy the events first, because they may refer to the storage
+  client_store_.release_backups();
+  events_to_run_.clear();
+  mailbox_.take_all(events_to_run_);
+  events_to_run_.clear();  // destroy the events first, because they may refer to the storage
   storage_.reset();
 }
 
@@ -467,7 +468,7 @@ inline void Node::tick() {
   if (lifecycle_.is_stopping) transfer_idle_group_leadership();
   tick_placement();
   log_status_changes();
-  if (storage_->disk_low() != last_reported_disk_low_) is_status_dirty_ = true;
+  if (storage_->disk_low() != was_disk_low_at_last_report_) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
 }
 
@@ -534,14 +535,14 @@ inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
   next_status_report_at_ms_ = now_ms + ClusterMember::kStatusReportIntervalMs;
   is_status_dirty_ = false;
-  last_reported_disk_low_ = storage_->disk_low();
+  was_disk_low_at_last_report_ = storage_->disk_low();
   if (!network_) return;
   NodeStatus status = node_info::node_status_of(node_view_.components());
   status.max_memory_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = move_runner_.outgoing_move_report();
-  status.move_room_bytes = move_runner_.local_usable_disk_bytes();
+  status.disk_bytes_for_moves = move_runner_.local_usable_disk_bytes();
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
   shard_change_notifier_.add_wanted_reports_to(status);
   cluster_member_.placement().on_peer_status(cluster_member_.id(), status);
@@ -559,9 +560,9 @@ inline void Node::end_loop_iteration() {
   if (lifecycle_.fatal_error) return;
   if (!move_runner_.is_idle() && move_runner_.run_move_tasks()) is_status_dirty_ = true;
   if (request_forwarder_.has_delayed_requests()) request_forwarder_.serve_delayed_requests();
-  storage_->hold_appends(true);
+  storage_->set_appends_deferred(true);
   groups_.end_loop_iteration();
-  storage_->hold_appends(false);
+  storage_->set_appends_deferred(false);
   client_store_.wake_shard_change_waiters(false);
   request_forwarder_.process_queued_reads();
   cluster_member_.refresh_hello_and_voting();
@@ -572,8 +573,8 @@ inline void Node::end_loop_iteration() {
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     if (!raft.is_leader()) continue;
-    round_trip_times_.on_heartbeat_sent(id, raft.current_term(), raft.round_sent(),
-                                        [this] { return clock_.steady_now(); });
+    round_trip_tracker_.on_heartbeat_sent(id, raft.current_term(), raft.round_sent(),
+                                          [this] { return clock_.steady_now(); });
   }
 }
 

@@ -123,7 +123,7 @@ class GrpcNetwork final : public Network {
     const std::lock_guard lock(found->second->mutex);
     return found->second->link.queued_bytes(kind);
   }
-  void send_pubsub_message(NodeId to, Published&& published) override {
+  void send_pubsub_message(NodeId to, PubSubMessage&& published) override {
     enqueue_message(to, std::move(published));
   }
   void send_status(NodeStatus status) override;
@@ -201,12 +201,12 @@ class GrpcNetwork final : public Network {
   }
   // Stops the disk threads. Afterwards, no snapshot reader or writer is called or held.
   void stop_disk_threads() {
-    std::shared_ptr<ThreadPool> disk_threads;
+    std::shared_ptr<ThreadPool> disk_thread_pool;
     {
       const std::lock_guard lock(core_->mutex);
-      disk_threads = std::move(core_->disk_threads);
+      disk_thread_pool = std::move(core_->disk_thread_pool);
     }
-    if (disk_threads) disk_threads->stop();
+    if (disk_thread_pool) disk_thread_pool->stop();
   }
 
   const std::shared_ptr<peer_detail::NetworkCore> core_;
@@ -282,7 +282,7 @@ inline void dial_due_peers(NetworkCore& core) {
     if (!is_dial_due(core, *peer)) continue;
     bool has_old_stream = false;
     for (const auto& stream : core.list_streams(core.outgoing_rpcs))
-      has_old_stream |= stream->is_unfinished_stream_to(id);
+      has_old_stream |= stream->is_current_stream_to(id);
     if (!has_old_stream) dial(core, peer, *hello);
   }
 }
@@ -355,7 +355,8 @@ inline void run_timer_thread(NetworkCore& core) {
 inline void run_callback_thread(NetworkCore& core) {
   name_this_thread("seshat-peers");
   core.callback_queue->run([&core] {
-    core.notify_event_handler([](PeerEvents& events, const Logger&) { events.on_batch_end(); });
+    core.notify_event_handler(
+        [](PeerEvents& events, const Logger&) { events.on_frame_batch_end(); });
   });
   const std::lock_guard lock(core.mutex);
   core.has_callback_thread_ended = true;
@@ -378,7 +379,7 @@ inline Result<std::unique_ptr<GrpcNetwork>> GrpcNetwork::start(PeerOptions optio
   }
   network->callback_thread_ =
       std::thread([core = network->core_] { peer_detail::run_callback_thread(*core); });
-  network->core_->disk_threads->start(peer_detail::kDiskThreadCount, "peer-slow");
+  network->core_->disk_thread_pool->start(peer_detail::kDiskThreadCount, "peer-slow");
   network->timer_thread_ =
       std::thread([core = network->core_] { peer_detail::run_timer_thread(*core); });
   return network;
@@ -413,7 +414,7 @@ inline GrpcNetwork::~GrpcNetwork() {
 inline void GrpcNetwork::set_hello(Hello hello) {
   {
     const std::lock_guard lock(core_->mutex);
-    core_->hello = std::move(hello);
+    core_->own_hello = std::move(hello);
   }
   core_->wake_timer();
 }
@@ -490,7 +491,7 @@ inline void GrpcNetwork::send_rpc(const std::string& addr, const CallRequest& re
 inline std::shared_ptr<SnapshotTransfer> GrpcNetwork::send_snapshot(
     const std::string& addr, const SnapshotOffer& offer, std::shared_ptr<SnapshotReader> reader,
     SnapshotTransferOptions options, std::function<void(Result<Index>)> done) {
-  auto transfer = std::make_shared<peer_detail::OutgoingSnapshot>(
+  auto transfer = std::make_shared<peer_detail::OutgoingSnapshotTransfer>(
       core_, addr, offer, std::move(reader), options, std::move(done));
   bool is_stopping = false;
   {

@@ -30,7 +30,7 @@ inline constexpr std::uint32_t kCancelRequestCode = 80877102;
 inline constexpr std::uint32_t kTlsRequestCode = 80877103;
 inline constexpr std::uint32_t kGssRequestCode = 80877104;
 
-using Parameters = std::map<std::string, std::string>;
+using StartupParameters = std::map<std::string, std::string>;
 
 // ---- Writing ------------------------------------------------------------------------------------
 
@@ -63,7 +63,7 @@ class MessageBuilder {
 };
 
 // Encodes a StartupMessage, with which a client opens a session.
-[[nodiscard]] inline std::string encode_startup_message(const Parameters& parameters,
+[[nodiscard]] inline std::string encode_startup_message(const StartupParameters& parameters,
                                                         std::uint32_t version = kProtocolVersion3) {
   MessageBuilder body;
   body.add_integer(version, 4);
@@ -79,7 +79,7 @@ class MessageBuilder {
       .to_startup_packet();
 }
 
-// Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `sqlstate` is an SQLSTATE.
+// Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING".
 [[nodiscard]] inline std::string encode_error_or_notice(std::string_view severity,
                                                         std::string_view sqlstate,
                                                         std::string_view text) {
@@ -145,7 +145,7 @@ struct FirstPacket {
   std::size_t size_bytes = 0;
   std::uint32_t version = 0;  // the protocol version of a StartupMessage
   // The parameters of a StartupMessage. If a name occurs twice, the last value wins.
-  Parameters parameters = {};
+  StartupParameters parameters = {};
   std::string cancel_key = {};  // the BackendKeyData in a CancelRequest
 };
 
@@ -159,16 +159,17 @@ struct FirstPacket {
   if (size_bytes < 8 || size_bytes > kMaxFirstPacketBytes) return {Kind::kInvalid};
   if (input.size() < size_bytes) return {};
   Reader in(input.substr(4, size_bytes - 4));
-  const auto code = static_cast<std::uint32_t>(in.read_integer(4));
-  if (code == kCancelRequestCode)
+  const auto version_or_request_code = static_cast<std::uint32_t>(in.read_integer(4));
+  if (version_or_request_code == kCancelRequestCode)
     return {Kind::kCancel, size_bytes, 0, {}, std::string(in.unread_bytes())};
-  if (code == kTlsRequestCode) return {Kind::kTls, size_bytes};
-  if (code == kGssRequestCode) return {Kind::kGss, size_bytes};
-  FirstPacket packet{Kind::kStartup, size_bytes, code};
+  if (version_or_request_code == kTlsRequestCode) return {Kind::kTls, size_bytes};
+  if (version_or_request_code == kGssRequestCode) return {Kind::kGss, size_bytes};
+  FirstPacket packet{Kind::kStartup, size_bytes, version_or_request_code};
   for (std::string_view name = in.read_cstring(); !name.empty(); name = in.read_cstring()) {
     packet.parameters[std::string(name)] = in.read_cstring();
   }
-  if (code >> 16 != 3 || in.has_failed() || !in.unread_bytes().empty()) return {Kind::kInvalid};
+  if (version_or_request_code >> 16 != 3 || in.has_failed() || !in.unread_bytes().empty())
+    return {Kind::kInvalid};
   return packet;
 }
 

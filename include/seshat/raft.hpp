@@ -138,7 +138,7 @@ struct Entry {
   Term term;
   Index index;
   EntryType type = EntryType::kNormal;
-  Payload data;
+  Payload data;  // the proposed bytes; null for a no-op or a membership change
   // The new members, if `type` is kConfigChange.
   std::shared_ptr<const Configuration> configuration = nullptr;
 
@@ -172,8 +172,8 @@ struct Position {
 // restart faster.
 struct HardState {
   Term term;
-  NodeId vote;
-  Index commit;
+  NodeId vote;   // the candidate that this node voted for in `term`; 0: none
+  Index commit;  // the commit index
   // After losing acknowledged entries, this node must not vote until its log reaches this position.
   // It is zero if no entries are missing. See Raft::has_forgotten().
   Position catch_up_to = {};
@@ -193,7 +193,7 @@ struct RequestVote {
 
 struct RequestVoteReply {
   bool granted = false;
-  bool pre_vote = false;
+  bool pre_vote = false;  // whether this answers a pre-vote
 };
 
 // AppendEntries (Figure 2). One without entries is a heartbeat.
@@ -251,7 +251,7 @@ struct Message {
 // ---- Configuration and restored state -----------------------------------------------------------
 
 struct Config {
-  NodeId id;
+  NodeId id;  // this node's id
   // The founding members of the group. A membership in the log or in a snapshot overrides this
   // list. Leave it empty on a node that joins later.
   std::vector<NodeId> voters;
@@ -307,7 +307,7 @@ struct Restored {
 // A change to the persistent state. Write it atomically, and call synced(id) when it is on disk.
 // `entries` replaces all stored entries from entries.front().index on.
 struct Write {
-  std::uint64_t id = 0;
+  std::uint64_t id = 0;  // the number to pass to synced()
   std::optional<HardState> hard_state;
   std::vector<Entry> entries;
 
@@ -321,7 +321,7 @@ struct Write {
 
 // The answer to Raft::read().
 struct ReadResult {
-  std::uint64_t id = 0;
+  std::uint64_t id = 0;     // the id that was passed to Raft::read()
   bool ok = false;          // false if leadership was lost before the read was confirmed
   Index index;              // answer the read when the state machine has applied this index
   std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0 for a lease read
@@ -330,18 +330,20 @@ struct ReadResult {
 // A request to read log entries from disk: a follower needs them, but they are no longer in memory.
 // Pass the entries to fetched().
 struct Fetch {
-  NodeId peer;
-  Index from;
+  NodeId peer;  // the follower that needs the entries
+  Index from;   // the first index to read
   std::size_t max_size_bytes = 0;
   Index to;  // the last index to read; the whole range is applied and can't change
 };
 
 // The work that Raft asks its owner to do. The top of this file says how to do that work.
 struct Ready {
-  std::vector<Message> messages;
-  std::optional<Write> write;
-  std::vector<Entry> committed;
-  std::vector<ReadResult> reads;
+  std::vector<Message> messages;  // send these to the other nodes
+  std::optional<Write> write;     // put this on disk, then call synced()
+  std::vector<Entry> committed;   // apply these in order, then call applied()
+  std::vector<ReadResult> reads;  // the answers to Raft::read()
+  // Requests to read log entries from disk, for followers that need entries which are no longer in
+  // memory. Answer each request with fetched().
   std::vector<Fetch> fetches;
   // The peers that need log entries which were compacted away. Send each peer a snapshot, then call
   // sending_snapshot(). The snapshot need not be new, as long as the log still has all entries
@@ -465,7 +467,7 @@ class Log {
 
   // Appends `entry`. Aborts unless its index is last_index() + 1.
   void append(Entry entry);
-  // Removes the entry `from_index` and all later ones (§5.3). Aborts unless from > base_index().
+  // Removes the entry `from_index` and all later ones (§5.3). Aborts unless it is after base_index().
   void truncate(Index from_index);
   // Removes the oldest entries until at most `keep_size_bytes` remain, but none after `applied_index`.
   void trim(Index applied_index, std::size_t keep_size_bytes);
@@ -621,7 +623,7 @@ class Raft {
   // neither was called, or if entries are still being applied.
   void installed(std::uint64_t now_ms);
   // Returns whether Raft is waiting for installed().
-  [[nodiscard]] bool is_installing() const { return installing_snapshot_.has_value(); }
+  [[nodiscard]] bool is_installing() const { return snapshot_being_installed_.has_value(); }
 
   // ---- Advanced: leases (thesis 6.4.1) ----------------------------------------------------------
 
@@ -692,8 +694,8 @@ class Raft {
   // node lacks are lost, even committed ones. The caller must ensure that the old replicas never
   // contact the group again.
   void recover_alone(std::uint64_t now_ms) {
-    constexpr std::uint64_t kMaxMissedTerms = 1'000'000;
-    become_follower(now_ms, Term{current_term_.value + kMaxMissedTerms}, {});
+    constexpr std::uint64_t kRecoveryTermIncrement = 1'000'000;
+    become_follower(now_ms, Term{current_term_.value + kRecoveryTermIncrement}, {});
     append_configuration({{config_.id}, {}, {}});
   }
 
@@ -788,26 +790,27 @@ class Raft {
     Index next_index;   // the next entry to send
     Index match_index;  // the last entry known to be on the peer's disk
     // The term of entry next_index - 1, in case that entry is not in memory; 0: unknown.
-    Term prev_term;
+    Term prev_log_term;
     bool is_pipelining = false;  // true: messages are pipelined; false: probing, one at a time
     // Entries were sent while probing, and the peer has not replied yet.
     bool is_probe_pending = false;
-    std::uint64_t probe_round = 0;  // number of the first heartbeat round after probing began
-    Index fetch_first_index;        // first index being read from disk for the peer; 0: none
-    Index fetch_last_index;         // last index that this disk read may return
+    std::uint64_t first_probe_round = 0;  // number of the first heartbeat round after probing began
+    Index fetch_first_index;              // first index being read from disk for the peer; 0: none
+    Index fetch_last_index;               // last index that this disk read may return
     std::deque<InflightAppend> inflight_appends;
     std::size_t inflight_size_bytes = 0;
-    std::uint64_t acked_round = 0;  // the latest heartbeat round that the peer has answered
-    std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
-    Index commit_index_sent;        // the latest commit index sent to the peer
+    std::uint64_t acked_round = 0;       // the latest heartbeat round that the peer has answered
+    std::uint64_t vote_withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
+    Index commit_index_sent;             // the latest commit index sent to the peer
     bool has_granted_vote = false;
     // Arrival of the peer's last message, by timeout_clock_ms().
     std::uint64_t last_contact_at_ms = 0;
     bool needs_snapshot = false;
-    Index snapshot_index;  // the lowest index at which the peer's snapshot may end
+    Index min_snapshot_index;  // the lowest index at which the peer's snapshot may end
     // State for detecting and repairing a peer that has lost acknowledged entries
-    Term match_term;                // term of the entry at match_index; 0: unknown
-    std::uint64_t match_round = 0;  // the heartbeat round in which match_index last increased
+    Term match_term;  // term of the entry at match_index; 0: unknown
+    // The heartbeat round in which match_index last increased.
+    std::uint64_t last_match_advance_round = 0;
     // The first heartbeat round after a loss of entries was detected. Older replies are ignored.
     std::uint64_t first_valid_round = 0;
     // If not 0, the peer has lost entries, and does not count towards commits until it reaches this
@@ -839,12 +842,12 @@ class Raft {
   // A linearizable read that waits until a majority confirms this node's leadership (thesis 6.4).
   struct WaitingRead {
     std::uint64_t id;
-    std::uint64_t round;  // the heartbeat round that will confirm the read; 0: none yet
-    Index index;
+    std::uint64_t confirming_round;  // the heartbeat round that will confirm the read; 0: none yet
+    Index read_index;
   };
   // A leadership transfer in progress (thesis 3.10).
   struct LeadershipTransfer {
-    NodeId to;
+    NodeId target_id;
     std::uint64_t elapsed_ms = 0;
     bool has_sent_timeout_now = false;
     bool waits_for_apply = false;
@@ -926,21 +929,22 @@ class Raft {
   void append_from_leader(const AppendEntries& request);
   void truncate_conflict(Index from_index);
   // Replies to the leader with the last index that matches the leader's log and is on our disk.
-  void acknowledge();
+  void acknowledge_append();
 
   // Leaders (§5.3, §5.4.2)
   void append_as_leader(EntryType type, Payload data);
   // Asks the owner, through the next Ready, to send `peer` a snapshot.
-  void request_snapshot(Peer& peer);
+  void schedule_snapshot(Peer& peer);
   // Starts a new heartbeat round, and sends a heartbeat to every peer.
-  void heartbeat(std::uint64_t now_ms);
+  void broadcast_heartbeat(std::uint64_t now_ms);
   void send_heartbeat(Peer& peer);
   void replicate(Peer& peer);
-  void send_entries(Peer& peer, Index prev_index, Term prev_term, std::vector<Entry> entries);
+  void send_entries(Peer& peer, Index prev_log_index, Term prev_log_term,
+                    std::vector<Entry> entries);
   // Lowers the peer's next_index after the peer has refused an AppendEntries.
   void lower_next_index(Peer& peer, const AppendEntriesReply& reply);
   // Updates the peer's match_index and pipelining state after a successful AppendEntries.
-  void advance_match(Peer& peer, const AppendEntriesReply& reply);
+  void advance_match_index(Peer& peer, const AppendEntriesReply& reply);
   // Advances the commit index to the last entry of this term that a majority has on disk.
   void advance_commit();
   template <class ValueOfPeer>
@@ -966,16 +970,16 @@ class Raft {
   }
 
   // Empty replicas: members whose data was deleted
-  void ask_for_snapshot(Index prev_log_index);
-  void request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
+  void reject_append_as_empty(Index prev_log_index);
+  void schedule_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
 
   // Leases and reads (thesis 6.4)
   void count_heartbeat_acks(std::uint64_t now_ms);
   // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
-  // Completes the reads that wait for heartbeat `round` or an earlier one. Starts a new round if
+  // Completes the reads that wait for heartbeat `confirmed_round` or an earlier one. Starts a new round if
   // other reads need it.
-  void confirm_reads(std::uint64_t now_ms, std::uint64_t round);
+  void confirm_reads(std::uint64_t now_ms, std::uint64_t confirmed_round);
   void fail_waiting_reads() {
     for (const WaitingRead& read : waiting_reads_) read_results_.push_back({read.id, false, {}});
     waiting_reads_.clear();
@@ -1007,8 +1011,8 @@ class Raft {
   }
   // Returns the index up to which entries may be applied now. They must be committed and on disk.
   [[nodiscard]] Index last_appliable_index() const {
-    return installing_snapshot_ ? last_apply_dispatched_index_
-                                : std::min(commit_index_, durable_index_);
+    return snapshot_being_installed_ ? last_apply_dispatched_index_
+                                     : std::min(commit_index_, durable_index_);
   }
   [[nodiscard]] bool is_reachable(const Peer& peer) const {
     return timeout_clock_at_tick_ms_ - peer.last_contact_at_ms <= config_.election_timeout_max_ms;
@@ -1047,11 +1051,11 @@ class Raft {
   Index last_applied_;
   // The last index returned in Ready::committed.
   Index last_apply_dispatched_index_;
-  Index durable_index_;   // the index up to which our log is on disk
-  Index verified_index_;  // the index up to which our log is known to match the leader's
+  Index durable_index_;       // the index up to which our log is on disk
+  Index leader_match_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
   bool has_lost_quorum_ = false;
-  std::optional<Snapshot> installing_snapshot_;
+  std::optional<Snapshot> snapshot_being_installed_;
   bool is_empty_ = false;                  // this replica's data was deleted with begin_drop()
   bool is_deleting_replica_data_ = false;  // begin_drop() has begun to delete this replica's data
   Index leader_compactable_index_;         // a leader has allowed log compaction up to this index
@@ -1193,7 +1197,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       next_write_index_(log_.last_index() + 1) {
   require(log_.knows(restored.applied_index), "the applied index is outside the log");
   commit_index_ = std::max(commit_index_, std::min(restored.hard_state.commit, log_.last_index()));
-  verified_index_ = commit_index_;
+  leader_match_index_ = commit_index_;
   std::sort(config_.voters.begin(), config_.voters.end());
   if (restored.configuration_index == Index{}) restored.configuration.voters = config_.voters;
   configurations_.push_back({restored.configuration_index, std::move(restored.configuration)});
@@ -1254,8 +1258,8 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
 // Returns whether the commit index is up to date. An entry of this term must be committed, because
 // that proves that all earlier entries are committed (§8).
 inline bool Raft::is_current() const {
-  return leader_ != NodeId{} && !installing_snapshot_ && commit_index_ >= leader_commit_index_ &&
-         log_.term_at(commit_index_) == current_term_;
+  return leader_ != NodeId{} && !snapshot_being_installed_ &&
+         commit_index_ >= leader_commit_index_ && log_.term_at(commit_index_) == current_term_;
 }
 
 inline std::vector<PeerStatus> Raft::peers() const {
@@ -1311,9 +1315,9 @@ inline std::uint64_t Raft::timeout_clock_ms(std::uint64_t now_ms) const {
 // interval before its election timeout. That margin lets it read queued heartbeats before it starts
 // an election.
 inline std::uint64_t Raft::max_tick_ms() const {
-  const bool is_stable =
+  const bool can_tick_slowly =
       leader_ != NodeId{} && !has_lost_leader_connection_ && !leadership_transfer_ && is_idle();
-  if (!is_stable) return config_.tick_interval_ms;
+  if (!can_tick_slowly) return config_.tick_interval_ms;
   const std::uint64_t election_elapsed_at_tick_ms =
       timeout_clock_at_tick_ms_ -
       std::min(election_timer_started_at_ms_, timeout_clock_at_tick_ms_);
@@ -1380,7 +1384,7 @@ inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
     if (has_transfer_failed_) return become_follower(now_ms, current_term_, {});
     transfer_leadership(now_ms);
   }
-  if (timeout_clock_at_tick_ms_ >= heartbeat_due_at_ms()) heartbeat(now_ms);
+  if (timeout_clock_at_tick_ms_ >= heartbeat_due_at_ms()) broadcast_heartbeat(now_ms);
 }
 
 inline bool Raft::election_timed_out() const {
@@ -1470,7 +1474,7 @@ inline void Raft::become_follower(std::uint64_t now_ms, Term term, NodeId leader
   }
   clear_leader_state();
   role_ = Role::kFollower;
-  verified_index_ = commit_index_;
+  leader_match_index_ = commit_index_;
   last_received_round_ = 0;
   has_lost_leader_connection_ = false;
   set_leader(now_ms, leader);
@@ -1496,7 +1500,7 @@ inline void Raft::become_candidate(std::uint64_t now_ms, bool is_transfer) {
   voted_for_ = config_.id;
   schedule_hard_state_write();
   last_received_round_ = 0;  // rounds of an earlier term's leader do not count
-  verified_index_ = commit_index_;
+  leader_match_index_ = commit_index_;
   request_votes(false, is_transfer);
 }
 
@@ -1525,7 +1529,7 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
   // Until the no-op commits, a new leader does not know which entries are committed.
   term_start_index_ = next_index;
   append_as_leader(EntryType::kNoOp, nullptr);
-  heartbeat(now_ms);
+  broadcast_heartbeat(now_ms);
 }
 
 inline void Raft::clear_leader_state() {
@@ -1564,7 +1568,7 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
 // Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
 // it could not save its vote for itself.
 inline bool Raft::is_eligible_to_lead() const {
-  return may_vote() && may_be_voter() && !disk_stalled() && !installing_snapshot_;
+  return may_vote() && may_be_voter() && !disk_stalled() && !snapshot_being_installed_;
 }
 
 // Returns whether this node is a voter in the last committed configuration or in a later one. A
@@ -1668,8 +1672,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
   if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
-  if (is_empty_) return ask_for_snapshot(request.prev_log_index);
-  if (installing_snapshot_) return acknowledge();  // the log is about to be replaced
+  if (is_empty_) return reject_append_as_empty(request.prev_log_index);
+  if (snapshot_being_installed_) return acknowledge_append();  // the log is about to be replaced
 
   // Check that our entry at prev_log_index matches the leader's. A committed entry needs no check,
   // because it is in every later leader's log.
@@ -1680,7 +1684,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   }
   append_from_leader(request);
   // Answer a heartbeat at once. Acknowledge new entries only after they are on disk.
-  if (request.entries.empty() || durable_index_ >= verified_index_) acknowledge();
+  if (request.entries.empty() || durable_index_ >= leader_match_index_) acknowledge_append();
 }
 
 // Handles any message from this term's leader. This node becomes the leader's follower, and
@@ -1748,8 +1752,8 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
     }
     last_matching_index = entry.index;
   }
-  verified_index_ = std::max(verified_index_, last_matching_index);
-  commit_index_ = std::max(commit_index_, std::min(request.commit_index, verified_index_));
+  leader_match_index_ = std::max(leader_match_index_, last_matching_index);
+  commit_index_ = std::max(commit_index_, std::min(request.commit_index, leader_match_index_));
 }
 
 // Deletes the conflicting entry `from_index` and all later ones (§5.3). They no longer count as durable,
@@ -1765,10 +1769,10 @@ inline void Raft::truncate_conflict(Index from_index) {
   forget_configurations_from(from_index);
 }
 
-inline void Raft::acknowledge() {
+inline void Raft::acknowledge_append() {
   AppendEntriesReply reply;
   reply.success = true;
-  reply.match_index = std::min(durable_index_, verified_index_);
+  reply.match_index = std::min(durable_index_, leader_match_index_);
   reply.round = last_received_round_;
   reply.withhold_ms = static_cast<std::uint32_t>(config_.vote_withhold_ms);
   send_when_durable(leader_, reply);
@@ -1821,11 +1825,12 @@ inline void Raft::append_as_leader(EntryType type, Payload data) {
   log_.append(Entry{current_term_, log_.last_index() + 1, type, std::move(data), nullptr});
 }
 
-inline void Raft::heartbeat(std::uint64_t now_ms) {
+inline void Raft::broadcast_heartbeat(std::uint64_t now_ms) {
   heartbeat_sent_at_ms_ = timeout_clock_ms(now_ms);
   unconfirmed_rounds_.push_back({++last_sent_round_, now_ms});
   auto read = waiting_reads_.rbegin();
-  while (read != waiting_reads_.rend() && read->round == 0) (read++)->round = last_sent_round_;
+  while (read != waiting_reads_.rend() && read->confirming_round == 0)
+    (read++)->confirming_round = last_sent_round_;
   for (Peer& peer : peers_) {
     send_heartbeat(peer);
     // A peer that is being probed may be down: it receives entries only after it answers.
@@ -1846,9 +1851,9 @@ inline void Raft::send_heartbeat(Peer& peer) {
   if (log_.knows(prev_index)) {
     request.prev_log_index = prev_index;
     request.prev_log_term = log_.term_at(prev_index);
-  } else if (peer.prev_term != Term{}) {
+  } else if (peer.prev_log_term != Term{}) {
     request.prev_log_index = prev_index;
-    request.prev_log_term = peer.prev_term;
+    request.prev_log_term = peer.prev_log_term;
   } else if (peer.match_term != Term{}) {  // checks that the peer still has what it acknowledged
     request.prev_log_index = peer.match_index;
     request.prev_log_term = peer.match_term;
@@ -1872,7 +1877,7 @@ inline void Raft::replicate(Peer& peer) {
     const Index prev_index = peer.next_index - 1;
     if (!log_.knows(prev_index)) {
       // Send a snapshot if the entry `prev_index` was compacted, because AppendEntries needs its term.
-      if (first_index_ > Index{1} && prev_index < first_index_) return request_snapshot(peer);
+      if (first_index_ > Index{1} && prev_index < first_index_) return schedule_snapshot(peer);
       peer.fetch_first_index = peer.next_index;
       peer.fetch_last_index = log_.base_index();
       log_fetch_requests_.push_back(
@@ -1884,23 +1889,23 @@ inline void Raft::replicate(Peer& peer) {
   }
 }
 
-inline void Raft::request_snapshot(Peer& peer) {
+inline void Raft::schedule_snapshot(Peer& peer) {
   start_probing(peer, peer.match_index + 1);
   peer.needs_snapshot = true;
-  peer.snapshot_index = last_applied_;
+  peer.min_snapshot_index = last_applied_;
   peers_needing_snapshot_.push_back(peer.id);
 }
 
 inline void Raft::sending_snapshot(NodeId peer_id, Index last_included_index) {
   Peer* peer = find_peer(peer_id);
-  if (peer != nullptr && peer->needs_snapshot) peer->snapshot_index = last_included_index;
+  if (peer != nullptr && peer->needs_snapshot) peer->min_snapshot_index = last_included_index;
 }
 
 inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed_index) {
   Peer* peer = find_peer(peer_id);
   if (role_ != Role::kLeader || peer == nullptr || !peer->needs_snapshot) return;
   peer->needs_snapshot = false;
-  peer->snapshot_index = {};
+  peer->min_snapshot_index = {};
   start_probing(*peer, std::max(peer->match_index, installed_index) + 1);
 }
 
@@ -1912,15 +1917,16 @@ inline Index Raft::compactable_index() const {
   Index index = last_applied_;
   for (const Peer& peer : peers_) {
     if (timeout_clock_at_tick_ms_ - peer.last_contact_at_ms > config_.keep_log_for_ms) continue;
-    const Index peer_index = peer.needs_snapshot ? peer.snapshot_index : peer.match_index;
-    index = std::min(index, peer_index - (peer_index == Index{} ? 0 : 1));
+    const Index oldest_needed_index =
+        peer.needs_snapshot ? peer.min_snapshot_index : peer.match_index;
+    index = std::min(index, oldest_needed_index - (oldest_needed_index == Index{} ? 0 : 1));
   }
   return index;
 }
 
-inline void Raft::send_entries(Peer& peer, Index prev_index, Term prev_term,
+inline void Raft::send_entries(Peer& peer, Index prev_log_index, Term prev_log_term,
                                std::vector<Entry> entries) {
-  AppendEntries request{prev_index,       prev_term,           commit_index_,
+  AppendEntries request{prev_log_index,   prev_log_term,       commit_index_,
                         last_sent_round_, compactable_index(), std::move(entries)};
   request.catch_up_index = peer.catch_up_index;
   peer.commit_index_sent = commit_index_;
@@ -1930,7 +1936,7 @@ inline void Raft::send_entries(Peer& peer, Index prev_index, Term prev_term,
     peer.inflight_appends.push_back({request.entries.back().index, size_bytes});
     peer.inflight_size_bytes += size_bytes;
     peer.next_index = request.entries.back().index + 1;
-    peer.prev_term = request.entries.back().term;
+    peer.prev_log_term = request.entries.back().term;
   } else {
     peer.is_probe_pending = true;
   }
@@ -1961,15 +1967,15 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   // Record the acknowledged heartbeat round, unless it is outdated or was never sent.
   if (reply.round >= peer.acked_round && reply.round <= last_sent_round_) {
     peer.acked_round = reply.round;
-    peer.withhold_ms = reply.withhold_ms;
+    peer.vote_withhold_ms = reply.withhold_ms;
   }
   count_heartbeat_acks(now_ms);
   if (reply.success) {
-    advance_match(peer, reply);
+    advance_match_index(peer, reply);
   } else if (proves_lost_entries(peer, reply)) {
     restart_replication(now_ms, peer, reply);
   } else if (reply.is_empty && peer.match_index == Index{}) {
-    request_snapshot_for_empty_peer(peer, reply);
+    schedule_snapshot_for_empty_peer(peer, reply);
   } else {
     lower_next_index(peer, reply);
   }
@@ -1977,18 +1983,19 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   advance_transfer(0);
 }
 
-inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
+inline void Raft::advance_match_index(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
   require(match_index <= log_.last_index(),
           "a follower acknowledged entries that its leader does not have");
   // Resume pipelining only if this reply answers the current probe. An older reply does not show
   // where the logs match, so the peer could reject all the pipelined entries again.
-  const bool is_reply_to_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
+  const bool is_reply_to_probe =
+      match_index > peer.match_index || reply.round >= peer.first_probe_round;
   if (!peer.is_pipelining && is_reply_to_probe && !peer.needs_snapshot) {
     peer.is_pipelining = true;
     peer.is_probe_pending = false;
     peer.next_index = std::max(peer.match_index, match_index) + 1;
-    peer.prev_term = {};
+    peer.prev_log_term = {};
   }
   while (!peer.inflight_appends.empty() &&
          peer.inflight_appends.front().last_index <= match_index) {
@@ -1998,11 +2005,11 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   if (match_index <= peer.match_index) return;
   peer.match_index = match_index;
   peer.match_term = log_.knows(match_index) ? log_.term_at(match_index) : Term{};
-  peer.match_round = last_sent_round_;
+  peer.last_match_advance_round = last_sent_round_;
   if (match_index >= peer.catch_up_index) peer.catch_up_index = {};
   if (peer.next_index <= match_index) {
     peer.next_index = match_index + 1;
-    peer.prev_term = {};
+    peer.prev_log_term = {};
   }
   advance_commit();
 }
@@ -2030,12 +2037,12 @@ inline void Raft::lower_next_index(Peer& peer, const AppendEntriesReply& reply) 
 inline void Raft::start_probing(Peer& peer, Index next_index) {
   peer.is_pipelining = false;
   peer.is_probe_pending = false;
-  peer.probe_round = last_sent_round_ + 1;
+  peer.first_probe_round = last_sent_round_ + 1;
   peer.fetch_first_index = {};
   peer.inflight_appends.clear();
   peer.inflight_size_bytes = 0;
   peer.next_index = next_index;
-  peer.prev_term = {};
+  peer.prev_log_term = {};
 }
 
 // Returns the highest value that a majority of the voters has reached. `own_value` is this node's value,
@@ -2120,7 +2127,7 @@ inline void Raft::update_peers() {
       peer.last_contact_at_ms = timeout_clock_at_tick_ms_;
     }
   }
-  if (leadership_transfer_ && find_peer(leadership_transfer_->to) == nullptr)
+  if (leadership_transfer_ && find_peer(leadership_transfer_->target_id) == nullptr)
     leadership_transfer_.reset();
 }
 
@@ -2174,16 +2181,16 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   // (§5.3).
   const Snapshot& snapshot = request.snapshot;
   const Index index = snapshot.last_included_index;
-  if (installing_snapshot_ || index <= commit_index_ || !log_.knows(index)) return;
+  if (snapshot_being_installed_ || index <= commit_index_ || !log_.knows(index)) return;
   if (log_.term_at(index) != snapshot.last_included_term) return;
-  verified_index_ = std::max(verified_index_, index);
+  leader_match_index_ = std::max(leader_match_index_, index);
   commit_index_ = index;
 }
 
 inline bool Raft::needs(const Snapshot& snapshot) const {
   const Index index = snapshot.last_included_index;
-  if (is_empty_) return !installing_snapshot_ && index >= commit_index_;
-  if (role_ == Role::kLeader || installing_snapshot_ || index <= commit_index_) return false;
+  if (is_empty_) return !snapshot_being_installed_ && index >= commit_index_;
+  if (role_ == Role::kLeader || snapshot_being_installed_ || index <= commit_index_) return false;
   return !log_.knows(index) || log_.term_at(index) != snapshot.last_included_term;
 }
 
@@ -2192,21 +2199,21 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
   require(next_write_index_ > log_.last_index(),
           "a snapshot is installed before the log was handed out");
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, {});
-  installing_snapshot_ = snapshot;
+  snapshot_being_installed_ = snapshot;
   return true;
 }
 
 // Discards the entire log and continues from the snapshot (Figure 13, steps 7 and 8). No committed
 // entry is lost, because a node accepts only a snapshot that covers its commit index.
 inline void Raft::installed(std::uint64_t) {
-  require(installing_snapshot_.has_value(), "installed() was called without begin_install()");
+  require(snapshot_being_installed_.has_value(), "installed() was called without begin_install()");
   require(last_apply_dispatched_index_ == last_applied_,
           "a snapshot was installed while entries were being applied");
-  Snapshot snapshot = *std::exchange(installing_snapshot_, std::nullopt);
+  Snapshot snapshot = *std::exchange(snapshot_being_installed_, std::nullopt);
   const Index index = snapshot.last_included_index;
   log_.reset(index, snapshot.last_included_term);
-  commit_index_ = last_applied_ = last_apply_dispatched_index_ = durable_index_ = verified_index_ =
-      index;
+  commit_index_ = last_applied_ = last_apply_dispatched_index_ = durable_index_ =
+      leader_match_index_ = index;
   first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
   // If the snapshot records no membership, the founding members still are the voters.
@@ -2215,7 +2222,7 @@ inline void Raft::installed(std::uint64_t) {
   update_peers();
   is_empty_ = std::exchange(is_deleting_replica_data_, false);
   end_catch_up_if_done();
-  if (leader_ != NodeId{} && !is_empty_) acknowledge();
+  if (leader_ != NodeId{} && !is_empty_) acknowledge_append();
 }
 
 // ---- Empty replicas -----------------------------------------------------------------------------
@@ -2226,20 +2233,20 @@ inline void Raft::installed(std::uint64_t) {
 // added back and has received a snapshot.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
-  if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
+  if (is_leader() || snapshot_being_installed_ || is_empty_ || is_busy || last_applied_ == Index{})
     return {};
   become_follower(now_ms, current_term_, {});
   is_empty_ = is_deleting_replica_data_ = true;
-  installing_snapshot_ = Snapshot{last_applied_, log_.term_at(last_applied_), {}, {}};
-  for (const auto& [index, members] : configurations_) {
+  snapshot_being_installed_ = Snapshot{last_applied_, log_.term_at(last_applied_), {}, {}};
+  for (const auto& [index, configuration_at_index] : configurations_) {
     if (index == Index{} || index > last_applied_) continue;
-    installing_snapshot_->configuration = members;
-    installing_snapshot_->configuration_index = index;
+    snapshot_being_installed_->configuration = configuration_at_index;
+    snapshot_being_installed_->configuration_index = index;
   }
-  return installing_snapshot_;
+  return snapshot_being_installed_;
 }
 
-inline void Raft::ask_for_snapshot(Index prev_log_index) {
+inline void Raft::reject_append_as_empty(Index prev_log_index) {
   AppendEntriesReply reply;
   reply.is_empty = true;
   reply.round = last_received_round_;
@@ -2250,10 +2257,10 @@ inline void Raft::ask_for_snapshot(Index prev_log_index) {
 
 // Requests a snapshot for a peer that reports that its data was deleted. Ignores replies from
 // before probing began, because the peer may have installed a snapshot since.
-inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply) {
-  if (peer.needs_snapshot || reply.round < peer.probe_round) return;
+inline void Raft::schedule_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply) {
+  if (peer.needs_snapshot || reply.round < peer.first_probe_round) return;
   const bool is_configuration_applied = last_applied_ >= configuration_index();
-  if (is_configuration_applied || configuration().is_voter(peer.id)) request_snapshot(peer);
+  if (is_configuration_applied || configuration().is_voter(peer.id)) schedule_snapshot(peer);
 }
 
 // ---- Members that have forgotten entries --------------------------------------------------------
@@ -2277,7 +2284,7 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 // be an old message that arrived late.
 inline bool Raft::proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply) {
   return reply.rejected_index != Index{} && reply.rejected_index <= peer.match_index &&
-         reply.round > peer.match_round;
+         reply.round > peer.last_match_advance_round;
 }
 
 // Restarts replication to a peer that has lost entries. The peer must catch up to the end of our
@@ -2290,7 +2297,7 @@ inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
   peer.first_valid_round = last_sent_round_ + 1;
   start_probing(peer, reply.rejected_index + 1);
   lower_next_index(peer, reply);
-  heartbeat(now_ms);
+  broadcast_heartbeat(now_ms);
 }
 
 inline void Raft::begin_catch_up(Position target_position) {
@@ -2343,7 +2350,7 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   if (role_ == Role::kLeader) {
     advance_commit();
   } else if (leader_ != NodeId{} && leader_ != config_.id) {
-    acknowledge();
+    acknowledge_append();
   }
 }
 
@@ -2404,7 +2411,8 @@ inline bool Raft::read(std::uint64_t now_ms, std::uint64_t id) {
 // Starts a heartbeat round for the waiting reads, unless one is in flight for earlier reads. One
 // round serves all reads that arrived before it was sent; later reads wait for the next round.
 inline void Raft::start_read_round(std::uint64_t now_ms) {
-  if (!waiting_reads_.empty() && waiting_reads_.front().round == 0) heartbeat(now_ms);
+  if (!waiting_reads_.empty() && waiting_reads_.front().confirming_round == 0)
+    broadcast_heartbeat(now_ms);
 }
 
 // Renews the lease and confirms reads if a majority has answered a new heartbeat round. The lease
@@ -2412,26 +2420,26 @@ inline void Raft::start_read_round(std::uint64_t now_ms) {
 inline void Raft::count_heartbeat_acks(std::uint64_t now_ms) {
   const std::uint64_t majority_round =
       reached_by_majority(last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
-  std::uint64_t withhold_ms = config_.vote_withhold_ms;
+  std::uint64_t min_withhold_ms = config_.vote_withhold_ms;
   for (const Peer& peer : peers_) {
     if (peer.acked_round != 0 && configuration().is_voter(peer.id))
-      withhold_ms = std::min(withhold_ms, peer.withhold_ms);
+      min_withhold_ms = std::min(min_withhold_ms, peer.vote_withhold_ms);
   }
   if (unconfirmed_rounds_.empty() || majority_round < unconfirmed_rounds_.front().number) return;
   while (unconfirmed_rounds_.front().number < majority_round) unconfirmed_rounds_.pop_front();
   confirmed_round_sent_at_ms_ = unconfirmed_rounds_.front().sent_at_ms;
   unconfirmed_rounds_.pop_front();
   lease_until_ms_ =
-      confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, withhold_ms * 85 / 100);
+      confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, min_withhold_ms * 85 / 100);
   election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
   confirm_reads(now_ms, majority_round);
 }
 
-inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t round) {
+inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t confirmed_round) {
   while (!waiting_reads_.empty()) {
     const WaitingRead& read = waiting_reads_.front();
-    if (read.round == 0 || read.round > round) break;
-    read_results_.push_back({read.id, true, read.index, read.round});
+    if (read.confirming_round == 0 || read.confirming_round > confirmed_round) break;
+    read_results_.push_back({read.id, true, read.read_index, read.confirming_round});
     waiting_reads_.pop_front();
   }
   start_read_round(now_ms);
@@ -2458,11 +2466,12 @@ inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
     has_transfer_failed_ = true;
     return leadership_transfer_.reset();
   }
-  const Peer* peer = find_peer(leadership_transfer_->to);
+  const Peer* peer = find_peer(leadership_transfer_->target_id);
   if (leadership_transfer_->has_sent_timeout_now || peer->match_index < log_.last_index()) return;
-  const bool may_still_wait =
+  const bool may_still_wait_for_apply =
       leadership_transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
-  if (leadership_transfer_->waits_for_apply && may_still_wait && last_applied_ < log_.last_index())
+  if (leadership_transfer_->waits_for_apply && may_still_wait_for_apply &&
+      last_applied_ < log_.last_index())
     return;
   leadership_transfer_->has_sent_timeout_now = true;
   is_lease_forfeited_ = true;

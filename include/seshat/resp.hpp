@@ -128,7 +128,7 @@ class RequestParser {
   // Sets whether the client is authenticated (default: true). An unauthenticated client's request
   // array is limited to 10 arguments of 16 KB each, which is enough for AUTH (see
   // processMultibulkBuffer in Redis). Call this function between requests.
-  void set_trusted(bool trusted) { is_trusted_ = trusted; }
+  void set_trusted(bool is_authenticated) { is_authenticated_ = is_authenticated; }
   // Changes the limits. The new limits also apply to the rest of the current request.
   void set_limits(const Limits& limits) { limits_ = limits; }
 
@@ -175,7 +175,7 @@ class RequestParser {
   }
   void reset_for_next_request() {
     state_ = ParseState::kFirstByte;
-    position_ = line_scan_offset_ = total_argument_bytes_ = 0;
+    parse_offset_ = line_scan_offset_ = total_argument_bytes_ = 0;
     arg_ranges_.clear();
   }
   void free_large_buffers();
@@ -185,17 +185,17 @@ class RequestParser {
     return Status::kError;
   }
 
-  static constexpr std::int64_t kMaxUntrustedArguments = 10;
+  static constexpr std::int64_t kMaxUnauthenticatedArguments = 10;
   // The maximum size of one argument from a client that has not authenticated.
-  static constexpr std::int64_t kMaxUntrustedBulkBytes = 16'384;
+  static constexpr std::int64_t kMaxUnauthenticatedBulkBytes = 16'384;
 
   Limits limits_;
   // Whether the client is authenticated. If not, stricter size limits apply.
-  bool is_trusted_ = true;
+  bool is_authenticated_ = true;
   // The state of an incomplete request. Positions are offsets from its first byte, so they stay
   // valid when the buffer moves.
   ParseState state_ = ParseState::kFirstByte;
-  std::size_t position_ = 0;          // the next byte to parse
+  std::size_t parse_offset_ = 0;      // the next byte to parse
   std::size_t line_scan_offset_ = 0;  // where the search for the end of the line continues
   std::size_t remaining_arg_count_ = 0;
   std::size_t bulk_size_bytes_ = 0;
@@ -205,7 +205,7 @@ class RequestParser {
   // The results of the last parse().
   std::size_t consumed_bytes_ = 0;
   std::vector<std::string_view> args_;
-  std::string unquoted_text_;
+  std::string unquoted_args_buffer_;
   std::string error_;
 };
 
@@ -312,8 +312,8 @@ class Writer {
   void write_bulk(char type, std::string_view bytes) {
     write_header(type, static_cast<std::int64_t>(bytes.size()));
     // Reserve space for everything at once, so that the string grows at most once.
-    const std::size_t size = out_.size() + bytes.size() + 2;
-    if (size > out_.capacity()) out_.reserve(std::max(size, 2 * out_.capacity()));
+    const std::size_t needed_bytes = out_.size() + bytes.size() + 2;
+    if (needed_bytes > out_.capacity()) out_.reserve(std::max(needed_bytes, 2 * out_.capacity()));
     out_.append(bytes).append("\r\n", 2);
   }
 
@@ -329,7 +329,7 @@ enum class Kind : char {
   kBulkString = '$',
   kArray = '*',
   kNull = '_',
-  kNullArray = 0,
+  kNullArray = 0,  // RESP2's "*-1", which has no type byte of its own
   kBoolean = '#',
   kDouble = ',',
   kBigNumber = '(',
@@ -382,7 +382,7 @@ class ReplyParser {
     Value value = {};
     std::size_t remaining_element_count = 0;
     bool is_attribute = false;
-    std::vector<Value> attributes = {};  // attributes received for the next element
+    std::vector<Value> next_element_attributes = {};  // attributes received for the next element
   };
 
   Status parse_element(std::string_view unconsumed);
@@ -393,23 +393,23 @@ class ReplyParser {
   }
   Status parse_integer_reply(std::string_view text);
   Status parse_double(std::string_view text);
-  Status parse_bulk_header(char type, std::string_view text) {
-    if (text == "?") return fail("streamed types are not supported");
-    const auto size = parse_integer(text);
+  Status parse_bulk_header(char type, std::string_view length_text) {
+    if (length_text == "?") return fail("streamed types are not supported");
+    const auto size = parse_integer(length_text);
     if (type == '$' && size == -1) return add_element({});
     if (!size || *size < (type == '=' ? 4 : 0)) return fail("invalid bulk length");
     if (!try_add_to_reply_size(static_cast<std::uint64_t>(*size))) return fail("reply too large");
-    bulk_size_bytes_ = static_cast<std::size_t>(*size);
-    bulk_type_ = type;
+    pending_bulk_size_bytes_ = static_cast<std::size_t>(*size);
+    pending_bulk_type_ = type;
     return Status::kComplete;
   }
-  // Begins an aggregate, such as an array or a map. `text` is the length from its header.
-  Status open_aggregate(char type, std::string_view text);
+  // Begins an aggregate, such as an array or a map. `length_text` is the length from its header.
+  Status begin_aggregate(char type, std::string_view length_text);
   Status parse_bulk_body(std::string_view unconsumed);
   // Adds a complete value to the innermost open aggregate.
   Status add_element(Value value) {
     OpenAggregate& parent = open_aggregates_.back();
-    value.attributes = std::exchange(parent.attributes, {});
+    value.attributes = std::exchange(parent.next_element_attributes, {});
     parent.value.elements.push_back(std::move(value));
     --parent.remaining_element_count;
     return close_finished_aggregate();
@@ -422,7 +422,7 @@ class ReplyParser {
     open_aggregates_.pop_back();
     if (!finished_aggregate.is_attribute) return add_element(std::move(finished_aggregate.value));
     std::ranges::move(finished_aggregate.value.elements,
-                      std::back_inserter(open_aggregates_.back().attributes));
+                      std::back_inserter(open_aggregates_.back().next_element_attributes));
     return Status::kComplete;
   }
   // Adds `size_bytes` to the size of the reply. Returns false if that would exceed the limit.
@@ -442,8 +442,8 @@ class ReplyParser {
   // placeholder whose only element will be the reply.
   std::vector<OpenAggregate> open_aggregates_;
   std::size_t line_scan_offset_ = 0;
-  std::optional<std::size_t> bulk_size_bytes_;
-  char bulk_type_ = 0;
+  std::optional<std::size_t> pending_bulk_size_bytes_;
+  char pending_bulk_type_ = 0;
   std::size_t total_string_bytes_ = 0;
   std::size_t total_element_count_ = 0;
   // The results of the last parse().
@@ -530,7 +530,7 @@ inline Status RequestParser::parse(std::string_view unconsumed) {
   for (;;) {
     const Status status = parse_request(unconsumed.substr(consumed_bytes_));
     if (status != Status::kComplete) return status;
-    consumed_bytes_ += position_;
+    consumed_bytes_ += parse_offset_;
     reset_for_next_request();
     if (!args_.empty()) return Status::kComplete;
   }
@@ -566,32 +566,33 @@ inline Status RequestParser::parse_argument_count(std::string_view request) {
   if (!argument_count || *argument_count > std::numeric_limits<std::int32_t>::max()) {
     return fail("ERR Protocol error: invalid multibulk length");
   }
-  if (!is_trusted_ && *argument_count > kMaxUntrustedArguments) {
+  if (!is_authenticated_ && *argument_count > kMaxUnauthenticatedArguments) {
     return fail("ERR Protocol error: unauthenticated multibulk length");
   }
   if (std::cmp_greater(*argument_count, limits_.max_arguments))
     return fail("ERR request too large");
   remaining_arg_count_ = *argument_count > 0 ? static_cast<std::size_t>(*argument_count) : 0;
-  position_ = line_scan_offset_ += 2;
+  parse_offset_ = line_scan_offset_ += 2;
   state_ = ParseState::kBulkHeader;
   return Status::kComplete;
 }
 
 inline Status RequestParser::parse_bulk_header(std::string_view request) {
-  if (position_ == request.size()) return Status::kIncomplete;
-  if (request[position_] != '$') {
-    return fail("ERR Protocol error: expected '$', got " + quoted_byte(request[position_]));
+  if (parse_offset_ == request.size()) return Status::kIncomplete;
+  if (request[parse_offset_] != '$') {
+    return fail("ERR Protocol error: expected '$', got " + quoted_byte(request[parse_offset_]));
   }
   const CrlfSearchResult crlf_search =
-      find_crlf(request, position_, limits_.max_inline_size_bytes, line_scan_offset_);
+      find_crlf(request, parse_offset_, limits_.max_inline_size_bytes, line_scan_offset_);
   if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
   if (crlf_search == CrlfSearchResult::kTooLong)
     return fail("ERR Protocol error: too big bulk count string");
   if (crlf_search == CrlfSearchResult::kNoLineFeed)
     return fail("ERR Protocol error: invalid bulk length");
-  const auto size = parse_integer(request.substr(position_ + 1, line_scan_offset_ - position_ - 1));
+  const auto size =
+      parse_integer(request.substr(parse_offset_ + 1, line_scan_offset_ - parse_offset_ - 1));
   if (!size || *size < 0) return fail("ERR Protocol error: invalid bulk length");
-  if (!is_trusted_ && *size > kMaxUntrustedBulkBytes) {
+  if (!is_authenticated_ && *size > kMaxUnauthenticatedBulkBytes) {
     return fail("ERR Protocol error: unauthenticated bulk length");
   }
   if (total_argument_bytes_ + static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes) {
@@ -599,7 +600,7 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   }
   bulk_size_bytes_ = static_cast<std::size_t>(*size);
   total_argument_bytes_ += bulk_size_bytes_;
-  position_ = line_scan_offset_ + 2;
+  parse_offset_ = line_scan_offset_ + 2;
   state_ = ParseState::kBulkBody;
   return Status::kComplete;
 }
@@ -607,12 +608,12 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
 // Parses the bytes of one argument. Checks that CR LF follows them, so that a wrong length is
 // detected at once. Redis omits this check.
 inline Status RequestParser::parse_bulk_body(std::string_view request) {
-  const std::size_t body_end = position_ + bulk_size_bytes_;
-  const std::string_view line_end = request.substr(std::min(body_end, request.size()), 2);
-  if (line_end.empty() || line_end == "\r") return Status::kIncomplete;
-  if (line_end != "\r\n") return fail("ERR Protocol error: expected CRLF after bulk string");
-  arg_ranges_.push_back({position_, bulk_size_bytes_});
-  position_ = line_scan_offset_ = body_end + 2;
+  const std::size_t body_end = parse_offset_ + bulk_size_bytes_;
+  const std::string_view terminator = request.substr(std::min(body_end, request.size()), 2);
+  if (terminator.empty() || terminator == "\r") return Status::kIncomplete;
+  if (terminator != "\r\n") return fail("ERR Protocol error: expected CRLF after bulk string");
+  arg_ranges_.push_back({parse_offset_, bulk_size_bytes_});
+  parse_offset_ = line_scan_offset_ = body_end + 2;
   --remaining_arg_count_;
   state_ = ParseState::kBulkHeader;
   return Status::kComplete;
@@ -634,24 +635,24 @@ inline Status RequestParser::parse_inline(std::string_view request) {
   if (args_.size() > limits_.max_arguments) return fail("ERR request too large");
   for (const std::string_view arg : args_) total_argument_bytes_ += arg.size();
   if (total_argument_bytes_ > limits_.max_request_size_bytes) return fail("ERR request too large");
-  position_ = newline_offset + 1;
+  parse_offset_ = newline_offset + 1;
   return Status::kComplete;
 }
 
 // Splits an inline command into args_. Returns false if its quotes are unbalanced. Follows
 // sdssplitargs in Redis, except that NUL is an ordinary character. Space for the whole line is
-// reserved in unquoted_text_ first, so appending to it never invalidates the views in args_.
+// reserved in unquoted_args_buffer_ first, so appending to it never invalidates the views in args_.
 inline bool RequestParser::try_split_inline(std::string_view line) {
   args_.clear();
-  unquoted_text_.clear();
+  unquoted_args_buffer_.clear();
   const bool has_quotes = line.find_first_of("\"'") != std::string_view::npos;
-  if (has_quotes) unquoted_text_.reserve(line.size());
+  if (has_quotes) unquoted_args_buffer_.reserve(line.size());
   std::size_t offset = line.find_first_not_of(kWhitespace);
   while (offset != std::string_view::npos) {
     if (has_quotes) {
-      const std::size_t argument_start = unquoted_text_.size();
+      const std::size_t argument_start = unquoted_args_buffer_.size();
       if (!try_parse_inline_argument(line, offset)) return false;
-      args_.push_back(std::string_view(unquoted_text_).substr(argument_start));
+      args_.push_back(std::string_view(unquoted_args_buffer_).substr(argument_start));
     } else {
       const std::size_t end =
           std::min(line.find_first_of(kArgumentDelimiters, offset), line.size());
@@ -673,7 +674,7 @@ inline bool RequestParser::try_parse_inline_argument(std::string_view line, std:
     if (open_quote == 0 && (c == '"' || c == '\'')) {
       open_quote = c;
     } else if (open_quote == 0) {
-      unquoted_text_ += c;
+      unquoted_args_buffer_ += c;
     } else if (c != open_quote) {
       append_quoted_char(line, offset, open_quote);
     } else {
@@ -693,7 +694,7 @@ inline void RequestParser::append_quoted_char(std::string_view line, std::size_t
   constexpr std::string_view escaped_bytes = "\n\r\t\b\a";
   const bool is_escape = line[offset] == '\\' && offset + 1 < line.size();
   if (!is_escape || (quote == '\'' && line[offset + 1] != '\'')) {
-    unquoted_text_ += line[offset];
+    unquoted_args_buffer_ += line[offset];
     return;
   }
   const char escape_letter = line[++offset];
@@ -701,21 +702,22 @@ inline void RequestParser::append_quoted_char(std::string_view line, std::size_t
     unsigned code = 0;
     const char* const digits = line.data() + offset + 1;
     if (std::from_chars(digits, digits + 2, code, 16).ptr == digits + 2) {
-      unquoted_text_ += static_cast<char>(code);
+      unquoted_args_buffer_ += static_cast<char>(code);
       offset += 2;
       return;
     }
   }
   const std::size_t escape_index =
       quote == '"' ? escape_letters.find(escape_letter) : std::string_view::npos;
-  unquoted_text_ +=
+  unquoted_args_buffer_ +=
       escape_index == std::string_view::npos ? escape_letter : escaped_bytes[escape_index];
 }
 
 inline void RequestParser::free_large_buffers() {
   if (args_.capacity() > kMaxRetainedArguments) std::vector<std::string_view>().swap(args_);
   if (arg_ranges_.capacity() > kMaxRetainedArguments) std::vector<ByteRange>().swap(arg_ranges_);
-  if (unquoted_text_.capacity() > kMaxRetainedInlineBytes) std::string().swap(unquoted_text_);
+  if (unquoted_args_buffer_.capacity() > kMaxRetainedInlineBytes)
+    std::string().swap(unquoted_args_buffer_);
 }
 
 // ---- Bodies: Writer -------------------------------------------------------------------------
@@ -787,7 +789,7 @@ inline Status ReplyParser::parse(std::string_view unconsumed) {
 
 // Parses one line, or the bytes of one bulk string.
 inline Status ReplyParser::parse_element(std::string_view unconsumed) {
-  if (bulk_size_bytes_) return parse_bulk_body(unconsumed);
+  if (pending_bulk_size_bytes_) return parse_bulk_body(unconsumed);
   if (unconsumed.empty()) return Status::kIncomplete;
   if (unconsumed[0] == ';' || unconsumed[0] == '.') return fail("streamed types are not supported");
   if (std::string_view("+-:$*_#,(!=%~>|").find(unconsumed[0]) == std::string_view::npos) {
@@ -814,7 +816,7 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
   if (type == '(') return add_text_element(Kind::kBigNumber, text);  // the text is not validated
-  return open_aggregate(type, text);
+  return begin_aggregate(type, text);
 }
 
 // Returns `number` without its optional leading plus sign (spec: Integers; Doubles).
@@ -848,16 +850,16 @@ inline Status ReplyParser::parse_double(std::string_view text) {
 
 inline Status ReplyParser::parse_bulk_body(std::string_view unconsumed) {
   const std::string_view crlf = "\r\n";
-  if (unconsumed.size() > *bulk_size_bytes_ &&
-      !crlf.starts_with(unconsumed.substr(*bulk_size_bytes_, 2))) {
+  if (unconsumed.size() > *pending_bulk_size_bytes_ &&
+      !crlf.starts_with(unconsumed.substr(*pending_bulk_size_bytes_, 2))) {
     return fail("expected CRLF after bulk string");
   }
-  if (unconsumed.size() < *bulk_size_bytes_ + 2) return Status::kIncomplete;
-  const std::string_view bytes = unconsumed.substr(0, *bulk_size_bytes_);
+  if (unconsumed.size() < *pending_bulk_size_bytes_ + 2) return Status::kIncomplete;
+  const std::string_view bytes = unconsumed.substr(0, *pending_bulk_size_bytes_);
   consumed_bytes_ += bytes.size() + 2;
-  bulk_size_bytes_.reset();
-  if (bulk_type_ != '=') {
-    return add_element({.kind = static_cast<Kind>(bulk_type_), .text = std::string(bytes)});
+  pending_bulk_size_bytes_.reset();
+  if (pending_bulk_type_ != '=') {
+    return add_element({.kind = static_cast<Kind>(pending_bulk_type_), .text = std::string(bytes)});
   }
   if (bytes[3] != ':') return fail("invalid verbatim string");
   return add_element({.kind = Kind::kVerbatim,
@@ -865,14 +867,14 @@ inline Status ReplyParser::parse_bulk_body(std::string_view unconsumed) {
                       .text = std::string(bytes.substr(4))});
 }
 
-inline Status ReplyParser::open_aggregate(char type, std::string_view text) {
-  if (text == "?") return fail("streamed types are not supported");
-  const auto count = parse_integer(text);
+inline Status ReplyParser::begin_aggregate(char type, std::string_view length_text) {
+  if (length_text == "?") return fail("streamed types are not supported");
+  const auto count = parse_integer(length_text);
   if (type == '*' && count == -1) return add_element({.kind = Kind::kNullArray});
   if (!count || *count < 0) return fail("invalid aggregate length");
   const std::uint64_t elements_per_item = type == '%' || type == '|' ? 2 : 1;
-  const std::size_t allowed_element_count = limits_.max_arguments - total_element_count_;
-  if (static_cast<std::uint64_t>(*count) > allowed_element_count / elements_per_item)
+  const std::size_t remaining_element_budget = limits_.max_arguments - total_element_count_;
+  if (static_cast<std::uint64_t>(*count) > remaining_element_budget / elements_per_item)
     return fail("too many elements");
   if (open_aggregates_.size() > limits_.max_nesting) return fail("aggregates nested too deeply");
   OpenAggregate aggregate{

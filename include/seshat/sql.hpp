@@ -40,8 +40,8 @@ class SqlServer {
   };
 
   virtual ~SqlServer() = default;
-  // Executes SESHAT.SQL with the arguments `words`. `done` gets the reply in RESP3, on any thread.
-  virtual void run_admin_command(std::vector<std::string> words,
+  // Executes SESHAT.SQL with the arguments `args`. `done` gets the reply in RESP3, on any thread.
+  virtual void run_admin_command(std::vector<std::string> args,
                                  std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
   // Prepares for shutdown. If this node runs the PostgreSQL primary, transfers that role to another

@@ -49,7 +49,8 @@
 //           row in a newer release's format; the error then comes when the row is read.
 // Needs:    librocksdb.
 //
-//   auto store = seshat::Store::open({.data_dir = "data", .node_id = {1}, .groups = {{0}, {1}}});
+//   auto store = seshat::Store::open(
+//       {.data_dir = "data", .node_id = {1}, .groups_to_open = {{0}, {1}}});
 //   if (!store) return report(store.error());
 //   auto restored = (*store)->restore(seshat::kFirstDataGroup, machine);
 //   (*store)->start(events);
@@ -125,7 +126,7 @@ class Store final : public Storage {
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] bool is_new_node() const override {
-    return is_new_.load(std::memory_order_relaxed);
+    return is_new_node_.load(std::memory_order_relaxed);
   }
   // Records whether this node founds or joins a cluster. Call this function before start(). Blocks
   // until the record is durable, and returns an Error if it can't be written.
@@ -135,9 +136,9 @@ class Store final : public Storage {
     return database_.persist_node_origin(origin);
   }
   // Queues a durable write of the cluster's founding members and initial number of shards.
-  void set_founding_config(NodeOrigin origin, std::uint32_t shards) override {
+  void set_founding_config(NodeOrigin origin, std::uint32_t shard_count) override {
     identity_.origin = std::move(origin);
-    identity_.shards = shards;
+    identity_.shard_count = shard_count;
     work_queue_.add(identity_);
   }
   // Queues a write of the cluster's id. The id becomes durable no later than the next log write.
@@ -147,14 +148,14 @@ class Store final : public Storage {
   }
   // Queues a durable record that this node was removed from its cluster.
   void mark_node_removed() override {
-    identity_.removed = true;
+    identity_.was_removed = true;
     database_.data_dir().create_node_removed_marker();
     work_queue_.add(identity_);
   }
   // Records which shards this node will take over as their only voter (`seshat recover --shards`).
   // The list is written to disk in the background.
   void set_shards_to_recover(std::vector<GroupId> shards) override {
-    identity_.recovers = std::move(shards);
+    identity_.shards_to_recover = std::move(shards);
     work_queue_.add(identity_);
   }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
@@ -172,7 +173,7 @@ class Store final : public Storage {
   // restore() once per group. Returns Raft's persistent state (Figure 2), or an Error if that state
   // is unreadable or inconsistent.
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
-    return group_by_id(id).restore(machine, kPreloadedLogTailBytes);
+    return group_by_id(id).load_state(machine, kPreloadedLogTailBytes);
   }
   // Starts the store's threads. They report to `events`, which must live until stop() returns.
   void start(StoreEvents& events) override;
@@ -213,8 +214,10 @@ class Store final : public Storage {
   void append(GroupId id, raft::Write write) override {
     work_queue_.add(LogWrite{&group_by_id(id), std::move(write)});
   }
-  // Delays queued log writes while `should_hold` is true, so that the writes of all groups share a sync.
-  void hold_appends(bool should_hold) override { work_queue_.set_writes_deferred(should_hold); }
+  // Delays queued log writes while `should_defer` is true, so that the writes of all groups share a sync.
+  void set_appends_deferred(bool should_defer) override {
+    work_queue_.set_writes_deferred(should_defer);
+  }
   // Queues a read of log entries that Raft no longer has in memory. The store passes them to
   // on_entries_fetched().
   void fetch(GroupId id, raft::Fetch fetch) override;
@@ -491,8 +494,8 @@ class Store final : public Storage {
     if (!has_failed() && has_unsynced_data_)
       write_synced_sequence_file(sync_wal_and_report_durable({}));
     if (!has_failed()) fsync_synced_sequence_file();
-    if (!has_failed()) housekeeping_.record_emptied_databases();
-    if (!has_failed()) housekeeping_.reclaim_space_if_idle(counters_.current_stats());
+    if (!has_failed()) housekeeping_tasks_.record_emptied_databases();
+    if (!has_failed()) housekeeping_tasks_.reclaim_space_if_idle(counters_.current_stats());
     usage_meter_->measure();
     cache_resizer_.adapt_to_memory_use();
   }
@@ -545,7 +548,7 @@ class Store final : public Storage {
   std::unique_ptr<SnapshotDirectory> snapshot_directory_;
 
   NodeIdentity identity_;  // only the event loop uses it
-  std::atomic<bool> is_new_{true};
+  std::atomic<bool> is_new_node_{true};
   std::atomic<bool> is_corruption_fatal_{true};
 
   std::mutex open_groups_mutex_;  // held while groups are added
@@ -561,9 +564,9 @@ class Store final : public Storage {
   SteadyClock::time_point next_sequence_file_write_at_;
 
   // Used by the housekeeping thread
-  StoreHousekeeping housekeeping_{database_, groups_, [this](std::function<void()> work) {
-                                    post_background_work(std::move(work));
-                                  }};
+  StoreHousekeeping housekeeping_tasks_{database_, groups_, [this](std::function<void()> work) {
+                                          post_background_work(std::move(work));
+                                        }};
 
   std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
 
@@ -574,7 +577,7 @@ class Store final : public Storage {
   StoreEventDispatcher event_dispatcher_;  // delivers events to the owner's StoreEvents
   std::atomic<bool> is_stopping_{false};   // long-running work should end early
 
-  StoreCounters counters_;
+  SharedStoreStats counters_;
   // The start time (BootClock) of the oldest unsynced log write, or 0 if all are synced.
   std::atomic<std::uint64_t> oldest_unsynced_write_at_ms_{0};
   std::optional<StoreUsageMeter> usage_meter_;  // measures disk and memory use; set by open()
@@ -608,8 +611,8 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   if (!opened) return opened.error();
   store.identity_ = database.identity();
   store.is_corruption_fatal_ = database.options().stops_on_corruption;
-  store.is_new_ = database.has_no_group_data();
-  for (const GroupId id : database.options().groups) {
+  store.is_new_node_ = database.has_no_group_data();
+  for (const GroupId id : database.options().groups_to_open) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
     opened = store.open_groups({{.id = id, .kind = kind}});
     if (!opened) return opened.error();
@@ -628,7 +631,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   std::vector<GroupId> missing_group_ids;
   std::size_t shard_count = 0;
   for (const GroupInfo& group : groups) {
-    if (!database_.has_group(group.id)) missing_group_ids.push_back(group.id);
+    if (!database_.has_group_families(group.id)) missing_group_ids.push_back(group.id);
     if (group.owns_keys()) ++shard_count;
   }
   const StoreOptions& options = database_.options();
@@ -641,7 +644,8 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     const std::lock_guard sync_lock(wal_sync_mutex_);
     Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
     if (!upgraded) return upgraded;
-    if (Result<void> created = database_.create_groups(missing_group_ids); !created) return created;
+    if (Result<void> created = database_.create_group_families(missing_group_ids); !created)
+      return created;
   }
   for (const GroupInfo& info : groups) {
     if (Group* open_group = groups_.find(info.id)) {
@@ -654,7 +658,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
             report_fatal_error("group " + std::to_string(id.value) +
                                " could not be read: " + status.ToString());
         });
-    if (Result<void> loaded = group->load_log(); !loaded) return loaded;
+    if (Result<void> loaded = group->load_log_bounds(); !loaded) return loaded;
     if (event_dispatcher_.has_started()) group->apply_thread.start(1, "seshat-apply");
     groups_.add(std::move(group));
   }
@@ -674,7 +678,7 @@ Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
 inline void Store::start(StoreEvents& events) {
   event_dispatcher_.start(events);
   write_behind_flusher_.start(
-      {database_.options().write_behind_ms},
+      {database_.options().write_behind_interval_ms},
       {[this] { work_queue_.wake_storage_thread(); },
        // Called when applied rows are in RocksDB. The rows become durable with the next WAL sync. A
        // log write or the housekeeping thread starts that sync.
@@ -686,7 +690,7 @@ inline void Store::start(StoreEvents& events) {
        [this](const rocksdb::Status& status) {
          fail_after_write_error("applied changes could not be written: " + status.ToString());
        }});
-  key_lookup_pool_.start(database_.options().reader_pool_size, "seshat-reader");
+  key_lookup_pool_.start(database_.options().reader_pool_threads, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage_thread(); });
   for (Group& group : groups_) group.apply_thread.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
@@ -778,8 +782,8 @@ inline void Store::compact(const CompactCallback& done) {
     }
     if (is_stopping_ || sync_wal_and_report_durable({}) == 0)
       return done(Error{"the node is stopping"});
-    housekeeping_.record_emptied_databases();
-    housekeeping_.flush_and_reclaim_space();
+    housekeeping_tasks_.record_emptied_databases();
+    housekeeping_tasks_.flush_and_reclaim_space();
     compactor_.compact_all(done);
   });
 }
@@ -842,7 +846,7 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
   write_behind_flusher_.wait_for_running_flush(group);
   if (has_failed()) return;
   Result<MachineState> machine_state =
-      group.machine->restore(install.generation->blocking_disk_view());
+      group.machine->load_state(install.generation->blocking_disk_view());
   if (!machine_state)
     return report_fatal_error("group " + std::to_string(group.id.value) + ": " +
                               machine_state.error().text);
@@ -857,7 +861,7 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
   group.log.on_snapshot_reset_durable(machine_state->applied_index + 1);
   group.applied_index = group.durable_applied_index = machine_state->applied_index.value;
   write_behind_flusher_.set_flushed_applied_index(group, machine_state->applied_index);
-  is_new_ = false;
+  is_new_node_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
   post_background_work(
       [this, old_generation = group.data.switch_to_generation(std::move(install.generation))] {
@@ -888,7 +892,7 @@ inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work) {
     if (flushed_index_by_group[group.id.value] > group.durable_applied_index)
       group.durable_applied_index = flushed_index_by_group[group.id.value];
   }
-  if (!work.log_writes.empty()) is_new_ = false;
+  if (!work.log_writes.empty()) is_new_node_ = false;
   for (const auto& group_and_write_id : work.last_write_ids()) {
     event_dispatcher_.dispatch([&](StoreEvents& events) {
       events.on_synced(group_and_write_id.first, group_and_write_id.second);
@@ -928,16 +932,16 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
           return done(Error{"the storage ends: no snapshot is built"});
         }
         const auto generation = group.data.current_generation();
-        Result<SnapshotMetadata> built = snapshot_directory_->build_snapshot(
+        Result<SnapshotMetadata> snapshot_metadata = snapshot_directory_->build_snapshot(
             db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
-        if (built) {
+        if (snapshot_metadata) {
           counters_.update([&](StoreStats& stats) {
             ++stats.built_snapshot_count;
             stats.last_snapshot_build_duration_ms = stopwatch.elapsed_us() / 1000;
             stats.snapshot_build_durations.add(stopwatch.elapsed_us());
           });
         }
-        done(std::move(built));
+        done(std::move(snapshot_metadata));
       });
 }
 

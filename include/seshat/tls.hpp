@@ -101,7 +101,7 @@ class Context {
   }
   // Verifies our own certificate against PemFiles::ca_certificates, as other nodes will. Returns
   // the reason if that fails, and nullopt otherwise.
-  [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
+  [[nodiscard]] std::optional<std::string> why_not_signed_by_ca() const;
   // Returns OpenSSL's SSL_CTX.
   [[nodiscard]] NativeContext* native_handle() const { return native_handle_.get(); }
   [[nodiscard]] Role role() const { return role_; }
@@ -172,7 +172,7 @@ class Session {
 
   std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_handle_;
   std::string encrypted_input_;  // received bytes for OpenSSL to read
-  [[maybe_unused]] std::size_t input_offset_ = 0;
+  [[maybe_unused]] std::size_t input_read_offset_ = 0;
   std::string pending_output_;
   std::atomic<bool> is_established_{false};
   std::atomic<bool> is_closed_by_peer_{false};
@@ -274,8 +274,9 @@ inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role r
 inline void Context::require_alpn_protocol(const char* name) {
   const auto select_protocol = [](SSL*, const unsigned char** chosen_protocol,
                                   unsigned char* chosen_size, const unsigned char* client_protocols,
-                                  unsigned list_bytes, void* required_protocol) {
-    for (unsigned offset = 0; offset < list_bytes && client_protocols[offset] < list_bytes - offset;
+                                  unsigned client_protocols_size, void* required_protocol) {
+    for (unsigned offset = 0; offset < client_protocols_size &&
+                              client_protocols[offset] < client_protocols_size - offset;
          offset += 1 + client_protocols[offset]) {
       *chosen_protocol = client_protocols + offset + 1;
       *chosen_size = client_protocols[offset];
@@ -357,7 +358,7 @@ inline std::optional<PemFileProblem> Context::load_ca_certificates(
   return std::nullopt;
 }
 
-inline std::optional<std::string> Context::why_not_signed_by_authority() const {
+inline std::optional<std::string> Context::why_not_signed_by_ca() const {
   STACK_OF(X509)* intermediates = nullptr;
   SSL_CTX_get0_chain_certs(native_handle_.get(), &intermediates);
   const std::unique_ptr<X509_STORE_CTX, void (*)(X509_STORE_CTX*)> verify_context(
@@ -377,13 +378,14 @@ struct SessionBio {
   static int read(BIO* bio, char* destination, std::size_t size, std::size_t* bytes_read) {
     Session& session = session_of(bio);
     BIO_clear_retry_flags(bio);
-    *bytes_read = std::min(size, session.encrypted_input_.size() - session.input_offset_);
+    *bytes_read = std::min(size, session.encrypted_input_.size() - session.input_read_offset_);
     if (*bytes_read == 0) {
       BIO_set_retry_read(bio);
       return 0;
     }
-    std::memcpy(destination, session.encrypted_input_.data() + session.input_offset_, *bytes_read);
-    session.input_offset_ += *bytes_read;
+    std::memcpy(destination, session.encrypted_input_.data() + session.input_read_offset_,
+                *bytes_read);
+    session.input_read_offset_ += *bytes_read;
     return 1;
   }
 
@@ -444,18 +446,18 @@ Session::Status Session::decrypt(std::string_view encrypted, Bytes& plaintext,
                                  std::size_t& plaintext_end) {
   if (has_failed_) return Status::kFailed;
   encrypted_input_.assign(encrypted);
-  input_offset_ = 0;
+  input_read_offset_ = 0;
   const bool was_established = is_established();
   bool is_ok = was_established || continue_handshake();
   while (is_ok && is_established()) {
     if (plaintext_end == plaintext.size())
       plaintext.resize(plaintext_end + kMaxRecordPlaintextBytes);
-    std::size_t size = 0;
+    std::size_t bytes_read = 0;
     ERR_clear_error();
     const int result = SSL_read_ex(native_handle_.get(), plaintext.data() + plaintext_end,
-                                   plaintext.size() - plaintext_end, &size);
+                                   plaintext.size() - plaintext_end, &bytes_read);
     if (result == 1) {
-      plaintext_end += size;
+      plaintext_end += bytes_read;
       continue;
     }
     const int ssl_error = SSL_get_error(native_handle_.get(), result);
@@ -557,7 +559,7 @@ inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role, 
   return PemFileProblem{files.certificate, std::string(kNotAvailableMessage)};
 }
 
-inline std::optional<std::string> Context::why_not_signed_by_authority() const {
+inline std::optional<std::string> Context::why_not_signed_by_ca() const {
   return std::string(kNotAvailableMessage);
 }
 

@@ -3,4 +3,4 @@
 #define SESHAT_COMMANDS_UNIT
 #include "seshat/kv.hpp"
 
-template const seshat::CommandIndex& seshat::kv::index<>();
+template const seshat::CommandIndex& seshat::kv::command_index<>();

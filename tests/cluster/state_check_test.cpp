@@ -15,7 +15,7 @@ void change_on_disk(const Cluster& cluster, int node, std::string_view key, std:
   StoreOptions options;
   options.data_dir = cluster.data_dir(node);
   options.node_id = NodeId{static_cast<std::uint64_t>(node)};
-  options.groups = {kSystemGroup, kFirstDataGroup};
+  options.groups_to_open = {kSystemGroup, kFirstDataGroup};
   StoreDatabase database(std::move(options));
   const Result<void> opened = database.open([](const std::string&) {});
   REQUIRE(opened);

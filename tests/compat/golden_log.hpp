@@ -22,7 +22,7 @@ namespace seshat::tests {
 // One replica, with its rows in memory.
 class GoldenReplica final : private Batch {
  public:
-  GoldenReplica() { (void)machine_.restore(*this); }
+  GoldenReplica() { (void)machine_.load_state(*this); }
 
   // Applies the next entry, and returns the text of its effect.
   [[nodiscard]] std::string apply(const raft::Entry& entry) {
@@ -32,7 +32,7 @@ class GoldenReplica final : private Batch {
     const Outcome& outcome = outcomes->at(0);
     return "rows " + std::to_string(commit()) + ", digest " +
            std::to_string(machine_.digest_tracker().recent_digests().back().hash) + ", steps " +
-           std::to_string(machine_.total_work_steps()) + ", outcome " +
+           std::to_string(machine_.total_work_in_lua_steps()) + ", outcome " +
            std::to_string(static_cast<int>(outcome.kind)) + " " +
            std::to_string(encode_integer_or_detail(outcome)) + ", reply " + outcome.reply;
   }

@@ -96,8 +96,8 @@ class Node final : public tests::FakeStore {
     static const RoutingTable kThree(initial_shard_map(3));
     return options_.many_shards ? kThree : FakeStore::routing_table();
   }
-  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
-    return options_.many_shards && !follows_moved;
+  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
+    return options_.many_shards && !client_follows_redirects;
   }
   WriteTicket propose(GroupId id, Operation operation, Waiter& waiter) override {
     if (options_.refusals && chance_.one_in(4)) {
@@ -135,7 +135,7 @@ class Node final : public tests::FakeStore {
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
   // Nothing changes here, so time passes until the request gives up.
   void run_on_shard_change_or_tick(GroupId, std::function<void()> work) override {
-    clock_ms_ += kv::Limits{}.max_retry_ms / 3;
+    clock_ms_ += kv::Limits{}.retry_timeout_ms / 3;
     post(std::move(work));
   }
   [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot> slot, Refusal,
@@ -493,7 +493,7 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
   check(other.map.bytes == group.map.bytes && other.outcomes == group.outcomes,
         "two replicas differ");
   KeyValueStateMachine fresh;
-  const Result<MachineState> state = fresh.restore(group.map);
+  const Result<MachineState> state = fresh.load_state(group.map);
   check(static_cast<bool>(state), "the state can't be read");
   // The rows of databases that were emptied may remain.
   const auto rows = [&](char prefix) {

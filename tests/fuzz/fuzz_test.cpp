@@ -174,7 +174,7 @@ void write_frame_seeds() {
                     .members_hash = 0x1122334455667788,
                     .node_id = NodeId{1},
                     .incarnation = 11,
-                    .empty = true,
+                    .has_no_log_or_vote = true,
                     .client_addr = "a:6379",
                     .addr = "a:7379",
                     .http_addr = "a:9090",
@@ -246,7 +246,7 @@ void write_snapshot_seeds() {
   SnapshotReply reply;
   reply.status = SnapshotReply::Status::kContinue;
   reply.after_key = "k";
-  reply.received_chunk = 1;
+  reply.received_chunk_number = 1;
   write_seed("snapshot_reply", 'p', bytes_of(reply));
   write_seed("snapshot_reply_installed", 'p',
              bytes_of(SnapshotReply{SnapshotReply::Status::kInstalled, "", "", Index{42}, 0}));

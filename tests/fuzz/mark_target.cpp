@@ -68,13 +68,13 @@ void mark(std::string_view input) {
   const auto env = disk.env();
   Result<SyncedSequenceFile> mark = SyncedSequenceFile::open(*env, kPath);
   if (!mark) return check(!mark.error().text.empty(), "refused without a word");
-  const std::uint64_t sequence = mark->sequence();
+  const std::uint64_t sequence = mark->synced_sequence();
   check(highest_mark(file) == sequence, "it is not the highest mark that was written");
   const std::uint64_t next = sequence == UINT64_MAX ? sequence : sequence + 1;
   check(static_cast<bool>(mark->advance_to(next)) && static_cast<bool>(mark->sync()),
         "a mark that opened does not go on");
   const Result<SyncedSequenceFile> again = SyncedSequenceFile::open(*env, kPath);
-  check(again && again->sequence() == next, "a mark that was synced is not there");
+  check(again && again->synced_sequence() == next, "a mark that was synced is not there");
 }
 
 }  // namespace seshat::fuzz

@@ -31,9 +31,9 @@ inline std::size_t number_at(std::string_view bytes, std::size_t offset) {
 }
 
 // nullopt: the bytes are not pairs of texts with one zero byte after them.
-inline std::optional<pgwire::Parameters> parameters_in(std::string_view bytes) {
+inline std::optional<pgwire::StartupParameters> parameters_in(std::string_view bytes) {
   const std::string texts(bytes);
-  pgwire::Parameters parameters;
+  pgwire::StartupParameters parameters;
   std::size_t at = 0;
   while (at < texts.size() && texts[at] != '\0') {
     const std::string name = &texts[at];

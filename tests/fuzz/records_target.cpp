@@ -171,7 +171,7 @@ void apply(std::string_view input) {
     if (!outcomes) return check(!outcomes.error().text.empty(), "refused without a word");
     check(outcomes->size() == 1, "one entry, one outcome");
     Machine fresh;
-    const Result<MachineState> state = fresh.restore(map);
+    const Result<MachineState> state = fresh.load_state(map);
     check(state && state->applied_index == Index{index}, "applied, but it can't be restored");
   }
 }
@@ -182,7 +182,7 @@ void restore(std::string_view input) {
     SystemStateMachine machine;
     tests::MemoryMap map;
     map.bytes[std::string(key)] = input;
-    const Result<MachineState> state = machine.restore(map);
+    const Result<MachineState> state = machine.load_state(map);
     check(state || !state.error().text.empty(), "refused without a word");
   }
 }

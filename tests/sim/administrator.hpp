@@ -197,9 +197,9 @@ inline std::optional<MemberState> Administrator::wanted(NodeId node) const {
 // As known to the leader of the system group; null: there is no leader, or no record yet.
 inline const Membership* Administrator::record() {
   const Process* system = cluster_.leading(kSystemGroup);
-  if (system == nullptr || !system->node().components().cluster.membership().record())
+  if (system == nullptr || !system->node().components().local_member.membership().record())
     return nullptr;
-  return &system->node().components().cluster.membership();
+  return &system->node().components().local_member.membership();
 }
 
 inline void Administrator::step() {
@@ -329,9 +329,9 @@ inline bool Administrator::is_settled(GroupId group) {
   if (group > kFirstDataGroup) {
     const Process* system = cluster_.leading(kSystemGroup);
     const Placement* placement =
-        system == nullptr ? nullptr : &system->node().components().cluster.placement();
+        system == nullptr ? nullptr : &system->node().components().local_member.placement();
     if (placement == nullptr || !placement->shard_map() ||
-        !placement->is_on_selected_nodes(group) || !placement->shard_map()->leaving.empty())
+        !placement->is_on_selected_nodes(group) || !placement->shard_map()->leaving_nodes.empty())
       return false;
     wanted = {placement->shard_map_entry(group)->replicas, {}, {}};
     const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);

@@ -37,7 +37,7 @@ class CachedValues {
         node.components().groups.replica(shard).raft().last_applied() == group.applied;
     if (!is_known || ++looks_ % kLooksForEachRead != 0) return;
     Rows now = rows_of(shard, group.records);
-    if (has_read_) check(node.components().cluster.id(), now);
+    if (has_read_) check(node.components().local_member.id(), now);
     cached_ = std::move(now);
     forgotten_.clear();
     has_read_ = true;
@@ -51,7 +51,7 @@ class CachedValues {
   // Without the rows of databases that were emptied.
   static Rows rows_of(GroupId shard, const Records& records) {
     const MachineState state = state_of(shard, records);
-    const KeySet absent = ownership_of(records).absent;
+    const KeySet absent = ownership_of(records).unowned_keys;
     Rows rows;
     for (auto row = records.lower_bound(std::string(1, kValueRowPrefix)); row != records.end();
          ++row) {

@@ -750,7 +750,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
         counts.find_by_storage_number(place->storage_number);
     if (!database) continue;  // it was emptied
     if (const KeyUnit unit = key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48));
-        ownership.absent.contains(unit)) {
+        ownership.unowned_keys.contains(unit)) {
       must(ownership.role != Ownership::Role::kIdle && ownership.keys.contains(unit), "move",
            "a row was not purged");
       continue;

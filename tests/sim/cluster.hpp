@@ -351,7 +351,7 @@ inline void Cluster::start(NodeId id) {
     return;
   }
   trace(id, "refuses to start: " + started.error().text);
-  if (machine.disk.written().identity.removed) {
+  if (machine.disk.written().identity.was_removed) {
     place.is_out = true;
     return;
   }
@@ -421,7 +421,7 @@ inline void Cluster::break_connections(const std::vector<std::pair<NodeId, NodeI
 // The disk failed, or the node could not join. The process ends, and is started again.
 inline void Cluster::failed(NodeId id, const std::string& why) {
   trace(id, "fails: " + why);
-  const bool could_not_join = !process(id)->node().components().cluster.membership().record();
+  const bool could_not_join = !process(id)->node().components().local_member.membership().record();
   must(could_not_join || why.starts_with("storage failure"), "node failed",
        "n" + std::to_string(id.value) + ": " + why);
   const std::uint64_t life = machine(id).lives;

@@ -71,7 +71,7 @@ class LostMajority final : private StorageObserver {
       if (id == kSystemGroup || is_dropped(group.records)) continue;
       Records& records = shards[id] = group.records;
       KeyValueStateMachine machine;
-      must(bool(machine.restore(RecordMap(records))), "recovery", "a shard can't be read");
+      must(bool(machine.load_state(RecordMap(records))), "recovery", "a shard can't be read");
       for (Index index = group.applied + 1; index <= group.last_index(); index = index + 1) {
         ChangeBatch batch(records);
         must(bool(machine.apply(batch, {group.at(index)})), "recovery",
@@ -101,7 +101,8 @@ class LostMajority final : private StorageObserver {
   [[nodiscard]] static std::optional<Contents> copy_in(const Records& records, KeyUnit unit) {
     const Ownership own = ownership_of(records);
     const bool is_complete = own.role == Ownership::Role::kKeeping || own.is_closed;
-    if (own.absent.contains(unit) && !(is_complete && own.keys.contains(unit))) return std::nullopt;
+    if (own.unowned_keys.contains(unit) && !(is_complete && own.keys.contains(unit)))
+      return std::nullopt;
     KeySet keys;
     keys.append(unit);
     return contents_of(keys, records);
@@ -117,7 +118,7 @@ class LostMajority final : private StorageObserver {
       const Records& old = before.at(routing.shard_of(unit));
       std::optional<Contents> now = copy_in(after.at(routing.shard_of(unit)), unit);
       must(now.has_value(), "recovery", "a shard refuses its keys");
-      const bool is_lost = plan.losses.keys.contains(unit);
+      const bool is_lost = plan.losses.lost_keys.contains(unit);
       const bool has_locks = old.lower_bound(std::string(1, kTransactionRowPrefix)) !=
                              old.lower_bound(kAbortAndRefusalRowKey);
       must(is_lost ? now->empty() : has_locks || now == copy_in(old, unit), "recovery",
@@ -125,7 +126,8 @@ class LostMajority final : private StorageObserver {
       for (const auto& [id, other] : before) {
         if (routing.find_group(id) == nullptr || copy_in(other, unit).value_or(Contents()).empty())
           continue;
-        must(!is_lost && ownership_of(other).move <= ownership_of(old).move, "recovery",
+        must(!is_lost && ownership_of(other).move_number <= ownership_of(old).move_number,
+             "recovery",
              "shard " + std::to_string(id.value) + " had a newer copy of unit " +
                  std::to_string(unit));
       }
@@ -156,13 +158,13 @@ class LostMajority final : private StorageObserver {
          .open_network = {},
          .clock = machine_.clock,
          .random = [random = world_.random(2)]() mutable { return random.next(); },
-         .raft = scenario_.raft},
+         .raft_config = scenario_.raft},
         Logger(LogLevel::kError, LogFormat::kText, [](std::string_view) {}), {[] {}, [] {}});
     must(bool(node), "recovery", node ? "" : node.error().text);
     node_ = *std::move(node);
     sessions_.emplace(world_, node_->store());
     run_until("the node does not serve",
-              [this] { return node_->view().startup_wait_reason().empty(); });
+              [this] { return node_->status_view().startup_wait_reason().empty(); });
   }
 
   void run_until(const std::string& otherwise, const std::function<bool()>& is_done) {
@@ -213,7 +215,7 @@ class LostMajority final : private StorageObserver {
       if (status == CallStatus::kNotReady) {
         status.reset();
         node_->store().send_admin_request(
-            {.action = AdminAction::kReshard, .node = {}, .shards = 1},
+            {.action = AdminAction::kReshard, .node = {}, .shard_count = 1},
             [&](const CallReply& reply) { status = reply.status; });
       }
       return status && node_->store().routing_table().is_unsharded_cluster();

@@ -200,7 +200,7 @@ inline NodeEnvironment Process::environment() {
           .open_network = connect,
           .clock = machine_.clock,
           .random = [this] { return for_node_.next(); },
-          .raft = with.scenario.raft,
+          .raft_config = with.scenario.raft,
           .move_chunk_bytes = with.scenario.move_piece_bytes};
 }
 

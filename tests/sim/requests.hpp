@@ -68,11 +68,12 @@ class WatchedStore final : public tests::FakeStore {
   void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
     node_.read_remotely(group, after, std::move(body), waiter);
   }
-  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
-    return node_.should_forward_to_leader(follows_moved);
+  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
+    return node_.should_forward_to_leader(client_follows_redirects);
   }
-  [[nodiscard]] bool would_redirect_write(GroupId group, bool follows_moved) const override {
-    return node_.would_redirect_write(group, follows_moved);
+  [[nodiscard]] bool would_redirect_write(GroupId group,
+                                          bool client_follows_redirects) const override {
+    return node_.would_redirect_write(group, client_follows_redirects);
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
     return node_.key_change_tracker();
@@ -271,7 +272,7 @@ inline void Requests::refuse(Pending& pending, Refusal refusal) {
   Reply reply;
   const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kOutcomeUnknown;
   reply.kind = appended ? Reply::Kind::kUnknown : Reply::Kind::kRefused;
-  reply.leader = node_.view().leader(pending.group);
+  reply.leader = node_.status_view().leader(pending.group);
   WriteTicket& last_write = last_writes_[{pending.request.connection, pending.group}];
   if (refusal == Refusal::kOutcomeUnknown && last_write.forwarded_request_id == 0) last_write = {};
   pending.finish(reply);

@@ -72,7 +72,7 @@ class SimulatedServer final : public ServerControl {
   void on_pause_changed() override {}
   std::size_t publish(const PublishedMessage&) override { return 0; }
   [[nodiscard]] bool try_subscribe_to_peers() override { return true; }
-  void begin_save() override {}
+  void start_bgsave() override {}
   [[nodiscard]] const BgsaveStatus& save_status() const override { return save_; }
   void shut_down() override {}
 

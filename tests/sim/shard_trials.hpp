@@ -62,7 +62,7 @@ inline void ShardTrials::fill_log() {
 inline void ShardTrials::hold_back_preferred_leader() {
   constexpr std::uint64_t kSteadyUs =
       PreferredLeaderEnforcer::kMinHealthyBeforeTransferMs * kMillisecond;
-  const Topology topology = cluster_.process(await_leader())->node().view().topology();
+  const Topology topology = cluster_.process(await_leader())->node().status_view().topology();
   const NodeId preferred =
       std::ranges::find(topology.shards, shard_, &ClusterShard::id)->preferred_leader;
   const ShardFault fault{shard_, ShardFault::kEntries, preferred};

@@ -63,14 +63,14 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override;
   void set_founding_config(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
-    identity_.shards = shards;
+    identity_.shard_count = shards;
     identity_waits_ = true;
     wake_storage();
   }
   void set_cluster_id(std::string cluster_id) override;
   void mark_node_removed() override;
   void set_shards_to_recover(std::vector<GroupId> shards) override {
-    identity_.recovers = std::move(shards);
+    identity_.shards_to_recover = std::move(shards);
   }
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
   void set_stops_on_corruption(bool /*ends*/) override {}
@@ -261,7 +261,7 @@ inline void SimulatedStorage::set_cluster_id(std::string cluster_id) {
 }
 
 inline void SimulatedStorage::mark_node_removed() {
-  identity_.removed = true;
+  identity_.was_removed = true;
   identity_waits_ = true;
   wake_storage();
 }
@@ -269,7 +269,7 @@ inline void SimulatedStorage::mark_node_removed() {
 inline Result<raft::Restored> SimulatedStorage::restore(GroupId id, StateMachine& machine) {
   machines_[id] = &machine;
   const GroupImage& group = written(id);
-  const Result<MachineState> state = machine.restore(RecordMap(group.records));
+  const Result<MachineState> state = machine.load_state(RecordMap(group.records));
   must(bool(state), "restart", state ? "" : state.error().text);
   machine.on_batch_visible();
   raft::Restored restored;
@@ -450,7 +450,7 @@ inline void SimulatedStorage::install_one() {
   Mutation mutation;
   mutation.installed.emplace(group, image);
   disk_.write(std::move(mutation));
-  const auto state = machines_.at(group)->restore(RecordMap(written(group).records));
+  const auto state = machines_.at(group)->load_state(RecordMap(written(group).records));
   must(bool(state) && state->applied_index == image->snapshot.last_included_index, "install",
        "the installed state is not where the snapshot says");
   machines_.at(group)->on_batch_visible();

@@ -253,7 +253,7 @@ inline void SimulatedNetwork::dial(NodeId id, Peer& peer) {
 
 inline void SimulatedNetwork::deliver(Packet packet) {
   std::visit([&](auto& body) { receive(packet, body); }, packet.body);
-  events_.on_batch_end();
+  events_.on_frame_batch_end();
 }
 
 inline void SimulatedNetwork::receive(const Packet& packet, Frame& frame) {
@@ -300,7 +300,7 @@ inline void SimulatedNetwork::answer(NodeId to, std::uint64_t number, std::uint6
                                      HelloReply reply) {
   Peer& peer = peers_[to];
   if (peer.asking != number) return;
-  if (reply.self.node_id == NodeId{}) reply.self = *hello_;
+  if (reply.receiver_hello.node_id == NodeId{}) reply.receiver_hello = *hello_;
   const bool accepted = reply.accepted;
   if (accepted) {
     peer.in = number;
@@ -333,7 +333,7 @@ inline void SimulatedNetwork::hear_answer(const Packet& packet, const HelloReply
     peer.link->enable_send_window();
   }
   peer.dial_delay_ms = kDialMinMs;
-  events_.on_peer_up(packet.from, reply.self);
+  events_.on_peer_up(packet.from, reply.receiver_hello);
   if (!status_) return;
   Frame frame;
   frame.status = status_;
@@ -366,7 +366,7 @@ inline void SimulatedNetwork::break_off(NodeId id, const std::string& reason) {
   if (!was_up) return;
   peer.dial_at_ms = now_ms() + random_.between(kDialMinMs / 2, kDialMinMs);
   events_.on_peer_down(id, reason);
-  events_.on_batch_end();
+  events_.on_frame_batch_end();
 }
 
 inline void SimulatedNetwork::disconnect(NodeId id, std::string reason) {

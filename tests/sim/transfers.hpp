@@ -205,7 +205,7 @@ inline void Transfers::send_rows(const OutgoingPtr& transfer, const SnapshotRepl
   transfer->is_complete = rows->is_last_chunk;
   transfer->counted.sent_bytes += rows->rows.size();
   SnapshotChunk chunk;
-  chunk.number = reply.received_chunk + 1;
+  chunk.number = reply.received_chunk_number + 1;
   chunk.rows = std::move(rows->rows);
   chunk.last = rows->is_last_chunk;
   send(transfer->to, transfer->attempt, SnapshotFrame(std::move(chunk)));
@@ -268,7 +268,7 @@ inline void Transfers::take(const Packet& packet, const SnapshotChunk& chunk) {
   SnapshotReply reply;
   reply.status = SnapshotReply::Status::kContinue;
   reply.after_key = coming.writer->last_key();
-  reply.received_chunk = chunk.number;
+  reply.received_chunk_number = chunk.number;
   if (!chunk.last) return send(packet.from, packet.number, std::move(reply));
   // The receiver checks all rows and makes them durable.
   const Incoming complete = std::move(coming);

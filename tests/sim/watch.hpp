@@ -188,18 +188,18 @@ inline void NodeWatch::turn_ended() {
       checks_.pumped(machine_.id, raft(group));  // else it does nothing more
     checks_.may_be_cut(machine_.id, raft(group));
   }
-  const std::uint64_t expired = node_->view().expired_key_count();
+  const std::uint64_t expired = node_->status_view().expired_key_count();
   world_.counters().removals += expired - std::exchange(keys_expired_, expired);
   check_cuts();
-  const std::string& cluster = node_->components().cluster.membership().cluster_id();
+  const std::string& cluster = node_->components().local_member.membership().cluster_id();
   if (!cluster.empty()) checks_.belongs_to(machine_.id, cluster);
 }
 
 // Answers of unknown senders don't count: the node ignores them, too.
 inline void NodeWatch::take_answers() {
   for (const Arrived& answer : taken_) {
-    if (!node_->components().cluster.membership().peer_incarnation_matches(answer.from,
-                                                                           answer.incarnation))
+    if (!node_->components().local_member.membership().peer_incarnation_matches(answer.from,
+                                                                                answer.incarnation))
       continue;
     if (!groups_.contains(answer.group)) continue;
     Group& group = groups_[answer.group];

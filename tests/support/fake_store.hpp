@@ -37,8 +37,7 @@ class FakeStore : public ReplicatedStore {
   }
   [[nodiscard]] BackupSource& backup_source() override { return default_instance<FakeBackups>(); }
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId /*group*/) const override { return true; }
-  [[nodiscard]] bool was_announced_master_within(GroupId /*group*/,
-                                                 std::uint64_t /*ms*/) const override {
+  [[nodiscard]] bool may_have_led_within(GroupId /*group*/, std::uint64_t /*ms*/) const override {
     return false;
   }
   [[nodiscard]] std::uint64_t replica_generation(GroupId /*group*/) const override { return 1; }
@@ -59,11 +58,11 @@ class FakeStore : public ReplicatedStore {
     post(std::move(work));
   }
   [[nodiscard]] KeyUnitBitset recently_moved_slots() const override { return {}; }
-  [[nodiscard]] bool should_forward_to_leader(bool /*follows_moved*/) const override {
+  [[nodiscard]] bool should_forward_to_leader(bool /*client_follows_redirects*/) const override {
     return false;
   }
   [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
-                                          bool /*follows_moved*/) const override {
+                                          bool /*client_follows_redirects*/) const override {
     return false;
   }
   [[nodiscard]] ChangedUsers take_changed_users() override { return {}; }

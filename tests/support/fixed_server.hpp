@@ -70,11 +70,12 @@ class FixedServer : public ServerControl {
   }
   [[nodiscard]] bool try_subscribe_to_peers() override { return hears_others; }
   void query_peer_subscriber_counts(
-      const std::string& question, const std::function<void(const PeerResponses&)>& done) override {
+      const std::string& question,
+      const std::function<void(const EncodedPeerResponses&)>& done) override {
     questions.push_back(question);
-    done(answer ? PeerResponses{answer(question)} : PeerResponses{});
+    done(answer ? EncodedPeerResponses{answer(question)} : EncodedPeerResponses{});
   }
-  void begin_save() override { save.is_running = true; }
+  void start_bgsave() override { save.is_running = true; }
   [[nodiscard]] const BgsaveStatus& save_status() const override { return save; }
   void shut_down() override { is_shutting_down = true; }
 

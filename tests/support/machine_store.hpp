@@ -68,7 +68,7 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
     refusal ? waiter.on_failed(*refusal) : waiter.on_read_allowed();
   }
   [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
-                                          bool /*follows_moved*/) const override {
+                                          bool /*client_follows_redirects*/) const override {
     return refusal == Refusal::kNotLeader && !forwards_writes;
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override { return *this; }

@@ -125,8 +125,8 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   void read_remotely(GroupId, WriteTicket, std::string, Waiter& waiter) override {
     remote_reads.push_back(&waiter);
   }
-  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
-    return forwards_what_is_not_redirected && !follows_moved;
+  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
+    return forwards_what_is_not_redirected && !client_follows_redirects;
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return memory; }
   void read_from_disk(GroupId, DiskReadKind how,
@@ -168,7 +168,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   void keep_removals(Index since = Index{1}) {
     MachineState state;
     state.applied_index = since;
-    state.removals_since = since;
+    state.removal_tracking_start_index = since;
     memory.bytes[std::string(kMachineStateRowKey)] = codec::encode(state);
   }
   // The oldest proposal is committed and applied.

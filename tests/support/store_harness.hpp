@@ -226,7 +226,7 @@ class CountingMachine final : public StateMachine {
     }
     return outcomes;
   }
-  Result<MachineState> restore(const OrderedMap& map) override {
+  Result<MachineState> load_state(const OrderedMap& map) override {
     return detail::read_machine_state(map, kSystemAppliedStateKey);
   }
 };
@@ -255,7 +255,7 @@ inline StoreOptions options_for(const std::string& dir, rocksdb::Env* env = null
   StoreOptions options;
   options.data_dir = dir;
   options.node_id = NodeId{1};
-  options.groups = {kSystem, kData};
+  options.groups_to_open = {kSystem, kData};
   options.block_cache_size_bytes = 8 << 20;
   options.env = env;
   return options;
@@ -263,7 +263,7 @@ inline StoreOptions options_for(const std::string& dir, rocksdb::Env* env = null
 
 struct NodeOptions {
   std::size_t write_buffer_size_bytes = 64u << 20;
-  std::uint64_t write_behind_ms = 1000;
+  std::uint64_t write_behind_interval_ms = 1000;
 };
 
 // A store over a disk in memory, restored and started.
@@ -272,7 +272,7 @@ class Node {
   explicit Node(MemoryDisk& disk, NodeOptions node_options = {}) : env_(disk.env()) {
     StoreOptions options = options_for("/data", env_.get());
     options.write_buffer_size_bytes = node_options.write_buffer_size_bytes;
-    options.write_behind_ms = node_options.write_behind_ms;
+    options.write_behind_interval_ms = node_options.write_behind_interval_ms;
     auto opened = Store::open(options);
     INFO((opened ? "" : opened.error().text));
     REQUIRE(opened);

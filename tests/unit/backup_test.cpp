@@ -96,7 +96,7 @@ TEST_CASE("the SQL database in a backup is covered by its checksums", "[backup]"
     file += bytes;
     return Result<void>();
   });
-  REQUIRE(writer.add_sql("a tar archive"));
+  REQUIRE(writer.add_sql_chunk("a tar archive"));
   REQUIRE(writer.add({0, RecordType::kString, "key", "value"}));
   REQUIRE(writer.finish());
   CHECK(read_all(file).values.size() == 1);

@@ -291,7 +291,7 @@ TEST_CASE("what is given to backup and restore arrives", "[cli]") {
   CHECK(regular->positional_argument == "folder");
   const auto check = parsed("backup", {"verify", "verify"});
   REQUIRE(check);
-  CHECK((check->verify && check->positional_argument == "verify"));
+  CHECK((check->should_verify && check->positional_argument == "verify"));
   CHECK(parsed("backup", {"-"})->positional_argument == "-");
   const auto into = parsed("restore", {"file", "--into", "h:1", "--force"});
   REQUIRE(into);
@@ -385,7 +385,7 @@ TEST_CASE("an import reads all databases, or the one in the URL", "[cli]") {
 TEST_CASE("an import logs in with the URL or REDISCLI_AUTH", "[cli]") {
   const Environment environment = {{"REDISCLI_AUTH", "from environment"}};
   const auto source = [&](const std::string& url) {
-    return parsed("import", {url, "--data-dir", "d"}, environment)->source;
+    return parsed("import", {url, "--data-dir", "d"}, environment)->source_url;
   };
   CHECK(source("redis://h:1").password == "from environment");
   CHECK(source("redis://user@h:1").password == "from environment");
@@ -402,9 +402,9 @@ TEST_CASE("an import can use TLS", "[cli]") {
   const auto with_tls = parsed("import", {"rediss://h:1", "--data-dir", "d", "--tls-ca-file", "a",
                                           "--tls-cert-file", "b", "--tls-key-file", "c"});
   REQUIRE(with_tls);
-  CHECK(with_tls->source_tls.ca_certificates.path == "a");
-  CHECK(with_tls->source_tls.certificate.path == "b");
-  CHECK(with_tls->source_tls.private_key.path == "c");
+  CHECK(with_tls->source_tls_files.ca_certificates.path == "a");
+  CHECK(with_tls->source_tls_files.certificate.path == "b");
+  CHECK(with_tls->source_tls_files.private_key.path == "c");
   CHECK_THAT(problem_of("import", {"redis://h:1", "--data-dir", "d", "--tls-ca-file", "a"}),
              EndsWith("rediss://"));
   CHECK_THAT(problem_of("import", {"rediss://h:1", "--data-dir", "d", "--tls-key-file", "c"}),

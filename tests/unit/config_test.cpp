@@ -917,9 +917,9 @@ TEST_CASE("a default that a changed key puts out of bounds is told where that ke
 
 TEST_CASE("each rule between two integers holds at its edge and breaks one beyond it") {
   for (const auto& limit : seshat::config::kRatioRules) {
-    CAPTURE(limit.left, limit.right);
-    const SettingDefinition& left = *seshat::config::find_setting(limit.left);
-    const SettingDefinition& right = *seshat::config::find_setting(limit.right);
+    CAPTURE(limit.limited_path, limit.bounding_path);
+    const SettingDefinition& left = *seshat::config::find_setting(limit.limited_path);
+    const SettingDefinition& right = *seshat::config::find_setting(limit.bounding_path);
     Config config;
     const auto bound = std::get<std::int64_t>(right.get(config)) * limit.percent / 100;
     const std::int64_t most = limit.is_strict ? bound - 1 : bound;
@@ -927,7 +927,7 @@ TEST_CASE("each rule between two integers holds at its edge and breaks one beyon
       left.set(config, number);
       const auto broken = seshat::config::find_rule_violations(config, {});
       return std::ranges::any_of(broken, [&](const auto& rule) {
-        return rule.key == limit.left && rule.related_key == limit.right &&
+        return rule.key == limit.limited_path && rule.related_key == limit.bounding_path &&
                rule.severity == seshat::config::RuleViolation::Severity::kError;
       });
     };

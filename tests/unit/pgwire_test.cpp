@@ -20,7 +20,7 @@ TEST_CASE("a message has its type, a length that counts itself, and its body", "
 }
 
 TEST_CASE("a startup packet is incomplete until its last byte has arrived", "[pgwire]") {
-  const pgwire::Parameters parameters = {{"user", "ann"}, {"options", ""}};
+  const pgwire::StartupParameters parameters = {{"user", "ann"}, {"options", ""}};
   const std::string bytes = pgwire::encode_startup_message(parameters);
   for (std::size_t size = 0; size < bytes.size(); ++size) {
     CHECK(parse_first_packet(bytes.substr(0, size)).kind == Kind::kIncomplete);

@@ -236,10 +236,9 @@ TEST_CASE("files that are of no use are named, with what is wrong", "[tls]") {
 TEST_CASE("a certificate that its authority has not signed is known before others see it",
           "[tls]") {
   const Directory dir;
-  CHECK(!context(dir.files(), Role::kServer, PeerVerification::kRequired)
-             .why_not_signed_by_authority());
+  CHECK(!context(dir.files(), Role::kServer, PeerVerification::kRequired).why_not_signed_by_ca());
   CHECK(context(dir.other_files(), Role::kServer, PeerVerification::kRequired)
-            .why_not_signed_by_authority());
+            .why_not_signed_by_ca());
 }
 
 }  // namespace

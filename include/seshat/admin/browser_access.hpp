@@ -61,7 +61,7 @@ class AccessTokens {
   [[nodiscard]] std::string sign_expiry(std::string_view expiry) const;
 
   // The password that `signing_key_` was derived from; empty if there is no key.
-  std::string password_;
+  std::string signing_key_password_;
   std::array<unsigned char, kHashBytes> signing_key_{};
 };
 
@@ -88,19 +88,20 @@ inline bool AccessTokens::is_valid(std::string_view token, const std::string& pa
 }
 
 inline bool AccessTokens::try_derive_signing_key(const std::string& password) {
-  if (password == password_) return !password.empty();
+  if (password == signing_key_password_) return !password.empty();
   const auto to_datum = [](std::string_view text) {
     return gnutls_datum_t{
         const_cast<unsigned char*>(reinterpret_cast<const unsigned char*>(text.data())),
         static_cast<unsigned>(text.size())};
   };
-  const gnutls_datum_t secret = to_datum(password);
+  const gnutls_datum_t password_datum = to_datum(password);
   // Use a fixed salt, so that all nodes derive the same key.
   const gnutls_datum_t salt = to_datum("seshat: tokens for event streams");
   const bool is_derived =
-      !password.empty() && gnutls_pbkdf2(GNUTLS_MAC_SHA256, &secret, &salt, kPbkdf2Iterations,
-                                         signing_key_.data(), signing_key_.size()) == 0;
-  password_ = is_derived ? password : std::string();
+      !password.empty() &&
+      gnutls_pbkdf2(GNUTLS_MAC_SHA256, &password_datum, &salt, kPbkdf2Iterations,
+                    signing_key_.data(), signing_key_.size()) == 0;
+  signing_key_password_ = is_derived ? password : std::string();
   return is_derived;
 }
 
@@ -140,14 +141,14 @@ inline std::string sha256_base64(std::string_view text) {
 
 // Returns the hashes of the inline scripts in `page`, for the script-src directive of the
 // Content-Security-Policy. Each <script> tag without attributes adds a space and 'sha256-...'.
-[[nodiscard]] inline std::string script_hashes(std::string_view page) {
+[[nodiscard]] inline std::string format_script_hashes(std::string_view page) {
   constexpr std::string_view kScriptTag = "<script>";
   std::string hashes;
-  for (std::size_t position = 0;
-       (position = page.find(kScriptTag, position)) != std::string_view::npos;) {
-    position += kScriptTag.size();
+  for (std::size_t script_offset = 0;
+       (script_offset = page.find(kScriptTag, script_offset)) != std::string_view::npos;) {
+    script_offset += kScriptTag.size();
     const std::string_view script =
-        page.substr(position, page.find("</script", position) - position);
+        page.substr(script_offset, page.find("</script", script_offset) - script_offset);
     hashes += " 'sha256-" + admin_detail::sha256_base64(script) + "'";
   }
   return hashes;

@@ -8,7 +8,7 @@
 // events. Such a stream continues at the latest state dump, a series of events that describe the
 // whole state.
 //
-// Bounds:  the feed keeps kMaxBatches batches. Once kMaxBatchBytes are waiting to be collected,
+// Bounds:  the feed keeps kMaxBatches batches. Once kMaxIncomingBytes are waiting to be collected,
 //          further events are dropped. Each stream gets a notice with the number of missed events.
 // Threads: one thread calls write() and begin_state_dump(), and another calls everything else.
 //          Neither waits long: both hold the lock only to add a line or to swap two vectors.
@@ -37,7 +37,7 @@ class EventFeed {
  public:
   // The number of recent batches of events that the feed keeps for its readers.
   static constexpr std::size_t kMaxBatches = 50;
-  static constexpr std::size_t kMaxBatchBytes = 128 * 1024;
+  static constexpr std::size_t kMaxIncomingBytes = 128 * 1024;
 
   // ---- The writer
   // Appends an event. `line` is a JSON object without a line break.
@@ -49,7 +49,7 @@ class EventFeed {
     // Drop the event if the buffer is full. All later events are dropped too until the next
     // collect_new_events(). That way, the event numbers in a batch have no gaps.
     incoming_bytes_ += kEventPrefix.size() + line.size() + kEventSuffix.size();
-    if (incoming_bytes_ > kMaxBatchBytes) return;
+    if (incoming_bytes_ > kMaxIncomingBytes) return;
     if (incoming_batches_.empty()) incoming_batches_.push_back({{}, event_number, event_number});
     incoming_batches_.back().text.append(kEventPrefix).append(line).append(kEventSuffix);
     incoming_batches_.back().end_event_number = event_number + 1;
@@ -59,7 +59,7 @@ class EventFeed {
   // new stream starts reading at the latest state dump.
   void begin_state_dump() {
     const std::lock_guard lock(mutex_);
-    if (incoming_bytes_ > kMaxBatchBytes) return;
+    if (incoming_bytes_ > kMaxIncomingBytes) return;
     incoming_batches_.push_back({{}, next_event_number_, next_event_number_, true});
   }
 
@@ -92,7 +92,7 @@ class EventFeed {
     std::string text;                      // server-sent events: "data: {...}\n\n"
     std::uint64_t first_event_number = 0;  // sequence number of the first event
     std::uint64_t end_event_number = 0;    // sequence number of the last event, plus 1
-    bool is_state_dump = false;  // the batch begins with events that describe the whole state
+    bool starts_state_dump = false;  // the batch begins with events that describe the whole state
   };
 
  public:
@@ -100,7 +100,7 @@ class EventFeed {
   class Cursor {
     friend class EventFeed;
     std::shared_ptr<const Batch> batch_;  // the batch being read; null in a new cursor
-    std::size_t offset_ = 0;              // read position in the text of `batch_`
+    std::size_t text_offset_ = 0;         // read position in the text of `batch_`
     std::uint64_t next_batch_number_ = 0;
     std::uint64_t next_event_number_ = 0;
   };
@@ -117,15 +117,15 @@ class EventFeed {
 
   // Copies the next bytes of a stream to `out`. Returns their number, or 0 if none are available.
   std::size_t read(Cursor& cursor, std::span<char> out) const {
-    while (cursor.batch_ == nullptr || cursor.offset_ == cursor.batch_->text.size()) {
+    while (cursor.batch_ == nullptr || cursor.text_offset_ == cursor.batch_->text.size()) {
       if (!advance(cursor)) return 0;
     }
     const std::string_view unread_text =
-        std::string_view(cursor.batch_->text).substr(cursor.offset_);
-    const std::size_t size = std::min(unread_text.size(), out.size());
-    std::memcpy(out.data(), unread_text.data(), size);
-    cursor.offset_ += size;
-    return size;
+        std::string_view(cursor.batch_->text).substr(cursor.text_offset_);
+    const std::size_t copied_bytes = std::min(unread_text.size(), out.size());
+    std::memcpy(out.data(), unread_text.data(), copied_bytes);
+    cursor.text_offset_ += copied_bytes;
+    return copied_bytes;
   }
 
  private:
@@ -136,7 +136,7 @@ class EventFeed {
 
   // Appends `batch` to the feed. Drops the oldest batch if there are more than kMaxBatches.
   void add_batch(Batch batch) {
-    if (batch.is_state_dump) state_dump_batch_number_ = end_batch_number();
+    if (batch.starts_state_dump) state_dump_batch_number_ = end_batch_number();
     end_event_number_ = batch.end_event_number;
     batches_.push_back(std::make_shared<const Batch>(std::move(batch)));
     if (batches_.size() <= kMaxBatches) return;
@@ -154,7 +154,7 @@ class EventFeed {
     if (batch_number == end_batch_number()) return false;
     const std::shared_ptr<const Batch>& batch = batches_[batch_number - first_batch_number_];
     const bool is_new_cursor = cursor.batch_ == nullptr;
-    cursor.offset_ = 0;
+    cursor.text_offset_ = 0;
     cursor.next_batch_number_ = batch_number;
     if (!is_new_cursor && batch->first_event_number > cursor.next_event_number_) {
       const std::uint64_t missed_count =

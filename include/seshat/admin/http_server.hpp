@@ -99,8 +99,7 @@ class EventStreams {
       last_event_at_ = Clock::now();
       set_events_enabled_(true);
     }
-    (void)::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kSocketBufferBytes,
-                       sizeof(kSocketBufferBytes));
+    (void)::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kSendBufferBytes, sizeof(kSendBufferBytes));
     Stream& stream =
         streams_.emplace_back(Stream{*this, connection, deadline, feed_.make_cursor()});
     MHD_Response* response = MHD_create_response_from_callback(
@@ -115,7 +114,7 @@ class EventStreams {
     const Clock::time_point now = Clock::now();
     if (!is_collecting_events_ || now < last_delivery_at_ + kDeliveryInterval) return;
     last_delivery_at_ = now;
-    if (streams_.empty() && now > last_stream_closed_at_ + kLingerAfterLastStream) {
+    if (streams_.empty() && now > last_stream_closed_at_ + kCollectionLingerTime) {
       is_collecting_events_ = false;
       return set_events_enabled_(false);
     }
@@ -153,14 +152,14 @@ class EventStreams {
   static constexpr std::chrono::milliseconds kDeliveryInterval{100};
   // How long events are still collected after the last stream has closed. This avoids stopping and
   // restarting the collection whenever a browser reconnects.
-  static constexpr std::chrono::milliseconds kLingerAfterLastStream{2000};
+  static constexpr std::chrono::milliseconds kCollectionLingerTime{2000};
   static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
   // A client that reads nothing from its event stream for this long is disconnected.
   static constexpr std::chrono::milliseconds kStallTimeout{60'000};
   // How many bytes of an event stream libmicrohttpd requests at a time.
   static constexpr std::size_t kReadBlockBytes = 8 * 1024;
   // Size of the kernel's send buffer for one stream. By default, the buffer can grow to several MB.
-  static constexpr int kSocketBufferBytes = 64 * 1024;
+  static constexpr int kSendBufferBytes = 64 * 1024;
 
   // One HTTP client's stream of server-sent events.
   struct Stream {
@@ -213,12 +212,12 @@ class HttpServer final : public HttpEndpoint {
   explicit HttpServer(Options options)
       : listener_fd_(options.listener_fd),
         request_metrics_(std::move(options.request_metrics)),
-        max_connection_time_(options.max_connection_time),
+        max_connection_lifetime_(options.max_connection_lifetime),
         max_connections_(options.max_connections),
         access_rules_(std::move(options.access_rules)),
-        tls_files_(std::move(options.tls)),
+        https_credentials_(std::move(options.https_credentials)),
         streams_(std::move(options.set_events_enabled)) {
-    access_rules_.requires_client_certificate = !tls_files_.ca_certificate.empty();
+    access_rules_.requires_client_certificate = !https_credentials_.ca_certificate.empty();
   }
 
   ~HttpServer() override {
@@ -236,9 +235,9 @@ class HttpServer final : public HttpEndpoint {
   HttpServer& operator=(const HttpServer&) = delete;
 
   [[nodiscard]] Result<void> start() {
-    if (Result<void> started = start_daemon(); !started) {
+    if (Result<void> start_result = start_daemon(); !start_result) {
       ::close(listener_fd_);
-      return started;
+      return start_result;
     }
 #if __has_include(<sys/eventfd.h>)
     wake_fd_ = ::eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
@@ -264,7 +263,7 @@ class HttpServer final : public HttpEndpoint {
 
   void set_password(std::string password) override {
     const std::lock_guard lock(mutex_);
-    if (!password.empty() && password != access_rules_.password) has_new_password_ = true;
+    if (!password.empty() && password != access_rules_.password) has_password_changed_ = true;
     access_rules_.password = std::move(password);
     wake();
   }
@@ -274,10 +273,10 @@ class HttpServer final : public HttpEndpoint {
     access_rules_.member_addresses = std::move(addresses);
   }
 
-  void set_tls_files(HttpsCredentials tls) override {
+  void set_https_credentials(HttpsCredentials https_credentials) override {
     {
       const std::lock_guard lock(mutex_);
-      new_tls_files_ = std::move(tls);
+      pending_https_credentials_ = std::move(https_credentials);
     }
     wake();
   }
@@ -300,7 +299,7 @@ class HttpServer final : public HttpEndpoint {
   struct ResponseDeleter {
     void operator()(MHD_Response* response) const { MHD_destroy_response(response); }
   };
-  struct Response {
+  struct PreparedResponse {
     unsigned status = 0;
     std::unique_ptr<MHD_Response, ResponseDeleter> response;
   };
@@ -314,7 +313,7 @@ class HttpServer final : public HttpEndpoint {
 
   [[nodiscard]] Result<void> start_daemon() {
     const bool has_epoll = MHD_is_feature_supported(MHD_FEATURE_EPOLL) == MHD_YES;
-    const bool has_tls = !tls_files_.certificate.empty();
+    const bool has_tls = !https_credentials_.certificate.empty();
     unsigned flags = MHD_ALLOW_SUSPEND_RESUME;
     if (has_epoll) flags |= MHD_USE_EPOLL;
     if (has_tls) flags |= MHD_USE_TLS;
@@ -322,9 +321,9 @@ class HttpServer final : public HttpEndpoint {
     const auto add_tls_option = [&](MHD_OPTION option, std::string& pem) {
       if (!pem.empty()) tls_options.push_back({option, 0, pem.data()});
     };
-    add_tls_option(MHD_OPTION_HTTPS_MEM_CERT, tls_files_.certificate);
-    add_tls_option(MHD_OPTION_HTTPS_MEM_KEY, tls_files_.private_key);
-    add_tls_option(MHD_OPTION_HTTPS_MEM_TRUST, tls_files_.ca_certificate);
+    add_tls_option(MHD_OPTION_HTTPS_MEM_CERT, https_credentials_.certificate);
+    add_tls_option(MHD_OPTION_HTTPS_MEM_KEY, https_credentials_.private_key);
+    add_tls_option(MHD_OPTION_HTTPS_MEM_TRUST, https_credentials_.ca_certificate);
     tls_options.push_back({MHD_OPTION_END, 0, nullptr});
     daemon_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &HttpServer::on_request, this,  //
                                MHD_OPTION_LISTEN_SOCKET, listener_fd_,                     //
@@ -338,14 +337,14 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // Restarts libmicrohttpd if set_tls_files() has supplied new TLS files. The caller of
-  // set_tls_files() has validated the files. If the restart fails anyway, the endpoint stops.
-  void apply_new_tls_files() {
+  // Restarts libmicrohttpd if set_https_credentials() has supplied new TLS files. The caller of
+  // set_https_credentials() has validated the files. If the restart fails anyway, the endpoint stops.
+  void apply_pending_https_credentials() {
     {
       const std::lock_guard lock(mutex_);
-      if (!new_tls_files_) return;
-      tls_files_ = *std::exchange(new_tls_files_, std::nullopt);
-      access_rules_.requires_client_certificate = !tls_files_.ca_certificate.empty();
+      if (!pending_https_credentials_) return;
+      https_credentials_ = *std::exchange(pending_https_credentials_, std::nullopt);
+      access_rules_.requires_client_certificate = !https_credentials_.ca_certificate.empty();
     }
     for (const Client* client : clients_awaiting_metrics_)
       MHD_resume_connection(client->connection);
@@ -362,11 +361,11 @@ class HttpServer final : public HttpEndpoint {
     name_this_thread("seshat-http");
     while (!is_stopping_) {
       const bool has_waited = try_wait_for_activity();
-      apply_new_tls_files();
+      apply_pending_https_credentials();
       if (is_stopping_) return;
       adopt_published_metrics();
       resume_waiting_clients();
-      if (has_new_password_.exchange(false)) close_event_streams();
+      if (has_password_changed_.exchange(false)) close_event_streams();
       streams_.deliver_events();
       // Run libmicrohttpd after resuming connections, so that it serves them at once.
       const unsigned wait_ms = has_waited ? 0 : std::min(max_wait_ms(), 20U);
@@ -425,7 +424,7 @@ class HttpServer final : public HttpEndpoint {
     const std::lock_guard lock(mutex_);
     if (incoming_metrics_.metrics == nullptr) return;
     latest_metrics_ = std::exchange(incoming_metrics_, {});
-    has_requested_metrics_ = false;
+    is_metrics_request_pending_ = false;
     cached_responses_.clear();
   }
 
@@ -465,7 +464,7 @@ class HttpServer final : public HttpEndpoint {
   // Shuts the client's socket down. libmicrohttpd then reads EOF and closes the connection.
   void disconnect(Client& client) {
     (void)::shutdown(client.socket, SHUT_RDWR);
-    client.deadline = Clock::now() + max_connection_time_;
+    client.deadline = Clock::now() + max_connection_lifetime_;
     evictable_clients_.remove(client.id);
     if (std::erase(clients_awaiting_metrics_, &client) != 0)
       MHD_resume_connection(client.connection);
@@ -474,13 +473,13 @@ class HttpServer final : public HttpEndpoint {
   // ---- Requests
 
   // Adds or removes a client. libmicrohttpd calls this when a connection opens or closes.
-  static void on_connection_event(void* self, MHD_Connection* connection, void** context,
+  static void on_connection_event(void* self, MHD_Connection* connection, void** socket_context,
                                   MHD_ConnectionNotificationCode code) {
     auto& server = *static_cast<HttpServer*>(self);
     if (code == MHD_CONNECTION_NOTIFY_STARTED) {
-      *context = &server.add_client(connection);
-    } else if (*context != nullptr) {
-      server.remove_client(static_cast<const Client*>(*context)->id);
+      *socket_context = &server.add_client(connection);
+    } else if (*socket_context != nullptr) {
+      server.remove_client(static_cast<const Client*>(*socket_context)->id);
     }
   }
 
@@ -491,7 +490,7 @@ class HttpServer final : public HttpEndpoint {
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
     evictable_clients_.add(++last_client_id_, raw_ip_address(client_address));
     return clients_.emplace_back(
-        Client{last_client_id_, connection, socket, Clock::now() + max_connection_time_});
+        Client{last_client_id_, connection, socket, Clock::now() + max_connection_lifetime_});
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
@@ -516,10 +515,10 @@ class HttpServer final : public HttpEndpoint {
   // body, and finally to get the response. The body is ignored.
   static MHD_Result on_request(void* self, MHD_Connection* connection, const char* url,
                                const char* method, const char* /*version*/, const char* /*upload*/,
-                               std::size_t* upload_bytes, void** request_context) {
-    const bool has_only_headers = std::exchange(*request_context, self) == nullptr;
-    if (has_only_headers && std::string_view(method) == "GET") return MHD_YES;
-    if (!has_only_headers && std::exchange(*upload_bytes, 0) != 0) return MHD_YES;
+                               std::size_t* body_chunk_bytes, void** request_context) {
+    const bool is_first_call = std::exchange(*request_context, self) == nullptr;
+    if (is_first_call && std::string_view(method) == "GET") return MHD_YES;
+    if (!is_first_call && std::exchange(*body_chunk_bytes, 0) != 0) return MHD_YES;
     const auto header_value = [&](const char* name) {
       const char* value = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
       return value == nullptr ? std::string_view() : std::string_view(value);
@@ -537,7 +536,7 @@ class HttpServer final : public HttpEndpoint {
          .origin = header_value("Origin"),
          .authorization = header_value("Authorization"),
          .has_valid_certificate = has_valid_certificate(connection),
-         .fetch_site = header_value("Sec-Fetch-Site")},
+         .sec_fetch_site = header_value("Sec-Fetch-Site")},
         token == nullptr ? "" : token);
   }
 
@@ -567,11 +566,11 @@ class HttpServer final : public HttpEndpoint {
       return queue_response(client, make_response(*refusal, pages::kTextContentType));
     }
     if (page->required_input != Page::RequiredInput::kMetrics) {
-      const Response response = page->is_event_stream()
-                                    ? open_stream(client)
-                                    : render_without_metrics(*page, access_rules);
+      const PreparedResponse response = page->is_event_stream()
+                                            ? open_stream(client)
+                                            : render_without_metrics(*page, access_rules);
       if (response.response == nullptr) return MHD_NO;
-      if (page->audience == Page::Audience::kUsersAndMemberPages)
+      if (page->audience == Page::Audience::kAuthenticatedCrossOrigin)
         add_cors_headers(response, request.origin);
       return queue_response(client, response);
     }
@@ -580,22 +579,23 @@ class HttpServer final : public HttpEndpoint {
       client.metrics_wait_started_at = Clock::now();
       clients_awaiting_metrics_.push_back(&client);
       MHD_suspend_connection(client.connection);
-      if (!std::exchange(has_requested_metrics_, true)) request_metrics_();
+      if (!std::exchange(is_metrics_request_pending_, true)) request_metrics_();
       return MHD_YES;
     }
     return queue_response(client, render_with_metrics(*page, has_fresh_metrics));
   }
 
-  [[nodiscard]] static MHD_Result queue_response(const Client& client, const Response& response) {
+  [[nodiscard]] static MHD_Result queue_response(const Client& client,
+                                                 const PreparedResponse& response) {
     return MHD_queue_response(client.connection, response.status, response.response.get());
   }
 
-  [[nodiscard]] Response open_stream(Client& client) {
+  [[nodiscard]] PreparedResponse open_stream(Client& client) {
     if (streams_.count() >= std::min(EventStreams::kMaxStreams, max_connections_ / 2)) {
       return make_response({503, "too many event streams are open\n"}, pages::kTextContentType);
     }
     evictable_clients_.remove(client.id);
-    Response response{200, {}};
+    PreparedResponse response{200, {}};
     response.response.reset(streams_.open(client.connection, client.socket, client.deadline));
     if (response.response != nullptr) add_common_headers(response, pages::kEventStreamContentType);
     return response;
@@ -610,43 +610,44 @@ class HttpServer final : public HttpEndpoint {
 
   // Returns the response for a page that needs metrics. The response is cached until new metrics
   // arrive.
-  [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_fresh_metrics) {
+  [[nodiscard]] const PreparedResponse& render_with_metrics(const Page& page,
+                                                            bool has_fresh_metrics) {
     PageContext context;
     context.metrics = has_fresh_metrics ? latest_metrics_.metrics.get() : nullptr;
     context.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_fresh_metrics) {
-      return no_metrics_response_ = make_response(page.render(context), page.content_type);
+      return response_without_metrics_ = make_response(page.render(context), page.content_type);
     }
-    Response& response = cached_responses_[&page];
+    PreparedResponse& response = cached_responses_[&page];
     if (response.response == nullptr) {
       response = make_response(page.render(context), page.content_type);
     }
     return response;
   }
 
-  [[nodiscard]] Response render_without_metrics(const Page& page,
-                                                const HttpAccessRules& access_rules) {
+  [[nodiscard]] PreparedResponse render_without_metrics(const Page& page,
+                                                        const HttpAccessRules& access_rules) {
     PageContext context;
     const std::uint64_t loop_ran_at_ms = last_loop_activity_at_ms_.load(std::memory_order_relaxed);
     context.has_loop_started = loop_ran_at_ms != 0;
     context.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
     if (page.required_input == Page::RequiredInput::kToken && !access_rules.password.empty()) {
-      context.token = access_tokens_.issue(access_rules.password, now_secs());
+      context.access_token = access_tokens_.issue(access_rules.password, now_secs());
     }
     if (page.required_input == Page::RequiredInput::kClusterPage) {
-      context.cluster_page = kRaftPage;
+      context.cluster_page_html = kRaftPage;
       context.content_security_policy = content_security_policy(
-          script_hashes_, access_rules.member_addresses, !tls_files_.certificate.empty());
+          script_hashes_, access_rules.member_addresses, !https_credentials_.certificate.empty());
     }
     return make_response(page.render(context), page.content_type);
   }
 
   [[nodiscard]] static std::uint64_t now_secs() { return wall_clock_us() / 1'000'000; }
 
-  [[nodiscard]] static Response make_response(const PageResponse& page_response,
-                                              std::string_view content_type) {
+  [[nodiscard]] static PreparedResponse make_response(const PageResponse& page_response,
+                                                      std::string_view content_type) {
     std::string body = page_response.body;
-    Response response{page_response.status, {}};
+    PreparedResponse response{page_response.status, {}};
     response.response.reset(
         MHD_create_response_from_buffer(body.size(), body.data(), MHD_RESPMEM_MUST_COPY));
     add_common_headers(response,
@@ -660,13 +661,14 @@ class HttpServer final : public HttpEndpoint {
     return response;
   }
 
-  static void add_header(const Response& response, const char* name, std::string_view value) {
+  static void add_header(const PreparedResponse& response, const char* name,
+                         std::string_view value) {
     (void)MHD_add_response_header(response.response.get(), name, std::string(value).c_str());
   }
 
   // Adds the headers that all responses have. Keep-alive is off, so that the lifetime of a
   // connection can be limited.
-  static void add_common_headers(const Response& response, std::string_view content_type) {
+  static void add_common_headers(const PreparedResponse& response, std::string_view content_type) {
     add_header(response, "Content-Type", content_type);
     add_header(response, "Cache-Control", "no-store");
     add_header(response, "X-Content-Type-Options", "nosniff");
@@ -675,7 +677,7 @@ class HttpServer final : public HttpEndpoint {
 
   // Adds the CORS headers that let `origin` read the response. The caller must have checked the
   // origin. Allow-Credentials is needed for browsers that present a client certificate.
-  static void add_cors_headers(const Response& response, std::string_view origin) {
+  static void add_cors_headers(const PreparedResponse& response, std::string_view origin) {
     if (origin.empty()) return;
     add_header(response, "Access-Control-Allow-Origin", origin);
     add_header(response, "Access-Control-Allow-Credentials", "true");
@@ -683,41 +685,42 @@ class HttpServer final : public HttpEndpoint {
 
   int listener_fd_;
   const std::function<void()> request_metrics_;
-  const std::chrono::milliseconds max_connection_time_;
+  const std::chrono::milliseconds max_connection_lifetime_;
   const std::size_t max_connections_;
   MHD_Daemon* daemon_ = nullptr;
   int wake_fd_ = -1;
   std::thread thread_;
   std::atomic<bool> is_stopping_{false};
-  std::atomic<bool> has_new_password_{false};
+  std::atomic<bool> has_password_changed_{false};
   std::atomic<std::uint64_t> last_loop_activity_at_ms_{0};  // 0: the event loop has not started yet
 
   std::mutex mutex_;  // guards the next three members
   HttpAccessRules access_rules_;
   // Newly published metrics that have not been moved to `latest_metrics_` yet.
   PublishedMetrics incoming_metrics_;
-  std::optional<HttpsCredentials> new_tls_files_;
+  std::optional<HttpsCredentials> pending_https_credentials_;
 
   // Only the server's thread uses the members below.
-  HttpsCredentials tls_files_;
+  HttpsCredentials https_credentials_;
   BootClock clock_;
   std::list<Client> clients_;
   UnauthenticatedConnections evictable_clients_;  // excludes event streams and disconnected clients
   UnauthenticatedConnections::Id last_client_id_ = 0;
   std::vector<Client*> clients_awaiting_metrics_;  // oldest first
   PublishedMetrics latest_metrics_;
-  bool has_requested_metrics_ = false;                // metrics were requested and have not arrived
-  std::map<const Page*, Response> cached_responses_;  // responses rendered from `latest_metrics_`
-  Response no_metrics_response_;
+  bool is_metrics_request_pending_ = false;  // metrics were requested and have not arrived
+  // Responses rendered from `latest_metrics_`.
+  std::map<const Page*, PreparedResponse> cached_responses_;
+  PreparedResponse response_without_metrics_;
   EventStreams streams_;
   AccessTokens access_tokens_;
-  const std::string script_hashes_ = script_hashes(kRaftPage);
+  const std::string script_hashes_ = format_script_hashes(kRaftPage);
 };
 
 template <class>
 Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options options) {
   auto server = std::make_unique<HttpServer>(std::move(options));
-  if (Result<void> started = server->start(); !started) return started.error();
+  if (Result<void> start_result = server->start(); !start_result) return start_result.error();
   return std::unique_ptr<HttpEndpoint>(std::move(server));
 }
 

@@ -71,13 +71,13 @@ struct ServerMetrics {
   std::uint64_t subscribed_channels_and_patterns = 0;  // includes SSUBSCRIBE channels
   std::uint64_t messages_delivered = 0;  // Pub/Sub messages sent to clients of this node
 
-  std::uint64_t clients = 0;
+  std::uint64_t connected_clients = 0;
   std::uint64_t blocked_clients = 0;
   std::uint64_t client_memory_bytes = 0;
   std::uint64_t connections_received = 0;
   std::uint64_t connections_rejected = 0;
   // Number of requests that each limit has refused, keyed by the name of the limit's setting.
-  std::map<std::string_view, std::uint64_t> limit_refusals;
+  std::map<std::string_view, std::uint64_t> refusal_counts_by_limit;
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
 };
@@ -121,9 +121,9 @@ class PrometheusWriter {
   using Labels = std::initializer_list<Label>;
 
   // Upper bounds of the histogram buckets, from 16 µs to 8.4 s. An entry n means 2^n µs.
-  static constexpr std::array<std::size_t, 16> kBucketExponents = {4,  6,  7,  8,  9,  10, 11, 12,
-                                                                   13, 14, 15, 16, 17, 19, 21, 23};
-  static constexpr std::size_t kSeriesPerHistogram = kBucketExponents.size() + 3;
+  static constexpr std::array<std::size_t, 16> kBucketBoundsLog2Us = {
+      4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 19, 21, 23};
+  static constexpr std::size_t kSeriesPerHistogram = kBucketBoundsLog2Us.size() + 3;
 
   explicit PrometheusWriter(std::string& out) : out_(out) {}
 
@@ -143,16 +143,16 @@ class PrometheusWriter {
 
   // Writes a histogram in seconds: one series for each bucket, plus the sum and the count.
   void write_histogram(Labels labels, const Histogram& durations) {
-    for (const std::size_t exponent : kBucketExponents) {
+    for (const std::size_t exponent : kBucketBoundsLog2Us) {
       const double upper_bound_secs = static_cast<double>(std::uint64_t{1} << exponent) / 1e6;
       write_sample_line("_bucket", labels, format_sample_value(upper_bound_secs),
                         std::to_string(durations.count_below_pow2(exponent)));
     }
-    const std::string count = std::to_string(durations.count());
-    write_sample_line("_bucket", labels, "+Inf", count);
+    const std::string count_text = std::to_string(durations.count());
+    write_sample_line("_bucket", labels, "+Inf", count_text);
     write_sample_line("_sum", labels, "",
                       format_sample_value(static_cast<double>(durations.sum_us()) / 1e6));
-    write_sample_line("_count", labels, "", count);
+    write_sample_line("_count", labels, "", count_text);
   }
 
   // Writes a metric that has one sample and no labels.
@@ -220,7 +220,7 @@ struct LabeledMetrics {
   Metrics metrics;
 };
 
-// Returns the `max_count` items with the largest `size`. Any remaining items are added up into one
+// Returns the `max_count` items with the largest `activity_of()`. The rest are added up into one
 // extra item, labeled "other".
 template <class Metrics, class ActivityOf>
 std::vector<LabeledMetrics<Metrics>> keep_busiest_and_sum_rest(
@@ -246,10 +246,10 @@ class MetricsPageWriter {
         node_id_label_(std::to_string(node_metrics_.id.value)),
         writer_(out) {
     for (const GroupMetrics& group : node_metrics_.groups) {
-      group_metrics_.push_back({std::to_string(group.id.value), group});
+      labeled_group_metrics_.push_back({std::to_string(group.id.value), group});
     }
-    group_metrics_ =
-        keep_busiest_and_sum_rest(std::move(group_metrics_), kMaxLabeledGroups,
+    labeled_group_metrics_ =
+        keep_busiest_and_sum_rest(std::move(labeled_group_metrics_), kMaxLabeledGroups,
                                   [](const GroupMetrics& group) { return group.commit_index; });
   }
 
@@ -278,7 +278,7 @@ class MetricsPageWriter {
                            &GroupMetrics::log_size_bytes);
     writer_.begin_metric("storage_num_keys", "gauge",
                          "Keys, including expired ones that were not removed yet");
-    for (const auto& [label, group] : group_metrics_) {
+    for (const auto& [label, group] : labeled_group_metrics_) {
       if (label != "0")
         writer_.write_sample({{"node_id", node_id_label_}, {"shard", label}}, group.key_count);
     }
@@ -350,8 +350,8 @@ class MetricsPageWriter {
                   "How often other nodes had written other data than this node",
                   node_metrics_.digest_mismatch_count);
     std::vector<LabeledMetrics<Histogram>> peers;
-    peers.reserve(node_metrics_.round_trip_times.size());
-    for (const auto& [peer, durations] : node_metrics_.round_trip_times) {
+    peers.reserve(node_metrics_.round_trip_histograms.size());
+    for (const auto& [peer, durations] : node_metrics_.round_trip_histograms) {
       peers.push_back({std::to_string(peer.value), durations});
     }
     peers = keep_busiest_and_sum_rest(std::move(peers), kMaxLabeledPeers,
@@ -424,7 +424,7 @@ class MetricsPageWriter {
   }
 
   void write_client_metrics() {
-    write_gauge("seshat_clients", "Connected clients", metrics_.clients);
+    write_gauge("seshat_clients", "Connected clients", metrics_.connected_clients);
     write_gauge("seshat_blocked_clients", "Clients that wait for elements, as after BLPOP",
                 metrics_.blocked_clients);
     write_counter("seshat_connections_received_total", "Clients that have connected",
@@ -433,7 +433,7 @@ class MetricsPageWriter {
                   metrics_.connections_rejected);
     writer_.begin_metric("seshat_limit_refusals_total", "counter",
                          "Requests that a limit has refused");
-    for (const auto& [setting, count] : metrics_.limit_refusals)
+    for (const auto& [setting, count] : metrics_.refusal_counts_by_limit)
       writer_.write_sample({{"setting", setting}}, count);
     write_counter("seshat_received_bytes_total", "Received from clients", metrics_.bytes_read);
     write_counter("seshat_sent_bytes_total", "Sent to clients", metrics_.bytes_written);
@@ -488,7 +488,7 @@ class MetricsPageWriter {
     writer_.write_sample({{"use", "clients"}}, metrics_.client_memory_bytes);
     const ProcessMemoryUsage memory = process_memory_usage();
     write_gauge("seshat_memory_used_bytes", "Memory of this process, without cached files",
-                memory.used_bytes);
+                memory.anonymous_bytes);
     write_gauge("process_resident_memory_bytes", "Memory of this process, with cached files",
                 memory.resident_bytes);
     writer_.write_unlabeled_metric("process_cpu_seconds_total", "counter",
@@ -512,7 +512,7 @@ class MetricsPageWriter {
   void write_metric_per_group(std::string_view name, std::string_view type, std::string_view help,
                               std::uint64_t GroupMetrics::* field) {
     writer_.begin_metric(name, type, help);
-    for (const auto& [label, group] : group_metrics_) {
+    for (const auto& [label, group] : labeled_group_metrics_) {
       writer_.write_sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*field);
     }
   }
@@ -534,7 +534,7 @@ class MetricsPageWriter {
   const ServerMetrics& metrics_;
   const NodeMetrics& node_metrics_;
   const std::string node_id_label_;
-  std::vector<LabeledMetrics<GroupMetrics>> group_metrics_;
+  std::vector<LabeledMetrics<GroupMetrics>> labeled_group_metrics_;
   PrometheusWriter writer_;
 };
 

@@ -61,13 +61,13 @@ struct HttpRequest {
   bool has_valid_token = false;        // the URL has a valid access token
   // The Sec-Fetch-Site header, which tells whether another site caused the request. Old browsers
   // omit this header.
-  std::string_view fetch_site = {};
+  std::string_view sec_fetch_site = {};
 };
 
 // The access rules of the HTTP endpoint. They can change while the node runs.
 struct HttpAccessRules {
-  std::vector<std::string> host_names;  // names allowed in the Host header, besides IP addresses
-  std::string password;                 // empty: no password is required
+  std::vector<std::string> allowed_hosts;  // names allowed in the Host header, besides IP addresses
+  std::string password;                    // empty: no password is required
   bool requires_client_certificate = false;
   std::vector<std::string> member_addresses = {};  // the HTTP addresses of all nodes, if known
 };
@@ -78,8 +78,8 @@ struct PageContext {
   bool has_loop_started = true;
   std::uint64_t loop_inactive_ms = 0;  // time since the event loop last ran
   // The next three fields are set only for pages that need them (Page::required_input).
-  std::string token = {};
-  std::string_view cluster_page = {};
+  std::string access_token = {};
+  std::string_view cluster_page_html = {};
   std::string content_security_policy = {};
 };
 
@@ -88,8 +88,9 @@ struct Page {
   // Who may request a page.
   enum class Audience : std::uint8_t {
     kEveryone,
-    kUsers,                // clients that pass the configured password and certificate checks
-    kUsersAndMemberPages,  // like kUsers, but the web pages of other nodes are allowed too (CORS)
+    kAuthenticated,  // clients that pass the configured password and certificate checks
+    // Like kAuthenticated, but the web pages of other nodes are allowed too (CORS).
+    kAuthenticatedCrossOrigin,
   };
   // The input that a page needs for rendering. Only pages that need metrics wait for the event
   // loop.
@@ -181,11 +182,11 @@ inline PageResponse render_metrics(const PageContext& context) {
 }
 
 inline PageResponse render_cluster_page(const PageContext& context) {
-  return {200, std::string(context.cluster_page), context.content_security_policy};
+  return {200, std::string(context.cluster_page_html), context.content_security_policy};
 }
 
 inline PageResponse render_access_token(const PageContext& context) {
-  return {200, "{\"token\":\"" + context.token +
+  return {200, "{\"token\":\"" + context.access_token +
                    "\",\"seconds\":" + std::to_string(kTokenLifetimeSecs) + "}\n"};
 }
 
@@ -202,13 +203,13 @@ inline constexpr std::array kPages = {
          pages::kTextContentType, &pages::render_readiness},
     Page{"/sql", Page::Audience::kEveryone, Page::RequiredInput::kMetrics, pages::kTextContentType,
          &pages::render_sql_readiness},
-    Page{"/metrics", Page::Audience::kUsers, Page::RequiredInput::kMetrics,
+    Page{"/metrics", Page::Audience::kAuthenticated, Page::RequiredInput::kMetrics,
          pages::kPrometheusContentType, &pages::render_metrics},
-    Page{"/", Page::Audience::kUsers, Page::RequiredInput::kClusterPage, pages::kHtmlContentType,
-         &pages::render_cluster_page},
-    Page{"/events", Page::Audience::kUsersAndMemberPages, Page::RequiredInput::kNothing,
+    Page{"/", Page::Audience::kAuthenticated, Page::RequiredInput::kClusterPage,
+         pages::kHtmlContentType, &pages::render_cluster_page},
+    Page{"/events", Page::Audience::kAuthenticatedCrossOrigin, Page::RequiredInput::kNothing,
          pages::kEventStreamContentType, nullptr},
-    Page{"/token", Page::Audience::kUsersAndMemberPages, Page::RequiredInput::kToken,
+    Page{"/token", Page::Audience::kAuthenticatedCrossOrigin, Page::RequiredInput::kToken,
          pages::kJsonContentType, &pages::render_access_token},
 };
 
@@ -269,7 +270,7 @@ inline bool is_member_origin(std::string_view origin,
 // a request has no Origin header, and the site can't read the response.
 inline bool is_cross_site_without_cors(const HttpRequest& request) {
   return request.origin.empty() &&
-         (request.fetch_site == "cross-site" || request.fetch_site == "same-site");
+         (request.sec_fetch_site == "cross-site" || request.sec_fetch_site == "same-site");
 }
 
 // Decodes "user:password" from a header such as "Basic dXNlcjpwYXNzd29yZA==" (RFC 7617). Returns an
@@ -280,16 +281,16 @@ inline std::string decode_basic_auth(std::string_view header) {
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
   if (!equals_ignoring_case(header.substr(0, kScheme.size()), kScheme)) return {};
   std::string credentials;
-  std::uint32_t bits = 0;
-  int bit_count = 0;
+  std::uint32_t pending_bits = 0;
+  int pending_bit_count = 0;
   for (const char c : header.substr(kScheme.size())) {
-    const std::size_t digit = kBase64Alphabet.find(c);
-    if (digit == std::string_view::npos) break;  // base64 padding
-    bits = bits << 6 | static_cast<std::uint32_t>(digit);
-    bit_count += 6;
-    if (bit_count < 8) continue;
-    bit_count -= 8;
-    credentials += static_cast<char>(bits >> bit_count & 0xff);
+    const std::size_t digit_value = kBase64Alphabet.find(c);
+    if (digit_value == std::string_view::npos) break;  // base64 padding
+    pending_bits = pending_bits << 6 | static_cast<std::uint32_t>(digit_value);
+    pending_bit_count += 6;
+    if (pending_bit_count < 8) continue;
+    pending_bit_count -= 8;
+    credentials += static_cast<char>(pending_bits >> pending_bit_count & 0xff);
   }
   return credentials;
 }
@@ -311,13 +312,13 @@ inline std::string decode_basic_auth(std::string_view header) {
       constant_time_equals(admin_detail::decode_basic_auth(request.authorization),
                            "default:" + access_rules.password);
   if (!has_correct_password && !request.host.empty() &&
-      !admin_detail::is_allowed_host_header(request.host, access_rules.host_names)) {
+      !admin_detail::is_allowed_host_header(request.host, access_rules.allowed_hosts)) {
     return PageResponse{403,
                         "the request names a host that is not known as this node: use its address, "
                         "or the host of node.advertise_addr or node.advertise_client_addr\n"};
   }
   const bool allows_member_origins =
-      page != nullptr && page->audience == Page::Audience::kUsersAndMemberPages;
+      page != nullptr && page->audience == Page::Audience::kAuthenticatedCrossOrigin;
   const bool is_origin_allowed =
       request.origin.empty() || admin_detail::is_same_origin(request.origin, request.host) ||
       (allows_member_origins &&

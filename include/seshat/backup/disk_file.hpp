@@ -84,26 +84,26 @@ inline Error file_error(const std::string& name, std::string_view problem) {
   return file;
 }
 
-// Writes all of `bytes` to `fd`. `name` identifies the file in error messages.
+// Writes all of `bytes` to `fd`. `name_for_errors` identifies the file in error messages.
 [[nodiscard]] inline Result<void> write_all(int fd, std::string_view bytes,
-                                            const std::string& name) {
+                                            const std::string& name_for_errors) {
   while (!bytes.empty()) {
-    const ssize_t size = ::write(fd, bytes.data(), bytes.size());
-    if (size < 0 && errno == EINTR) continue;
-    if (size < 0) return detail::file_error(name, "can't be written");
-    bytes.remove_prefix(static_cast<std::size_t>(size));
+    const ssize_t bytes_written = ::write(fd, bytes.data(), bytes.size());
+    if (bytes_written < 0 && errno == EINTR) continue;
+    if (bytes_written < 0) return detail::file_error(name_for_errors, "can't be written");
+    bytes.remove_prefix(static_cast<std::size_t>(bytes_written));
   }
   return {};
 }
 
 // Reads `size` bytes, or fewer at the end of the file. Returns how many were read.
 [[nodiscard]] inline Result<std::size_t> read_up_to(int fd, char* buffer, std::size_t size,
-                                                    const std::string& name) {
+                                                    const std::string& name_for_errors) {
   std::size_t bytes_read = 0;
   while (bytes_read < size) {
     const ssize_t chunk_bytes = ::read(fd, buffer + bytes_read, size - bytes_read);
     if (chunk_bytes < 0 && errno == EINTR) continue;
-    if (chunk_bytes < 0) return detail::file_error(name, "can't be read");
+    if (chunk_bytes < 0) return detail::file_error(name_for_errors, "can't be read");
     if (chunk_bytes == 0) break;
     bytes_read += static_cast<std::size_t>(chunk_bytes);
   }
@@ -220,6 +220,7 @@ class AtomicFile {
   FileHandle file_;
 };
 
+// A queue of bytes in a temporary file: append() adds to its end, and read() starts at its front.
 class TempFileBuffer {
  public:
   [[nodiscard]] Result<void> append(std::string_view bytes) {
@@ -229,9 +230,9 @@ class TempFileBuffer {
       file_ = *std::move(file);
     }
     ::lseek(file_.fd(), static_cast<off_t>(size_bytes_), SEEK_SET);
-    Result<void> written = write_all(file_.fd(), bytes, kFileNameForErrors);
-    if (written) size_bytes_ += bytes.size();
-    return written;
+    Result<void> write_result = write_all(file_.fd(), bytes, kFileNameForErrors);
+    if (write_result) size_bytes_ += bytes.size();
+    return write_result;
   }
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {

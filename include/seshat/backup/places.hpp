@@ -32,44 +32,46 @@ class InputFile {
                                                : ::open(location.c_str(), O_RDONLY | O_CLOEXEC));
       struct ::stat file_stat{};
       if (input.file_.fd() < 0 || ::fstat(input.file_.fd(), &file_stat) != 0)
-        return detail::file_error(input.name_, "can't be opened");
+        return detail::file_error(input.display_name_, "can't be opened");
       if (S_ISDIR(file_stat.st_mode)) return Error{location + " is a directory, not a backup"};
       if (S_ISREG(file_stat.st_mode))
         input.size_bytes_ = static_cast<std::uint64_t>(file_stat.st_size);
     }
     std::string prefix(16, '\0');
-    const Result<std::size_t> read_result = input.read(prefix.data(), prefix.size());
-    if (!read_result) return Error{location + ": " + read_result.error().text};
-    if (*read_result == 0 && input.rclone_)
+    const Result<std::size_t> prefix_bytes = input.read(prefix.data(), prefix.size());
+    if (!prefix_bytes) return Error{location + ": " + prefix_bytes.error().text};
+    if (*prefix_bytes == 0 && input.rclone_)
       return Error{location + ": " += Rclone::kNotFoundMessage};
-    input.first_bytes_ = prefix.substr(0, *read_result);
+    input.first_bytes_ = prefix.substr(0, *prefix_bytes);
     input.bytes_read_ = 0;
     return input;
   }
 
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
-    const std::size_t buffered_bytes =
+    const std::size_t replayed_prefix_bytes =
         bytes_read_ < first_bytes_.size() ? first_bytes_.copy(buffer, size, bytes_read_) : 0;
-    Result<std::size_t> read_result =
-        rclone_ ? rclone_->read(buffer + buffered_bytes, size - buffered_bytes)
-                : read_up_to(file_.fd(), buffer + buffered_bytes, size - buffered_bytes, name_);
-    if (!read_result) return read_result;
-    bytes_read_ += buffered_bytes + *read_result;
-    return buffered_bytes + *read_result;
+    Result<std::size_t> source_bytes =
+        rclone_ ? rclone_->read(buffer + replayed_prefix_bytes, size - replayed_prefix_bytes)
+                : read_up_to(file_.fd(), buffer + replayed_prefix_bytes,
+                             size - replayed_prefix_bytes, display_name_);
+    if (!source_bytes) return source_bytes;
+    bytes_read_ += replayed_prefix_bytes + *source_bytes;
+    return replayed_prefix_bytes + *source_bytes;
   }
 
   // Restarts reading at the first byte. A pipe or a URL can't seek. To read one twice, call
   // rewind() before the first read() too; this copies the input to a temporary file.
   [[nodiscard]] Result<void> rewind() {
-    if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
-      return copied;
+    if (Result<void> copy_result = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>();
+        !copy_result)
+      return copy_result;
     bytes_read_ = 0;
     if (::lseek(file_.fd(), static_cast<off_t>(first_bytes_.size()), SEEK_SET) >= 0) return {};
-    return detail::file_error(name_, "can't be read again");
+    return detail::file_error(display_name_, "can't be read again");
   }
 
-  [[nodiscard]] const std::string& name() const { return name_; }
+  [[nodiscard]] const std::string& name() const { return display_name_; }
   // Returns the first 16 bytes of the file, which identify its format.
   [[nodiscard]] std::string_view first_bytes() const { return first_bytes_; }
   // Returns the size of the file, or 0 if the size is unknown.
@@ -78,18 +80,19 @@ class InputFile {
   [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
 
  private:
-  explicit InputFile(std::string name) : name_(std::move(name)) {}
+  explicit InputFile(std::string name) : display_name_(std::move(name)) {}
 
   [[nodiscard]] Result<void> copy_to_temporary_file() {
     Result<FileHandle> temporary_file = create_temporary_file();
     if (!temporary_file) return temporary_file.error();
     for (std::array<char, 65'536> buffer{};;) {
-      const Result<std::size_t> read_result = read(buffer.data(), buffer.size());
-      if (!read_result) return read_result.error();
-      const Result<void> written =
-          write_all(temporary_file->fd(), {buffer.data(), *read_result}, "a temporary file");
-      if (!written) return Error{written.error().text + " (TMPDIR names another directory)"};
-      if (*read_result < buffer.size()) break;
+      const Result<std::size_t> chunk_bytes = read(buffer.data(), buffer.size());
+      if (!chunk_bytes) return chunk_bytes.error();
+      const Result<void> write_result =
+          write_all(temporary_file->fd(), {buffer.data(), *chunk_bytes}, "a temporary file");
+      if (!write_result)
+        return Error{write_result.error().text + " (TMPDIR names another directory)"};
+      if (*chunk_bytes < buffer.size()) break;
     }
     file_ = *std::move(temporary_file);
     rclone_.reset();
@@ -97,7 +100,7 @@ class InputFile {
     return {};
   }
 
-  std::string name_;
+  std::string display_name_;
   FileHandle file_;
   std::unique_ptr<Rclone> rclone_;
   std::string first_bytes_;
@@ -120,7 +123,8 @@ class OutputFile {
       if (!rclone) return Error{location + ": " + rclone.error().text};
       output.rclone_ = *std::move(rclone);
     } else if (location != "-") {
-      if (Result<void> checked = check_destination_path(location); !checked) return checked.error();
+      if (Result<void> check_result = check_destination_path(location); !check_result)
+        return check_result.error();
       Result<AtomicFile> file = AtomicFile::create(location, temporary_path);
       if (!file) return file.error();
       output.file_.emplace(*std::move(file));
@@ -148,8 +152,9 @@ class OutputFile {
   // "remote:path" syntax. A name such as "backup-12:30" is allowed, because a digit follows the
   // colon.
   [[nodiscard]] static Result<void> check_destination_path(const std::string& path) {
-    const std::size_t colon = path.find(':');
-    if (colon < path.find('/') && (path[colon + 1] < '0' || path[colon + 1] > '9'))
+    const std::size_t colon_index = path.find(':');
+    if (colon_index < path.find('/') &&
+        (path[colon_index + 1] < '0' || path[colon_index + 1] > '9'))
       return Error{path + " would be a local file: write rclone://REMOTE/PATH, or begin with ./"};
     std::error_code ignored;
     if (!std::filesystem::is_regular_file(std::filesystem::symlink_status(path, ignored)))
@@ -179,10 +184,10 @@ class OutputFile {
 [[nodiscard]] inline Result<std::vector<std::string>> list_folder(const std::string& folder) {
   std::vector<std::string> names;
   if (is_url(folder)) {
-    Result<std::string> lines = Rclone::run({"lsf", "--files-only", folder});
-    if (!lines && lines.error().text == Rclone::kNotFoundMessage) return names;
-    if (!lines) return Error{folder + ": " + lines.error().text};
-    for (const std::string_view name : split(*lines, "\n")) names.emplace_back(name);
+    Result<std::string> listing = Rclone::run({"lsf", "--files-only", folder});
+    if (!listing && listing.error().text == Rclone::kNotFoundMessage) return names;
+    if (!listing) return Error{folder + ": " + listing.error().text};
+    for (const std::string_view name : split(*listing, "\n")) names.emplace_back(name);
   } else {
     std::error_code error;
     for (std::filesystem::directory_iterator entry(folder, error), end; !error && entry != end;
@@ -200,8 +205,9 @@ class OutputFile {
     return ::unlink(location.c_str()) == 0 || errno == ENOENT
                ? Result<void>()
                : detail::file_error(location, "can't be deleted");
-  const auto removed = Rclone::run({"deletefile", location});
-  return removed ? Result<void>() : Error{location + " can't be deleted: " + removed.error().text};
+  const auto remove_result = Rclone::run({"deletefile", location});
+  return remove_result ? Result<void>()
+                       : Error{location + " can't be deleted: " + remove_result.error().text};
 }
 
 }  // namespace seshat::backup

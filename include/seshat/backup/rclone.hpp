@@ -75,11 +75,11 @@ class Rclone {
     for (const int fd : {0, 1, 2})
       ::posix_spawn_file_actions_adddup2(&file_actions,
                                          fd == 2 ? rclone->stderr_file_.fd() : socket_fds[1], fd);
-    const int error =
+    const int spawn_errno =
         ::posix_spawn(&rclone->pid_, "/bin/sh", &file_actions, nullptr, argv.data(), environ);
     ::posix_spawn_file_actions_destroy(&file_actions);
-    if (error != 0)
-      return Error{"rclone can't be started: " + std::generic_category().message(error)};
+    if (spawn_errno != 0)
+      return Error{"rclone can't be started: " + std::generic_category().message(spawn_errno)};
     return rclone;
   }
 
@@ -90,10 +90,10 @@ class Rclone {
     ::shutdown((*rclone)->socket_.fd(), SHUT_WR);
     std::string output;
     for (std::array<char, 4096> buffer{};;) {
-      const Result<std::size_t> size = (*rclone)->read(buffer.data(), buffer.size());
-      if (!size) return size.error();
-      output.append(buffer.data(), *size);
-      if (*size < buffer.size()) return output;
+      const Result<std::size_t> bytes_read = (*rclone)->read(buffer.data(), buffer.size());
+      if (!bytes_read) return bytes_read.error();
+      output.append(buffer.data(), *bytes_read);
+      if (*bytes_read < buffer.size()) return output;
     }
   }
 
@@ -118,10 +118,10 @@ class Rclone {
 
   [[nodiscard]] Result<void> write(std::string_view bytes) {
     while (!bytes.empty()) {
-      const ssize_t size = ::send(socket_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL);
-      if (size < 0 && errno != EINTR)
+      const ssize_t bytes_sent = ::send(socket_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL);
+      if (bytes_sent < 0 && errno != EINTR)
         return finish() ? Error{"rclone has ended early"} : exit_result_;
-      if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
+      if (bytes_sent > 0) bytes.remove_prefix(static_cast<std::size_t>(bytes_sent));
     }
     return {};
   }
@@ -145,9 +145,9 @@ class Rclone {
  private:
   [[nodiscard]] std::string last_error_message() const {
     const off_t stderr_bytes = ::lseek(stderr_file_.fd(), 0, SEEK_END);
-    const off_t size = std::clamp<off_t>(stderr_bytes, 0, 1000);
-    std::string text(static_cast<std::size_t>(size), '\0');
-    if (::pread(stderr_file_.fd(), text.data(), text.size(), stderr_bytes - size) <= 0)
+    const off_t tail_bytes = std::clamp<off_t>(stderr_bytes, 0, 1000);
+    std::string text(static_cast<std::size_t>(tail_bytes), '\0');
+    if (::pread(stderr_file_.fd(), text.data(), text.size(), stderr_bytes - tail_bytes) <= 0)
       return "it gave no reason";
     if (const std::size_t last_failure_at = text.rfind("Failed to"); last_failure_at != text.npos)
       text.erase(0, last_failure_at);

@@ -61,9 +61,9 @@ inline constexpr std::uint8_t kRdbLibraryOpcode = 245;
 
 // ---- Packed strings -----------------------------------------------------------------------------
 
-inline constexpr std::uint8_t kPackedEndMarker = 0xff;
+inline constexpr std::uint8_t kContainerEndMarker = 0xff;
 
-inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
+inline void unpack_intset(ByteCursor& in, std::vector<std::string>& out) {
   const std::uint64_t integer_bytes = read_little_endian(in.read_bytes(4));
   if (integer_bytes != 2 && integer_bytes != 4 && integer_bytes != 8) in.mark_damaged();
   std::uint64_t count = read_little_endian(in.read_bytes(4));
@@ -75,29 +75,29 @@ inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
 // stores the element's size, 7 bits per byte, so that a listpack can be read backwards.
 inline int backlen_size_bytes(std::size_t element_size_bytes) {
   int backlen_bytes = 1;
-  for (const std::size_t limit : {127U, 16'382U, 2'097'150U, 268'435'454U}) {
-    backlen_bytes += element_size_bytes > limit ? 1 : 0;
+  for (const std::size_t size_threshold : {127U, 16'382U, 2'097'150U, 268'435'454U}) {
+    backlen_bytes += element_size_bytes > size_threshold ? 1 : 0;
   }
   return backlen_bytes;
 }
 
-// Reads the listpack element whose encoding byte is `encoding_byte`. Sets `size_bytes` to the encoded size
+// Reads the listpack element whose encoding byte is `encoding_byte`. Sets `encoded_size_bytes` to the encoded size
 // of the element, including that byte.
-inline std::string read_listpack_element(Unpacker& in, std::uint8_t encoding_byte,
-                                         std::size_t& size_bytes) {
+inline std::string read_listpack_element(ByteCursor& in, std::uint8_t encoding_byte,
+                                         std::size_t& encoded_size_bytes) {
   const auto read_string_element = [&](std::size_t header_bytes, std::uint64_t length) {
-    size_bytes = header_bytes + length;
+    encoded_size_bytes = header_bytes + length;
     return std::string(in.read_bytes(length));
   };
-  const auto read_integer_element = [&](std::size_t bytes) {
-    size_bytes = 1 + bytes;
-    return in.read_integer_as_text(bytes);
+  const auto read_integer_element = [&](std::size_t integer_bytes) {
+    encoded_size_bytes = 1 + integer_bytes;
+    return in.read_integer_as_text(integer_bytes);
   };
-  size_bytes = 1;
+  encoded_size_bytes = 1;
   if (encoding_byte < 0x80) return std::to_string(encoding_byte);
   if (encoding_byte < 0xc0) return read_string_element(1, encoding_byte & 0x3fU);
   if (encoding_byte < 0xe0) {
-    size_bytes = 2;
+    encoded_size_bytes = 2;
     const int bits = (encoding_byte & 0x1f) << 8 | in.read_byte();
     return std::to_string(bits < 0x1000 ? bits : bits - 0x2000);
   }
@@ -114,20 +114,20 @@ inline std::string read_listpack_element(Unpacker& in, std::uint8_t encoding_byt
   return {};
 }
 
-inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
+inline void unpack_listpack(ByteCursor& in, std::vector<std::string>& out) {
   (void)in.read_bytes(6);
   while (!in.is_damaged()) {
     const std::uint8_t encoding_byte = in.read_byte();
-    if (encoding_byte == kPackedEndMarker) return;
-    std::size_t size_bytes = 0;
-    out.push_back(read_listpack_element(in, encoding_byte, size_bytes));
-    (void)in.read_bytes(static_cast<std::uint64_t>(backlen_size_bytes(size_bytes)));
+    if (encoding_byte == kContainerEndMarker) return;
+    std::size_t encoded_size_bytes = 0;
+    out.push_back(read_listpack_element(in, encoding_byte, encoded_size_bytes));
+    (void)in.read_bytes(static_cast<std::uint64_t>(backlen_size_bytes(encoded_size_bytes)));
   }
 }
 
 // Reads a ziplist element: its encoding byte and its data. The caller has already skipped the size
 // of the previous element.
-inline std::string read_ziplist_element(Unpacker& in) {
+inline std::string read_ziplist_element(ByteCursor& in) {
   const std::uint8_t encoding_byte = in.read_byte();
   const std::uint64_t low_bits = encoding_byte & 0x3fU;
   switch (encoding_byte >> 6) {
@@ -150,22 +150,22 @@ inline std::string read_ziplist_element(Unpacker& in) {
   return std::to_string((encoding_byte & 0xf) - 1);
 }
 
-inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
+inline void unpack_ziplist(ByteCursor& in, std::vector<std::string>& out) {
   (void)in.read_bytes(10);
   while (!in.is_damaged()) {
     const std::uint8_t previous_size_byte = in.read_byte();
-    if (previous_size_byte == kPackedEndMarker) return;
+    if (previous_size_byte == kContainerEndMarker) return;
     if (previous_size_byte == 0xfe) (void)in.read_bytes(4);
     out.push_back(read_ziplist_element(in));
   }
 }
 
 // Appends the fields and values of a zipmap to `out`, skipping the padding after each value.
-inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
+inline void unpack_zipmap(ByteCursor& in, std::vector<std::string>& out) {
   (void)in.read_bytes(1);
   for (bool is_value = false; !in.is_damaged(); is_value = !is_value) {
     const std::uint8_t first_byte = in.read_byte();
-    if (first_byte == kPackedEndMarker) return;
+    if (first_byte == kContainerEndMarker) return;
     const std::uint64_t length =
         first_byte == 0xfe ? read_little_endian(in.read_bytes(4)) : first_byte;
     const std::uint8_t padding_bytes = is_value ? in.read_byte() : std::uint8_t{0};
@@ -256,11 +256,11 @@ class ListpackBuilder {
     return std::size_t{byte};
   };
   while (!compressed.empty()) {
-    const std::size_t control = take_byte();
+    const std::size_t control_byte = take_byte();
     const std::size_t remaining_bytes = size - (out.size() - start_offset);
-    std::size_t copy_bytes = control >> 5;
+    std::size_t copy_bytes = control_byte >> 5;
     if (copy_bytes == 0) {
-      copy_bytes = control + 1;
+      copy_bytes = control_byte + 1;
       if (copy_bytes > compressed.size() || copy_bytes > remaining_bytes) return false;
       out += compressed.substr(0, copy_bytes);
       compressed.remove_prefix(copy_bytes);
@@ -269,10 +269,11 @@ class ListpackBuilder {
     if (compressed.size() < (copy_bytes == 7 ? 2U : 1U)) return false;
     if (copy_bytes == 7) copy_bytes += take_byte();
     copy_bytes += 2;
-    const std::size_t distance = ((control & 0x1f) << 8 | take_byte()) + 1;
-    if (distance > out.size() - start_offset || copy_bytes > remaining_bytes) return false;
+    const std::size_t back_reference_distance = ((control_byte & 0x1f) << 8 | take_byte()) + 1;
+    if (back_reference_distance > out.size() - start_offset || copy_bytes > remaining_bytes)
+      return false;
     // Copy byte by byte, because the source may overlap the bytes being appended.
-    for (; copy_bytes > 0; --copy_bytes) out += out[out.size() - distance];
+    for (; copy_bytes > 0; --copy_bytes) out += out[out.size() - back_reference_distance];
   }
   return out.size() - start_offset == size;
 }
@@ -327,12 +328,12 @@ class RdbInput {
   [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }
   // Decodes `packed` (a listpack, ziplist, intset or zipmap) with `unpack`, and appends its
   // elements to `out`. Returns false if `packed` is damaged or the work limit is exceeded.
-  [[nodiscard]] bool unpack_elements(void (*unpack)(Unpacker&, std::vector<std::string>&),
+  [[nodiscard]] bool unpack_elements(void (*unpack)(ByteCursor&, std::vector<std::string>&),
                                      std::string_view packed, std::vector<std::string>& out) {
     if (!is_valid()) return false;
-    Unpacker in(packed, (max_work_units_ - used_work_units_) / kWorkPerElement);
+    ByteCursor in(packed, (max_work_units_ - used_work_units_) / kWorkPerElement);
     unpack(in, out);
-    charge_work(kWorkPerElement * in.read_count());
+    charge_work(kWorkPerElement * in.read_call_count());
     return !in.is_damaged() && in.is_at_end();
   }
 
@@ -349,17 +350,17 @@ class RdbInput {
 
   [[nodiscard]] std::uint64_t read_length() {
     const LengthPrefix prefix = read_length_prefix();
-    if (prefix.is_special_encoding) report_corruption("a length is missing");
-    return is_valid() ? prefix.number : 0;
+    if (prefix.has_special_encoding) report_corruption("a length is missing");
+    return is_valid() ? prefix.length_or_encoding : 0;
   }
 
   void read_string(std::string& out) {
     out.clear();
     const LengthPrefix prefix = read_length_prefix();
-    if (!prefix.is_special_encoding) return read_bytes(prefix.number, out);
-    if (prefix.number == 3) return read_compressed_string(out);
-    if (prefix.number > 3) return report_corruption("a string has an unknown encoding");
-    const std::size_t size_bytes = std::size_t{1} << prefix.number;
+    if (!prefix.has_special_encoding) return read_bytes(prefix.length_or_encoding, out);
+    if (prefix.length_or_encoding == 3) return read_compressed_string(out);
+    if (prefix.length_or_encoding > 3) return report_corruption("a string has an unknown encoding");
+    const std::size_t size_bytes = std::size_t{1} << prefix.length_or_encoding;
     const std::size_t unused_bits = 64 - 8 * size_bytes;
     const std::uint64_t bits = read_little_endian(size_bytes) << unused_bits;
     // Shift right as a signed number, to sign-extend the integer to 64 bits.
@@ -385,9 +386,10 @@ class RdbInput {
 
   void skip_string() {
     const LengthPrefix prefix = read_length_prefix();
-    if (!prefix.is_special_encoding) return skip_bytes(prefix.number);
-    if (prefix.number > 3) return report_corruption("a string has an unknown encoding");
-    if (prefix.number < 3) return skip_bytes(std::uint64_t{1} << prefix.number);
+    if (!prefix.has_special_encoding) return skip_bytes(prefix.length_or_encoding);
+    if (prefix.length_or_encoding > 3) return report_corruption("a string has an unknown encoding");
+    if (prefix.length_or_encoding < 3)
+      return skip_bytes(std::uint64_t{1} << prefix.length_or_encoding);
     const std::uint64_t compressed_size_bytes = read_length();
     (void)read_length();
     skip_bytes(compressed_size_bytes);
@@ -411,8 +413,8 @@ class RdbInput {
   static constexpr std::size_t kBufferSizeBytes = 65'536;
   // The prefix of an RDB string: either its length, or the number of a special encoding.
   struct LengthPrefix {
-    std::uint64_t number = 0;
-    bool is_special_encoding = false;
+    std::uint64_t length_or_encoding = 0;
+    bool has_special_encoding = false;
   };
 
   [[nodiscard]] LengthPrefix read_length_prefix() {

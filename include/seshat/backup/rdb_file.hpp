@@ -54,10 +54,10 @@ namespace seshat::backup {
 
 namespace detail {
 
-enum RdbCode : std::uint8_t {
+enum RdbOpcode : std::uint8_t {
   kFirstOpcode = 240,  // smaller codes are value types
   kSlotInfo = 244,
-  kLibrary = kRdbLibraryOpcode,
+  kFunctionLibrary = kRdbLibraryOpcode,
   kModuleAux = 247,
   kIdleTime = 248,
   kLfuFrequency = 249,
@@ -127,8 +127,8 @@ inline void skip_array(RdbInput& input) {
 }
 
 // Converts a signed expiry time from the file to Unix milliseconds. Negative times become 0.
-inline std::uint64_t to_expiry_ms(std::int64_t time, std::int64_t unit_ms) {
-  return static_cast<std::uint64_t>(std::max<std::int64_t>(time, 0) * unit_ms);
+inline std::uint64_t to_expiry_ms(std::int64_t unix_time, std::int64_t ms_per_unit) {
+  return static_cast<std::uint64_t>(std::max<std::int64_t>(unix_time, 0) * ms_per_unit);
 }
 
 }  // namespace detail
@@ -152,43 +152,44 @@ class RdbReader final : public RecordSource {
   // had keys of unsupported types, the last call returns an error instead. skip_unsupported_types()
   // suppresses that error.
   [[nodiscard]] Result<bool> next(Record& record) override {
-    while (input_.is_valid() && !has_read_eof_) {
+    while (input_.is_valid() && !has_read_eof_opcode_) {
       if (element_reader_) {
         if (read_element_batch(record)) return true;
         continue;
       }
-      const std::uint8_t code =
-          peeked_opcode_ ? *std::exchange(peeked_opcode_, std::nullopt) : input_.read_byte();
+      const std::uint8_t opcode_or_type =
+          peeked_byte_ ? *std::exchange(peeked_byte_, std::nullopt) : input_.read_byte();
       if (!input_.is_valid()) break;
-      if (code == detail::kLibrary) {
+      if (opcode_or_type == detail::kFunctionLibrary) {
         input_.read_string(current_value_);
         if (!input_.is_valid()) break;
         record = {0, RecordType::kLibrary, {}, current_value_};
         return true;
       }
-      if (code >= detail::kFirstOpcode) {
-        read_opcode_data(code);
+      if (opcode_or_type >= detail::kFirstOpcode) {
+        read_opcode_data(opcode_or_type);
         continue;
       }
       input_.read_string(current_key_);
       const std::optional<std::uint64_t> expires_at_ms =
           std::exchange(next_key_expires_at_ms_, std::nullopt);
-      if (RdbElementReader::collection_type_of(code, rdb_version_)) {
-        element_reader_.emplace(input_, code, rdb_version_);
+      if (RdbElementReader::collection_type_of(opcode_or_type, rdb_version_)) {
+        element_reader_.emplace(input_, opcode_or_type, rdb_version_);
         collection_expires_at_ms_ = expires_at_ms;
         continue;
       }
-      if (code != 0) {
-        skip_unsupported_value(code);
+      if (opcode_or_type != 0) {
+        skip_unsupported_value(opcode_or_type);
         continue;
       }
       input_.read_string(current_value_);
       if (!input_.is_valid()) break;
-      record = {database_, RecordType::kString, current_key_, current_value_, expires_at_ms};
+      record = {current_database_, RecordType::kString, current_key_, current_value_,
+                expires_at_ms};
       return true;
     }
     if (!input_.is_valid()) return input_.first_error();
-    return end_of_input_result();
+    return end_or_unsupported_types_error();
   }
   // Describes the keys of unsupported types seen so far. Returns "" if there are none.
   [[nodiscard]] std::string describe_unsupported_keys() const override {
@@ -211,9 +212,9 @@ class RdbReader final : public RecordSource {
     if (parsed.ptr != end)
       return input_.report_corruption("the version of the format is not a number");
     while (input_.is_valid()) {
-      const std::uint8_t code = input_.read_byte();
-      if (code != detail::kAuxField) {
-        peeked_opcode_ = code;
+      const std::uint8_t opcode_or_type = input_.read_byte();
+      if (opcode_or_type != detail::kAuxField) {
+        peeked_byte_ = opcode_or_type;
         return;
       }
       read_aux_field();
@@ -224,7 +225,7 @@ class RdbReader final : public RecordSource {
     input_.read_string(current_key_);
     input_.read_string(current_value_);
     if (current_key_ == "redis-ver" || current_key_ == "valkey-ver" || current_key_ == "seshat-ver")
-      info_.version = current_value_;
+      info_.server_version = current_value_;
     if (current_key_ != "ctime") return;
     constexpr std::uint64_t kMaxTimestampSecs = std::uint64_t{1} << 40;
     std::uint64_t created_at_secs = 0;
@@ -233,9 +234,9 @@ class RdbReader final : public RecordSource {
     if (created_at_secs < kMaxTimestampSecs) info_.taken_at_ms = created_at_secs * 1000;
   }
 
-  // Reads the data that follows the opcode `code`, such as an expiry time or a database number.
-  void read_opcode_data(std::uint8_t code) {
-    switch (code) {
+  // Reads the data that follows the opcode `opcode`, such as an expiry time or a database number.
+  void read_opcode_data(std::uint8_t opcode) {
+    switch (opcode) {
       case detail::kAuxField:
         return read_aux_field();
       case detail::kSelectDatabase: {
@@ -243,7 +244,7 @@ class RdbReader final : public RecordSource {
         if (database > std::numeric_limits<std::int32_t>::max()) {
           return input_.report_corruption("a database has an impossible number");
         }
-        database_ = static_cast<std::uint32_t>(database);
+        current_database_ = static_cast<std::uint32_t>(database);
         return;
       }
       case detail::kExpirySecs: {
@@ -271,7 +272,7 @@ class RdbReader final : public RecordSource {
       case detail::kEndOfFile:
         return verify_trailer();
       default:
-        input_.fail(Error{"the file has a part of kind " + std::to_string(code) +
+        input_.fail(Error{"the file has a part of kind " + std::to_string(opcode) +
                           ", which this version of seshat does not know: copy the running server "
                           "with `seshat import`"});
     }
@@ -280,7 +281,7 @@ class RdbReader final : public RecordSource {
   // Verifies the checksum at the end of the RDB file, and checks that no bytes follow.
   void verify_trailer() {
     constexpr unsigned kFirstVersionWithChecksum = 5;
-    has_read_eof_ = true;
+    has_read_eof_opcode_ = true;
     if (rdb_version_ >= kFirstVersionWithChecksum) {
       const std::uint64_t computed_checksum = input_.checksum();
       const std::uint64_t stored_checksum = input_.read_little_endian(8);
@@ -299,7 +300,7 @@ class RdbReader final : public RecordSource {
     const std::uint64_t elements_read_before = element_reader_->elements_read();
     const bool has_more = element_reader_->encode_next_batch(current_value_);
     const bool has_elements = element_reader_->elements_read() != elements_read_before;
-    record = {database_, element_reader_->type(), current_key_, current_value_,
+    record = {current_database_, element_reader_->type(), current_key_, current_value_,
               collection_expires_at_ms_};
     if (!has_more) element_reader_.reset();
     return input_.is_valid() && has_elements;
@@ -323,15 +324,15 @@ class RdbReader final : public RecordSource {
   RdbInput input_;
   BackupInfo info_;
   unsigned rdb_version_ = 0;
-  std::optional<std::uint8_t> peeked_opcode_;  // an opcode or type byte that was read ahead
-  std::uint32_t database_ = 0;
+  std::optional<std::uint8_t> peeked_byte_;  // an opcode or type byte that was read ahead
+  std::uint32_t current_database_ = 0;
   std::optional<std::uint64_t> next_key_expires_at_ms_;
   std::string current_key_;
   std::string current_value_;
   std::optional<RdbElementReader> element_reader_;  // set while the current key has unread elements
   std::optional<std::uint64_t> collection_expires_at_ms_;
   UnsupportedKeyCounts unsupported_key_counts_;
-  bool has_read_eof_ = false;
+  bool has_read_eof_opcode_ = false;
 };
 
 class RdbWriter final : public RecordSink {
@@ -342,7 +343,7 @@ class RdbWriter final : public RecordSink {
       : write_callback_(std::move(write)),
         buffer_("REDIS0010"),
         backup_taken_at_ms_(info.taken_at_ms) {
-    append_aux_field("seshat-ver", info.version);
+    append_aux_field("seshat-ver", info.server_version);
     append_aux_field("ctime", std::to_string(info.taken_at_ms / 1000));
   }
 
@@ -354,9 +355,9 @@ class RdbWriter final : public RecordSink {
     if (record.type == RecordType::kLibrary) {
       append_rdb_library(record.value, buffer_);
     } else if (record.type == RecordType::kStream) {
-      if (Result<void> added = add_stream_parts(record); !added) return added;
+      if (Result<void> add_result = add_stream_parts(record); !add_result) return add_result;
     } else if (is_collection(record.type)) {
-      if (Result<void> added = add_elements(record); !added) return added;
+      if (Result<void> add_result = add_elements(record); !add_result) return add_result;
     } else {
       begin_key(record);
       append_rdb_string(record.value, buffer_);
@@ -367,7 +368,7 @@ class RdbWriter final : public RecordSink {
   [[nodiscard]] Result<void> finish() override {
     if (Result<void> end_key_result = end_key(); !end_key_result) return end_key_result;
     buffer_ += '\xff';
-    if (Result<void> written = flush(); !written) return written;
+    if (Result<void> write_result = flush(); !write_result) return write_result;
     append_little_endian(buffer_, checksum_, 8);
     return flush();
   }
@@ -378,8 +379,8 @@ class RdbWriter final : public RecordSink {
   // Writes the expiry time, type and name of a key. If the database has changed, its number is
   // written first.
   void begin_key(const Record& record) {
-    if (database_ != record.database) {
-      database_ = record.database;
+    if (current_database_ != record.database) {
+      current_database_ = record.database;
       buffer_ += '\xfe';
       append_rdb_length(record.database, buffer_);
     }
@@ -440,15 +441,15 @@ class RdbWriter final : public RecordSink {
 
   [[nodiscard]] Result<void> flush() {
     checksum_ = crc64(buffer_, checksum_);
-    Result<void> written = write_callback_(buffer_);
+    Result<void> write_result = write_callback_(buffer_);
     buffer_.clear();
-    return written;
+    return write_result;
   }
 
   WriteCallback write_callback_;
   std::string buffer_;
   std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes
-  std::optional<std::uint32_t> database_;
+  std::optional<std::uint32_t> current_database_;
   std::uint64_t elements_left_ = 0;               // elements still expected for the current key
   std::optional<RdbStreamWriter> stream_writer_;  // set if the current key is a stream
   const std::uint64_t backup_taken_at_ms_;

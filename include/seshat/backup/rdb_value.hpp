@@ -20,7 +20,7 @@
 //
 //   header     entry count, count of deleted entries, [shared field name], 0
 //   each entry flags, its id minus the node's first id (two numbers)
-//              with kSameFields: a value for each shared field name; otherwise: [field, value]
+//              with kUsesSharedFields: a value for each shared field name; otherwise: [field, value]
 //              the number of listpack elements in this entry
 //
 // A hash with expiring fields has one of these type bytes. A time of 0 (Valkey: -1) means never.
@@ -117,7 +117,7 @@ class StreamNodeCursor {
   bool has_failed_ = false;
 };
 
-enum EntryFlag : std::uint8_t { kDeleted = 1, kSameFields = 2 };
+enum EntryFlag : std::uint8_t { kDeleted = 1, kUsesSharedFields = 2 };
 
 inline void append_raw_entry_id(const StreamEntryId& id, std::string& out) {
   append_big_endian(out, id.time_ms, 8);
@@ -130,7 +130,7 @@ inline StreamEntryId parse_raw_entry_id(std::string_view bytes) {
           read_big_endian(bytes.substr(std::min<std::size_t>(8, bytes.size()), 8))};
 }
 
-inline void append_entry_id(const StreamEntryId& id, std::string& out) {
+inline void append_length_encoded_id(const StreamEntryId& id, std::string& out) {
   append_rdb_length(id.time_ms, out);
   append_rdb_length(id.sequence, out);
 }
@@ -147,9 +147,9 @@ class RdbStreamReader {
   RdbStreamReader(RdbInput& input, std::uint8_t type_byte)
       : input_(input), rdb_type_(type_byte), stream_nodes_left_(input.read_length()) {}
 
-  // Reads the next StreamPart, and serializes it into `part`. Returns false at the end of the
+  // Reads the next StreamPart, and serializes it into `serialized_part`. Returns false at the end of the
   // stream or after an error.
-  [[nodiscard]] bool next(std::string& part) {
+  [[nodiscard]] bool next(std::string& serialized_part) {
     while (queued_parts_.empty() && input_.is_valid()) {
       if (node_cursor_ && !node_cursor_->is_at_end()) {
         read_entry(*node_cursor_);
@@ -177,7 +177,7 @@ class RdbStreamReader {
       }
     }
     if (!input_.is_valid()) return false;
-    part = std::move(queued_parts_.front());
+    serialized_part = std::move(queued_parts_.front());
     queued_parts_.pop_front();
     return true;
   }
@@ -187,7 +187,7 @@ class RdbStreamReader {
   void read_stream_node() {
     std::string bytes;
     input_.read_string(bytes);
-    node_first_id_ = rdb_stream_detail::parse_raw_entry_id(bytes);
+    node_first_entry_id_ = rdb_stream_detail::parse_raw_entry_id(bytes);
     input_.read_string(bytes);
     std::vector<std::string> elements;
     if (!input_.unpack_elements(unpack_listpack, bytes, elements)) return report_corruption();
@@ -202,16 +202,16 @@ class RdbStreamReader {
 
   void read_entry(rdb_stream_detail::StreamNodeCursor& cursor) {
     const std::uint64_t flags = cursor.read_integer();
-    const std::uint64_t time_ms = cursor.read_integer();
-    const StreamEntryId id{node_first_id_.time_ms + time_ms,
-                           node_first_id_.sequence + cursor.read_integer()};
+    const std::uint64_t time_delta_ms = cursor.read_integer();
+    const StreamEntryId id{node_first_entry_id_.time_ms + time_delta_ms,
+                           node_first_entry_id_.sequence + cursor.read_integer()};
     const std::string id_text = format_entry_id(id);
     StreamPart part = make_stream_entry_part(id_text);
-    const bool has_same_fields = (flags & rdb_stream_detail::kSameFields) != 0;
+    const bool uses_shared_fields = (flags & rdb_stream_detail::kUsesSharedFields) != 0;
     const std::uint64_t field_count =
-        has_same_fields ? shared_field_names_.size() : cursor.read_count();
+        uses_shared_fields ? shared_field_names_.size() : cursor.read_count();
     for (std::uint64_t i = 0; i < field_count; ++i) {
-      part.push_back(has_same_fields ? shared_field_names_[i] : cursor.next());
+      part.push_back(uses_shared_fields ? shared_field_names_[i] : cursor.next());
       part.push_back(cursor.next());
     }
     (void)cursor.read_integer();  // skip the number of listpack elements in this entry
@@ -227,12 +227,12 @@ class RdbStreamReader {
   void read_metadata() {
     has_read_metadata_ = true;
     const std::uint64_t length = input_.read_length();
-    const StreamEntryId last_id = read_entry_id();
+    const StreamEntryId last_id = read_length_encoded_id();
     std::string max_deleted_id = "0-0";
     std::uint64_t entries_added = length;
     if (rdb_type_ != kRdbTypeStreamRedis5) {
-      (void)read_entry_id();  // skip the id of the first entry
-      max_deleted_id = format_entry_id(read_entry_id());
+      (void)read_length_encoded_id();  // skip the id of the first entry
+      max_deleted_id = format_entry_id(read_length_encoded_id());
       entries_added = input_.read_length();
     }
     groups_left_ = input_.read_length();
@@ -246,13 +246,13 @@ class RdbStreamReader {
   // Reads a consumer group: its name, position, pending entries and number of consumers.
   void read_consumer_group() {
     input_.read_string(group_name_);
-    const std::string last_id = format_entry_id(read_entry_id());
+    const std::string last_delivered_id = format_entry_id(read_length_encoded_id());
     std::string entries_read = "-1";
     if (rdb_type_ != kRdbTypeStreamRedis5) {
       entries_read = std::to_string(static_cast<std::int64_t>(input_.read_length()));
     }
     if (!seen_group_names_.insert(group_name_).second) return report_corruption();
-    enqueue_stream_part(make_consumer_group_part(group_name_, last_id, entries_read));
+    enqueue_stream_part(make_consumer_group_part(group_name_, last_delivered_id, entries_read));
     pending_entries_.clear();
     for (std::uint64_t entries_left = input_.read_length(); entries_left > 0 && input_.is_valid();
          --entries_left) {
@@ -286,17 +286,17 @@ class RdbStreamReader {
   // limits, a list of producers, and two counters. Each producer has a name and a list of (string,
   // entry id) pairs.
   void skip_idempotent_producers() {
-    (void)read_entry_id();
+    (void)read_length_encoded_id();
     for (std::uint64_t producers_left = input_.read_length();
          producers_left > 0 && input_.is_valid(); --producers_left) {
       input_.skip_string();
       for (std::uint64_t ids_left = input_.read_length(); ids_left > 0 && input_.is_valid();
            --ids_left) {
         input_.skip_string();
-        (void)read_entry_id();
+        (void)read_length_encoded_id();
       }
     }
-    (void)read_entry_id();
+    (void)read_length_encoded_id();
   }
 
   // Reads a 64-bit timestamp and returns it as decimal text. A negative timestamp becomes "0".
@@ -308,7 +308,7 @@ class RdbStreamReader {
     queued_parts_.push_back(serialize_stream_part(part));
     input_.charge_work(RdbInput::kWorkPerElement * part.size() + queued_parts_.back().size());
   }
-  [[nodiscard]] StreamEntryId read_entry_id() {
+  [[nodiscard]] StreamEntryId read_length_encoded_id() {
     return {input_.read_length(), input_.read_length()};
   }
 
@@ -333,7 +333,7 @@ class RdbStreamReader {
   std::uint64_t stream_nodes_left_;
   // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::StreamNodeCursor> node_cursor_;
-  StreamEntryId node_first_id_;
+  StreamEntryId node_first_entry_id_;
   std::vector<std::string_view> shared_field_names_;  // views into `node_cursor_`
   std::uint64_t entry_count_ = 0;
   StreamEntryId last_entry_id_;
@@ -380,10 +380,10 @@ class RdbStreamWriter {
   [[nodiscard]] bool finish(std::string& out) {
     if (!last_id_) return false;
     append_rdb_length(stream_length_, out);
-    rdb_stream_detail::append_entry_id(*last_id_, out);
+    rdb_stream_detail::append_length_encoded_id(*last_id_, out);
     if (rdb_type_ != kRdbTypeStreamRedis5) {
-      rdb_stream_detail::append_entry_id(first_id_, out);
-      rdb_stream_detail::append_entry_id(max_deleted_id_, out);
+      rdb_stream_detail::append_length_encoded_id(first_id_, out);
+      rdb_stream_detail::append_length_encoded_id(max_deleted_id_, out);
       append_rdb_length(entries_added_, out);
     }
     append_rdb_length(consumer_groups_.size(), out);
@@ -400,24 +400,26 @@ class RdbStreamWriter {
     std::uint64_t delivery_count = 0;
   };
   struct ConsumerGroup {
-    StreamEntryId last_id;
+    StreamEntryId last_delivered_id;
     std::uint64_t entries_read = 0;  // 2^64 - 1: unknown
     std::map<StreamEntryId, PendingEntry> pending_entries;
-    std::map<std::string, std::vector<StreamEntryId>, std::less<>> consumers;
+    std::map<std::string, std::vector<StreamEntryId>, std::less<>> pending_ids_by_consumer;
   };
 
   [[nodiscard]] bool add_entry(const StreamPart& part, std::string& out) {
     const std::optional<StreamEntryId> id = parse_entry_id(part[1]);
     if (!id || part.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
-    if (node_entry_count_ == 0) node_first_id_ = *id;
+    if (node_entry_count_ == 0) node_first_entry_id_ = *id;
     const std::uint64_t field_count = part.size() / 2 - 1;
-    node_listpack_.add_integer(0);  // flags
-    node_listpack_.add_integer(static_cast<std::int64_t>(id->time_ms - node_first_id_.time_ms));
-    node_listpack_.add_integer(static_cast<std::int64_t>(id->sequence - node_first_id_.sequence));
-    node_listpack_.add_integer(static_cast<std::int64_t>(field_count));
-    for (std::size_t i = 2; i < part.size(); ++i) node_listpack_.add_string(part[i]);
-    node_listpack_.add_integer(static_cast<std::int64_t>(4 + 2 * field_count));
+    buffered_entries_.add_integer(0);  // flags
+    buffered_entries_.add_integer(
+        static_cast<std::int64_t>(id->time_ms - node_first_entry_id_.time_ms));
+    buffered_entries_.add_integer(
+        static_cast<std::int64_t>(id->sequence - node_first_entry_id_.sequence));
+    buffered_entries_.add_integer(static_cast<std::int64_t>(field_count));
+    for (std::size_t i = 2; i < part.size(); ++i) buffered_entries_.add_string(part[i]);
+    buffered_entries_.add_integer(static_cast<std::int64_t>(4 + 2 * field_count));
     ++entry_count_;
     if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_)
       write_stream_node(out);
@@ -427,14 +429,14 @@ class RdbStreamWriter {
   // Appends the buffered entries to `out` as one stream node (a listpack). The listpack's header
   // holds the entry count; its other fields are zero.
   void write_stream_node(std::string& out) {
-    ListpackBuilder node;
-    node.add_integer(static_cast<std::int64_t>(node_entry_count_));
-    for (int i = 0; i < 3; ++i) node.add_integer(0);
-    node.append(std::exchange(node_listpack_, {}));
+    ListpackBuilder listpack;
+    listpack.add_integer(static_cast<std::int64_t>(node_entry_count_));
+    for (int i = 0; i < 3; ++i) listpack.add_integer(0);
+    listpack.append(std::exchange(buffered_entries_, {}));
     std::string raw_first_id;
-    rdb_stream_detail::append_raw_entry_id(node_first_id_, raw_first_id);
+    rdb_stream_detail::append_raw_entry_id(node_first_entry_id_, raw_first_id);
     append_rdb_string(raw_first_id, out);
-    append_rdb_string(node.serialize(), out);
+    append_rdb_string(listpack.serialize(), out);
     node_entry_count_ = 0;
   }
 
@@ -452,17 +454,17 @@ class RdbStreamWriter {
   [[nodiscard]] bool add_consumer_group_part(const StreamPart& part) {
     const bool is_pending_entry = part.front() == "XCLAIM";
     if (!is_pending_entry && part[1] == "CREATE") {
-      const auto last_id = parse_entry_id(part[3]);
-      if (!last_id || part.size() != 6) return false;
+      const auto last_delivered_id = parse_entry_id(part[3]);
+      if (!last_delivered_id || part.size() != 6) return false;
       const auto entries_read = parse_number<std::uint64_t>(part[5]);
       consumer_groups_[std::string(part[2])] = {
-          *last_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
+          *last_delivered_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
       return true;
     }
     const auto group = consumer_groups_.find(part[is_pending_entry ? 1 : 2]);
     if (group == consumer_groups_.end()) return false;
     const std::string consumer(part[is_pending_entry ? 2 : 3]);
-    std::vector<StreamEntryId>& pending_ids = group->second.consumers[consumer];
+    std::vector<StreamEntryId>& pending_ids = group->second.pending_ids_by_consumer[consumer];
     if (!is_pending_entry) return true;
     if (part.size() != 11) return false;
     const auto id = parse_entry_id(part[4]);
@@ -477,7 +479,7 @@ class RdbStreamWriter {
   void write_consumer_group(const std::string& name, const ConsumerGroup& group,
                             std::string& out) const {
     append_rdb_string(name, out);
-    rdb_stream_detail::append_entry_id(group.last_id, out);
+    rdb_stream_detail::append_length_encoded_id(group.last_delivered_id, out);
     if (rdb_type_ != kRdbTypeStreamRedis5) append_rdb_length(group.entries_read, out);
     append_rdb_length(group.pending_entries.size(), out);
     for (const auto& [id, entry] : group.pending_entries) {
@@ -485,8 +487,8 @@ class RdbStreamWriter {
       append_little_endian(out, entry.delivered_at_ms, 8);
       append_rdb_length(entry.delivery_count, out);
     }
-    append_rdb_length(group.consumers.size(), out);
-    for (const auto& [consumer, pending_ids] : group.consumers) {
+    append_rdb_length(group.pending_ids_by_consumer.size(), out);
+    for (const auto& [consumer, pending_ids] : group.pending_ids_by_consumer) {
       append_rdb_string(consumer, out);
       append_little_endian(out, consumer_seen_at_ms_, 8);
       if (rdb_type_ == kRdbTypeStreamRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
@@ -499,8 +501,8 @@ class RdbStreamWriter {
   const std::uint64_t stream_length_;
   const std::uint64_t consumer_seen_at_ms_;
   std::uint64_t entry_count_ = 0;  // number of entries added so far
-  ListpackBuilder node_listpack_;
-  StreamEntryId node_first_id_;  // id of the first entry in `node_listpack_`
+  ListpackBuilder buffered_entries_;
+  StreamEntryId node_first_entry_id_;  // id of the first entry in `buffered_entries_`
   std::uint64_t node_entry_count_ = 0;
   StreamEntryId first_id_;
   // Set by parse_metadata_part().
@@ -518,7 +520,7 @@ struct RdbEncoding {
   RecordType type;
   // The decoder for a compact encoding such as a listpack. Null if each element is a separate
   // string.
-  void (*unpack)(Unpacker& in, std::vector<std::string>& out) = nullptr;
+  void (*unpack)(ByteCursor& in, std::vector<std::string>& out) = nullptr;
 };
 
 // The type bytes of values in an RDB file.
@@ -528,9 +530,9 @@ inline constexpr std::uint8_t kRdbTypeQuicklist = 14;
 inline constexpr std::uint8_t kRdbTypeQuicklist2 = 18;
 inline constexpr std::uint8_t kRdbTypeHashWithFieldTtls = 22;
 // Hashes with this RDB type byte or a higher one store field expiry times relative to a base time.
-inline constexpr std::uint8_t kFirstTypeWithExpiryBase = 24;
+inline constexpr std::uint8_t kFirstRdbTypeWithExpiryBase = 24;
 // The highest RDB type byte that means the same in Redis and Valkey.
-inline constexpr std::uint8_t kLastTypeSharedWithValkey = 21;
+inline constexpr std::uint8_t kLastRdbTypeSharedWithValkey = 21;
 // RDB format versions from this number on belong to Valkey.
 inline constexpr std::uint64_t kFirstValkeyRdbVersion = 80;
 inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
@@ -573,16 +575,16 @@ class RdbElementReader {
       stream_reader_.emplace(input, type_byte);
       return;
     }
-    if (type_byte >= kFirstTypeWithExpiryBase) expiry_base_ms_ = input_.read_little_endian(8);
-    const bool has_count = encoding_.unpack == nullptr || type_byte == kRdbTypeQuicklist ||
-                           type_byte == kRdbTypeQuicklist2;
-    elements_or_containers_left_ = has_count ? input_.read_length() : 1;
+    if (type_byte >= kFirstRdbTypeWithExpiryBase) expiry_base_ms_ = input_.read_little_endian(8);
+    const bool has_count_prefix = encoding_.unpack == nullptr || type_byte == kRdbTypeQuicklist ||
+                                  type_byte == kRdbTypeQuicklist2;
+    elements_or_containers_left_ = has_count_prefix ? input_.read_length() : 1;
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
   [[nodiscard]] static std::optional<RecordType> collection_type_of(std::uint8_t type_byte,
                                                                     std::uint64_t rdb_version) {
-    if (rdb_version >= kFirstValkeyRdbVersion && type_byte > kLastTypeSharedWithValkey &&
+    if (rdb_version >= kFirstValkeyRdbVersion && type_byte > kLastRdbTypeSharedWithValkey &&
         type_byte != kRdbTypeHashWithFieldTtls)
       return std::nullopt;
     const std::optional<RdbEncoding> encoding = find_encoding(type_byte);
@@ -677,14 +679,14 @@ class RdbElementReader {
     if (encoding_.type_byte == kRdbTypeZsetTextScores) {
       constexpr std::uint8_t kNanMarker = 253;
       constexpr std::uint8_t kInfinityMarker = 254;
-      const std::uint8_t size_bytes = input_.read_byte();
-      if (size_bytes == kNanMarker) report_corruption();
-      if (size_bytes >= kInfinityMarker) {
+      const std::uint8_t length_or_marker = input_.read_byte();
+      if (length_or_marker == kNanMarker) report_corruption();
+      if (length_or_marker >= kInfinityMarker) {
         const double infinity = std::numeric_limits<double>::infinity();
-        return size_bytes == kInfinityMarker ? infinity : -infinity;
+        return length_or_marker == kInfinityMarker ? infinity : -infinity;
       }
       element_value_.clear();
-      input_.read_bytes(size_bytes, element_value_);
+      input_.read_bytes(length_or_marker, element_value_);
     } else if (!next_string(element_value_)) {
       report_corruption();
     }
@@ -759,10 +761,10 @@ class UnsupportedKeyCounts {
   // Returns a summary for users: each type with its number of keys and an example key.
   [[nodiscard]] std::string summary() const {
     std::string text;
-    for (const auto& [type, keys] : skipped_by_type_) {
+    for (const auto& [type, skipped] : skipped_by_type_) {
       if (!text.empty()) text += ", ";
-      text += type + " (" + std::to_string(keys.count) + (keys.count == 1 ? " key" : " keys") +
-              ", such as " + keys.example_key + ")";
+      text += type + " (" + std::to_string(skipped.count) +
+              (skipped.count == 1 ? " key" : " keys") + ", such as " + skipped.example_key + ")";
     }
     return text;
   }

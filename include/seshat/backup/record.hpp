@@ -93,17 +93,17 @@ struct ShardLogPosition {
 // The metadata of a backup: where and when it was taken. Unknown values are 0 or empty.
 struct BackupInfo {
   std::string cluster_id = {};
-  std::uint64_t index = 0;  // index of the last log entry that the backup includes
-  std::uint64_t term = 0;
-  std::uint64_t taken_at_ms = 0;  // Unix time
-  std::uint64_t key_count = 0;    // approximate number of keys
-  std::string version = {};       // version of the program that made the backup
-  // The log position of each shard. A sharded cluster uses these positions instead of `index` and
-  // `term`.
+  std::uint64_t last_included_index = 0;  // index of the last log entry that the backup includes
+  std::uint64_t last_included_term = 0;
+  std::uint64_t taken_at_ms = 0;    // Unix time
+  std::uint64_t key_count = 0;      // approximate number of keys
+  std::string server_version = {};  // version of the program that made the backup
+  // The log position of each shard. A sharded cluster uses these positions instead of
+  // `last_included_index` and `last_included_term`.
   std::vector<ShardLogPosition> shard_log_positions = {};
   // Whether the SQL database is in a separate file, as in backups of release 1.0
   // (backup/sql_file.hpp).
-  bool has_sql_file = false;
+  bool has_separate_sql_file = false;
   // Whether database 0 is kept in one shard although the cluster has several shards.
   bool is_database_0_unsharded = false;
   bool has_databases_above_15 = false;
@@ -129,7 +129,7 @@ class RecordSource {
  protected:
   // Returns the final result of next(): false, or an error if the source had unsupported types.
   // skip_unsupported_types() suppresses that error.
-  [[nodiscard]] Result<bool> end_of_input_result() const {
+  [[nodiscard]] Result<bool> end_or_unsupported_types_error() const {
     if (should_skip_unsupported_types_ || describe_unsupported_keys().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + describe_unsupported_keys() +
                  "; --skip-unsupported leaves these keys out"};
@@ -159,11 +159,11 @@ class RecordSink {
     const Result<bool> has_record = source.next(record);
     if (!has_record) return has_record.error();
     if (!*has_record) break;
-    if (Result<void> added = sink.add(record); !added) return added.error();
+    if (Result<void> add_result = sink.add(record); !add_result) return add_result.error();
     if (record.is_first_record_of_key()) ++key_count;
     if (on_record) on_record(key_count);
   }
-  if (Result<void> finished = sink.finish(); !finished) return finished.error();
+  if (Result<void> finish_result = sink.finish(); !finish_result) return finish_result.error();
   return key_count;
 }
 
@@ -296,9 +296,9 @@ using StreamPart = std::vector<std::string_view>;
   return {"XSETID", last_id, "ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id};
 }
 [[nodiscard]] inline StreamPart make_consumer_group_part(std::string_view group,
-                                                         std::string_view last_id,
+                                                         std::string_view last_delivered_id,
                                                          std::string_view entries_read) {
-  return {"XGROUP", "CREATE", group, last_id, "ENTRIESREAD", entries_read};
+  return {"XGROUP", "CREATE", group, last_delivered_id, "ENTRIESREAD", entries_read};
 }
 // Returns the command that recreates a consumer of a stream's consumer group.
 [[nodiscard]] inline StreamPart make_stream_consumer_part(std::string_view group,
@@ -354,9 +354,10 @@ struct StreamEntryId {
 
 // Parses a stream entry id of the form "time-sequence". Returns nullopt for anything else.
 [[nodiscard]] inline std::optional<StreamEntryId> parse_entry_id(std::string_view text) {
-  const std::size_t dash = std::min(text.find('-'), text.size());
-  const auto time_ms = parse_number<std::uint64_t>(text.substr(0, dash));
-  const auto sequence = parse_number<std::uint64_t>(text.substr(std::min(dash + 1, text.size())));
+  const std::size_t dash_index = std::min(text.find('-'), text.size());
+  const auto time_ms = parse_number<std::uint64_t>(text.substr(0, dash_index));
+  const auto sequence =
+      parse_number<std::uint64_t>(text.substr(std::min(dash_index + 1, text.size())));
   if (!time_ms || !sequence) return std::nullopt;
   return StreamEntryId{*time_ms, *sequence};
 }
@@ -404,13 +405,13 @@ inline void append_element(RecordType type, const Element& element, std::string&
 
 // A bounds-checked cursor over encoded bytes. Reading past the end returns nothing and sets
 // is_damaged().
-class Unpacker {
+class ByteCursor {
  public:
-  // Reads from `packed`. To bound the work, read_bytes() fails after `max_reads` calls.
-  explicit Unpacker(std::string_view packed, std::uint64_t max_reads = ~std::uint64_t{0})
-      : unread_bytes_(packed), max_reads_(max_reads) {}
+  // Reads from `packed`. To bound the work, read_bytes() fails after `max_read_calls` calls.
+  explicit ByteCursor(std::string_view packed, std::uint64_t max_read_calls = ~std::uint64_t{0})
+      : unread_bytes_(packed), max_read_calls_(max_read_calls) {}
   // Returns how often read_bytes() was called, as a measure of work.
-  [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
+  [[nodiscard]] std::uint64_t read_call_count() const { return read_call_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
   [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   void mark_damaged() { is_damaged_ = true; }
@@ -418,7 +419,8 @@ class Unpacker {
   // Consumes and returns the next `size` bytes. On failure, returns "" and marks the input as
   // damaged.
   [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++read_count_ > max_reads_;
+    is_damaged_ =
+        is_damaged_ || size > unread_bytes_.size() || ++read_call_count_ > max_read_calls_;
     if (is_damaged_) return {};
     const std::string_view bytes = unread_bytes_.substr(0, size);
     unread_bytes_.remove_prefix(size);
@@ -443,9 +445,9 @@ class Unpacker {
 
  private:
   std::string_view unread_bytes_;
-  // Limits the work of parsing. The input is treated as damaged if `read_count_` exceeds this.
-  std::uint64_t max_reads_;
-  std::uint64_t read_count_ = 0;
+  // Limits the work of parsing. The input is treated as damaged if `read_call_count_` exceeds this.
+  std::uint64_t max_read_calls_;
+  std::uint64_t read_call_count_ = 0;
   bool is_damaged_ = false;
 };
 
@@ -454,33 +456,32 @@ class ElementReader {
  public:
   explicit ElementReader(const Record& record)
       : type_(record.type),
-        unpacker_(record.value),
-        first_element_index_(unpacker_.read_varint()),
-        total_elements_(unpacker_.read_varint()) {}
+        cursor_(record.value),
+        first_element_index_(cursor_.read_varint()),
+        total_elements_(cursor_.read_varint()) {}
 
   // Returns how many elements of the collection were in earlier records.
   [[nodiscard]] std::uint64_t first_element_index() const { return first_element_index_; }
   [[nodiscard]] std::uint64_t total_elements() const { return total_elements_; }
-  [[nodiscard]] bool is_damaged() const { return unpacker_.is_damaged(); }
+  [[nodiscard]] bool is_damaged() const { return cursor_.is_damaged(); }
 
   // Reads the next element, whose views point into the record. Returns false at the end, or if the
   // record is damaged.
   [[nodiscard]] bool next(Element& element) {
-    if (unpacker_.is_at_end() || is_damaged()) return false;
-    element = {unpacker_.read_bytes(unpacker_.read_varint())};
+    if (cursor_.is_at_end() || is_damaged()) return false;
+    element = {cursor_.read_bytes(cursor_.read_varint())};
     element.is_stream_part = type_ == RecordType::kStream;
-    if (is_hash(type_)) element.value = unpacker_.read_bytes(unpacker_.read_varint());
-    if (type_ == RecordType::kExpiringHash) element.expires_at_ms = unpacker_.read_varint();
+    if (is_hash(type_)) element.value = cursor_.read_bytes(cursor_.read_varint());
+    if (type_ == RecordType::kExpiringHash) element.expires_at_ms = cursor_.read_varint();
     if (type_ == RecordType::kSortedSet) {
-      element.score =
-          std::bit_cast<double>(read_little_endian(unpacker_.read_bytes(sizeof(double))));
+      element.score = std::bit_cast<double>(read_little_endian(cursor_.read_bytes(sizeof(double))));
     }
     return !is_damaged();
   }
 
  private:
   RecordType type_;
-  Unpacker unpacker_;
+  ByteCursor cursor_;
   std::uint64_t first_element_index_;
   std::uint64_t total_elements_;
 };

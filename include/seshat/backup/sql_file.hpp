@@ -42,25 +42,25 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 [[nodiscard]] inline std::string encode_tar_member(std::string_view name,
                                                    std::string_view contents) {
   constexpr std::size_t kBlockBytes = 512;
-  std::string member(kBlockBytes, '\0');
+  std::string tar_member(kBlockBytes, '\0');
   const auto put_octal = [&](std::size_t offset, std::size_t digit_count, std::uint64_t number) {
     for (std::size_t i = digit_count; i-- > 0; number /= 8)
-      member[offset + i] = static_cast<char>('0' + number % 8);
+      tar_member[offset + i] = static_cast<char>('0' + number % 8);
   };
-  member.replace(0, name.size(), name);
+  tar_member.replace(0, name.size(), name);
   put_octal(100, 7, 0600);  // file mode
   put_octal(108, 7, 0);     // user id
   put_octal(116, 7, 0);     // group id
   put_octal(124, 11, contents.size());
-  put_octal(136, 11, 1);                // modification time
-  member.replace(148, 9, "        0");  // blank checksum field, then type '0': a regular file
-  member.replace(257, 8, std::string_view("ustar\00000", 8));
+  put_octal(136, 11, 1);                    // modification time
+  tar_member.replace(148, 9, "        0");  // blank checksum field, then type '0': a regular file
+  tar_member.replace(257, 8, std::string_view("ustar\00000", 8));
   std::uint64_t header_checksum = 0;
-  for (const char c : member) header_checksum += static_cast<unsigned char>(c);
+  for (const char c : tar_member) header_checksum += static_cast<unsigned char>(c);
   put_octal(148, 7, header_checksum);
-  member += contents;
-  member.resize((member.size() + kBlockBytes - 1) / kBlockBytes * kBlockBytes);
-  return member;
+  tar_member += contents;
+  tar_member.resize((tar_member.size() + kBlockBytes - 1) / kBlockBytes * kBlockBytes);
+  return tar_member;
 }
 
 // Returns the fixed-size trailer of an SQL backup file. The trailer holds the file's checksum and
@@ -85,11 +85,11 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
     is_trailer = remaining_bytes <= trailer_bytes;
     chunk.resize(is_trailer ? remaining_bytes
                             : std::min<std::uint64_t>(remaining_bytes - trailer_bytes, 1 << 20));
-    const Result<std::size_t> read_result = file.read(chunk.data(), chunk.size());
-    if (!read_result) return read_result.error();
-    if (*read_result != chunk.size()) return Error{file.name() + " has changed while it was read"};
+    const Result<std::size_t> chunk_bytes = file.read(chunk.data(), chunk.size());
+    if (!chunk_bytes) return chunk_bytes.error();
+    if (*chunk_bytes != chunk.size()) return Error{file.name() + " has changed while it was read"};
     if (!is_trailer) checksum = crc32c(chunk, checksum);
-    if (Result<void> written = write(chunk); !written) return written;
+    if (Result<void> write_result = write(chunk); !write_result) return write_result;
   }
   if (chunk == sql_file_trailer(kv_backup_info, checksum)) return {};
   return Error{file.name() + " is damaged or incomplete, or it belongs to another backup"};

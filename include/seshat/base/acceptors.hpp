@@ -48,7 +48,7 @@ class Acceptors {
   // A callback for each accepted connection. `socket` is in blocking mode. The socket is closed
   // when the callback returns, unless the callback calls socket.release(). `listener_fd` is the
   // listening file descriptor.
-  using OnAccept = std::function<void(int listener_fd, Socket& socket)>;
+  using AcceptCallback = std::function<void(int listener_fd, Socket& socket)>;
 
   Acceptors() = default;
   ~Acceptors() { stop(); }
@@ -58,9 +58,9 @@ class Acceptors {
   // Listens on every local address of `host`, and returns the port. The host "::" includes IPv4. If
   // `port` is 0, the system chooses a port. An error contains only the system's message.
   [[nodiscard]] Result<std::uint16_t> listen_tcp(const std::string& host, const std::string& port,
-                                                 const OnAccept& on_accept);
+                                                 const AcceptCallback& on_accept);
   // Listens on a Unix socket at `path`, replacing any existing file.
-  [[nodiscard]] Result<void> listen_unix(const std::string& path, const OnAccept& on_accept) {
+  [[nodiscard]] Result<void> listen_unix(const std::string& path, const AcceptCallback& on_accept) {
     if (path.size() >= sizeof(sockaddr_un::sun_path)) return Error{"its name is too long"};
     ::unlink(path.c_str());
     const asio::error_code error = listen(asio::local::stream_protocol::endpoint(path), on_accept);
@@ -97,11 +97,11 @@ class Acceptors {
   struct Listener {
     asio::basic_socket_acceptor<Protocol> acceptor;
     asio::steady_timer retry_timer;
-    OnAccept on_accept;
+    AcceptCallback on_accept;
   };
 
   [[nodiscard]] asio::error_code listen(const Protocol::endpoint& address,
-                                        const OnAccept& on_accept);
+                                        const AcceptCallback& on_accept);
   void async_wait_for_connection(Listener& listener) {
     listener.acceptor.async_wait(Socket::wait_read, [this, &listener](asio::error_code error) {
       if (error != asio::error::operation_aborted) accept(listener);
@@ -122,7 +122,7 @@ class Acceptors {
 // Resolves `host` and listens on each of its addresses. Fails if any of them is already in use,
 // because clients that connect to that address would reach another program.
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
-                                                   const OnAccept& on_accept) {
+                                                   const AcceptCallback& on_accept) {
   asio::error_code error = asio::error::host_not_found;
   asio::ip::tcp::resolver resolver(io_context_);
   std::uint16_t bound_port = 0;
@@ -142,7 +142,7 @@ inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, cons
 }
 
 inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
-                                          const OnAccept& on_accept) {
+                                          const AcceptCallback& on_accept) {
   try {
     asio::basic_socket_acceptor<Protocol> acceptor(io_context_, address.protocol());
     (void)::fcntl(acceptor.native_handle(), F_SETFD, FD_CLOEXEC);

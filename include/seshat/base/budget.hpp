@@ -32,7 +32,7 @@ namespace seshat {
 inline constexpr std::uint64_t kWorkPerLookup = 256;
 // Returns the cost of reading a row from storage, rather than from the pending writes of the
 // current log entry. A missing row costs more, because RocksDB searches all its tables.
-[[nodiscard]] constexpr std::uint64_t unchanged_row_read_work(Lookup lookup) {
+[[nodiscard]] constexpr std::uint64_t work_to_read_stored_row(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
 // Fixed cost of writing or erasing a row. Writing the same row again in one log entry costs less.
@@ -57,12 +57,12 @@ struct Budget {
   std::uint64_t changed_row_overhead_bytes = 0;
 };
 
-// A wrapper around `Rows` (OrderedMap or Batch) that charges each lookup to a budget. Lookups fail
+// A wrapper around `RowMap` (OrderedMap or Batch) that charges each lookup to a budget. Lookups fail
 // once the budget is exceeded.
-template <class Rows>
-class BudgetedRows : public Rows {
+template <class RowMap>
+class BudgetedRows : public RowMap {
  public:
-  BudgetedRows(Rows& rows, const Budget& budget) : rows_(rows), budget_(budget) {}
+  BudgetedRows(RowMap& rows, const Budget& budget) : rows_(rows), budget_(budget) {}
 
   [[nodiscard]] const Budget& budget() const { return budget_; }
   [[nodiscard]] bool is_over_budget() const { return is_over_budget_; }
@@ -81,8 +81,10 @@ class BudgetedRows : public Rows {
         extra_lookup_work(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
-  // Charges the CPU cost of reading `bytes` bytes. Returns false if the budget is exceeded.
-  [[nodiscard]] bool try_charge_work(std::uint64_t bytes) const final { return charge_work(bytes); }
+  // Adds `work_units` to the work that was used. Returns false if the budget is exceeded.
+  [[nodiscard]] bool try_charge_work(std::uint64_t work_units) const final {
+    return charge_work(work_units);
+  }
   // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const OrderedMap::ScanVisitor& visit) const final {
@@ -95,14 +97,14 @@ class BudgetedRows : public Rows {
                                                         Lookup /*lookup*/) const {
     return 0;
   }
-  // Charges one work unit per byte. Returns false if the budget is exceeded.
+  // Adds `work_units` to the work that was used. Returns false if the budget is exceeded.
   bool charge_work(std::uint64_t work_units) const {
     used_work_units_ += work_units;
     if (used_work_units_ > budget_.max_work_units) is_over_budget_ = true;
     return !is_over_budget_;
   }
 
-  Rows& rows_;
+  RowMap& rows_;
   Budget budget_;
   mutable std::uint64_t used_work_units_ = 0;
   mutable bool is_over_budget_ = false;
@@ -156,7 +158,8 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   [[nodiscard]] std::uint64_t changed_value_bytes() const { return changed_value_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    const auto [changed_row, is_first_change] = changed_row_sizes_.try_emplace(hash_row_key(key));
+    const auto [changed_row, is_first_change] =
+        value_sizes_by_row_hash_.try_emplace(hash_row_key(key));
     std::size_t& recorded_value_bytes = changed_row->second;
     (void)charge_work(is_first_change ? kWorkPerChangedRow + value.size()
                                       : kWorkPerLookup + value.size() / 4);
@@ -169,17 +172,17 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
     if (check_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto changed_row = changed_row_sizes_.find(hash_row_key(key));
-        changed_row != changed_row_sizes_.end()) {
+    if (const auto changed_row = value_sizes_by_row_hash_.find(hash_row_key(key));
+        changed_row != value_sizes_by_row_hash_.end()) {
       changed_value_bytes_ -= changed_row->second;
-      changed_row_sizes_.erase(changed_row);
+      value_sizes_by_row_hash_.erase(changed_row);
     }
     (void)charge_work(kWorkPerChangedRow);
     charge_row_overhead(key);
     rows_.erase(key);
   }
   void roll_back() override {
-    changed_row_sizes_.clear();
+    value_sizes_by_row_hash_.clear();
     changed_value_bytes_ = 0;
     rows_.roll_back();
   }
@@ -187,9 +190,10 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
  private:
   [[nodiscard]] std::uint64_t extra_lookup_work(std::string_view key,
                                                 Lookup lookup) const override {
-    return changed_row_sizes_.contains(hash_row_key(key)) ? 0 : unchanged_row_read_work(lookup);
+    return value_sizes_by_row_hash_.contains(hash_row_key(key)) ? 0
+                                                                : work_to_read_stored_row(lookup);
   }
-  // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows are charged only
+  // Returns the hash that identifies a row in `value_sizes_by_row_hash_`. Colliding rows are charged only
   // once, so a weak hash would let clients evade the memory limit. The seed is fixed, so that all
   // replicas charge the same amount.
   [[nodiscard]] static std::uint64_t hash_row_key(std::string_view key) {
@@ -204,7 +208,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   }
 
   // The value size of each changed row, indexed by the hash of the row's key.
-  HashMap<std::uint64_t, std::size_t> changed_row_sizes_;
+  HashMap<std::uint64_t, std::size_t> value_sizes_by_row_hash_;
   std::uint64_t changed_value_bytes_ = 0;
   // The memory that charge_memory() has charged, in addition to the changed rows.
   std::uint64_t extra_memory_bytes_ = 0;

@@ -19,10 +19,10 @@ namespace seshat {
 
 // Formats a Unix time in ISO 8601, such as "2027-01-31T13:05:00.250000Z".
 [[nodiscard]] inline std::string format_iso_time(std::uint64_t time_us) {
-  const auto secs = static_cast<std::time_t>(time_us / 1'000'000);
+  const auto unix_secs = static_cast<std::time_t>(time_us / 1'000'000);
   std::tm utc_time{};
   std::string text(32, '\0');
-  text.resize(std::strftime(text.data(), text.size(), "%FT%T.", ::gmtime_r(&secs, &utc_time)));
+  text.resize(std::strftime(text.data(), text.size(), "%FT%T.", ::gmtime_r(&unix_secs, &utc_time)));
   return text + std::to_string(1'000'000 + time_us % 1'000'000).substr(1) + "Z";
 }
 

@@ -73,7 +73,7 @@ class RateLimiter {
 // A millisecond clock that ignores pauses of the process.
 //
 // A node may be paused, for example by SIGSTOP. When the node resumes, it must not mistake that gap
-// for silence from its peers. So the clock advances by at most `max_step_ms` between two calls of
+// for silence from its peers. So the clock advances by at most `max_advance_per_read_ms` between two calls of
 // now_ms(). To keep accurate time, call now_ms() at least that often.
 //
 // Threads: any. now_ms() may be called while holding any lock. Its results never decrease.
@@ -81,10 +81,10 @@ class PauseIgnoringClock {
  public:
   using SteadyClock = std::chrono::steady_clock;
 
-  // Starts the clock at 0. It advances by at most `max_step_ms` between two reads.
-  explicit PauseIgnoringClock(std::uint64_t max_step_ms,
+  // Starts the clock at 0. It advances by at most `max_advance_per_read_ms` between two reads.
+  explicit PauseIgnoringClock(std::uint64_t max_advance_per_read_ms,
                               SteadyClock::time_point now = SteadyClock::now())
-      : max_advance_per_read_(max_step_ms), last_read_at_(now) {}
+      : max_advance_per_read_(max_advance_per_read_ms), last_read_at_(now) {}
 
   // Returns the time since construction, not counting pauses of the process. The clock does not
   // advance if `now` is earlier than in a previous call. That can happen when threads race.

@@ -29,8 +29,8 @@ using Sha256 = std::array<std::uint32_t, 8>;
 [[nodiscard]] Sha256 sha256(std::string_view bytes);
 
 // Returns `hash` as lower-case hexadecimal digits.
-template <std::size_t kWords>
-[[nodiscard]] std::string digest_to_hex(const std::array<std::uint32_t, kWords>& hash) {
+template <std::size_t kWordCount>
+[[nodiscard]] std::string digest_to_hex(const std::array<std::uint32_t, kWordCount>& hash) {
   std::string text;
   for (const std::uint32_t word : hash) append_hex(text, word, 8);
   return text;
@@ -67,9 +67,9 @@ inline constexpr std::size_t kBlockBytes = 64;
 
 // Reads `block` into the first 16 words of a new SHA message schedule. The caller computes the
 // remaining words.
-template <std::size_t kRounds>
-std::array<std::uint32_t, kRounds> initial_message_schedule(std::string_view block) {
-  std::array<std::uint32_t, kRounds> words{};
+template <std::size_t kRoundCount>
+std::array<std::uint32_t, kRoundCount> initial_message_schedule(std::string_view block) {
+  std::array<std::uint32_t, kRoundCount> words{};
   for (std::size_t i = 0; i < kBlockBytes; ++i) {
     words[i / 4] = words[i / 4] << 8 | static_cast<unsigned char>(block[i]);
   }

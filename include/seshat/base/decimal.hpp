@@ -66,26 +66,26 @@ class Decimal {
 // rounded. `digits` may contain a decimal point.
 inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_view digits,
                                                                   int exponent) {
-  FixedPoint units = 0;
+  FixedPoint fixed_point = 0;
   const std::size_t point_index = std::min(digits.find('.'), digits.size());
-  // Next digit: 10^(place - 1).
-  int place = kDecimalPlaces + exponent + static_cast<int>(point_index);
+  // Next digit: 10^(decimal_place - 1).
+  int decimal_place = kDecimalPlaces + exponent + static_cast<int>(point_index);
   for (const char c : digits) {
     if (c == '.') continue;
-    --place;
+    --decimal_place;
     const int digit = c - '0';
-    if (place >= 0) {
-      if (units > FixedPoint{1} << 120) return std::nullopt;
-      units = units * 10 + digit;
-    } else if (place == -1 && digit >= 5) {
-      ++units;
+    if (decimal_place >= 0) {
+      if (fixed_point > FixedPoint{1} << 120) return std::nullopt;
+      fixed_point = fixed_point * 10 + digit;
+    } else if (decimal_place == -1 && digit >= 5) {
+      ++fixed_point;
     }
   }
-  for (; place > 0; --place) {
-    if (units > FixedPoint{1} << 120) return std::nullopt;
-    units *= 10;
+  for (; decimal_place > 0; --decimal_place) {
+    if (fixed_point > FixedPoint{1} << 120) return std::nullopt;
+    fixed_point *= 10;
   }
-  return units;
+  return fixed_point;
 }
 
 inline std::optional<Decimal> Decimal::parse(std::string_view text) {
@@ -111,11 +111,11 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
   if (std::isnan(decimal.double_value_)) return std::nullopt;
   decimal.has_fixed_point_value_ = !is_hex && decimal.double_value_ < kFixedPointMagnitudeLimit;
   if (decimal.has_fixed_point_value_) {
-    const std::size_t e =
+    const std::size_t mantissa_end =
         std::min({unsigned_text.find('e'), unsigned_text.find('E'), unsigned_text.size()});
     int exponent = 0;
-    if (e < unsigned_text.size()) {
-      std::string_view exponent_text = unsigned_text.substr(e + 1);
+    if (mantissa_end < unsigned_text.size()) {
+      std::string_view exponent_text = unsigned_text.substr(mantissa_end + 1);
       if (exponent_text.starts_with('+')) exponent_text.remove_prefix(1);
       decimal.has_exponent_overflow_ =
           std::from_chars(exponent_text.data(), exponent_text.data() + exponent_text.size(),
@@ -124,11 +124,11 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
     }
     const bool has_huge_exponent = exponent < -400 || exponent > 400;
     if (has_huge_exponent && decimal.double_value_ != 0) decimal.has_exponent_overflow_ = true;
-    const std::optional<FixedPoint> units =
+    const std::optional<FixedPoint> fixed_point =
         has_huge_exponent ? std::optional<FixedPoint>(0)
-                          : to_fixed_point(unsigned_text.substr(0, e), exponent);
-    decimal.has_fixed_point_value_ = units.has_value();
-    decimal.fixed_point_value_ = units.value_or(0);
+                          : to_fixed_point(unsigned_text.substr(0, mantissa_end), exponent);
+    decimal.has_fixed_point_value_ = fixed_point.has_value();
+    decimal.fixed_point_value_ = fixed_point.value_or(0);
   }
   if (is_negative) {
     decimal.fixed_point_value_ = -decimal.fixed_point_value_;
@@ -156,17 +156,18 @@ inline std::string Decimal::to_string() const {
     return {buffer.data(), end};
   }
   FixedPoint remaining_units = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
-  std::string digits;  // the output, built in reverse order
+  std::string reversed_text;  // the output, built in reverse order
   for (int place = 0; place <= kDecimalPlaces || remaining_units > 0;
        ++place, remaining_units /= 10) {
-    if (place == kDecimalPlaces) digits += '.';
-    digits += static_cast<char>('0' + static_cast<int>(remaining_units % 10));
+    if (place == kDecimalPlaces) reversed_text += '.';
+    reversed_text += static_cast<char>('0' + static_cast<int>(remaining_units % 10));
   }
-  const std::size_t first_nonzero_at = digits.find_first_not_of('0');
-  digits.erase(0, digits[first_nonzero_at] == '.' ? first_nonzero_at + 1 : first_nonzero_at);
-  if (fixed_point_value_ < 0) digits += '-';
-  std::reverse(digits.begin(), digits.end());
-  return digits;
+  const std::size_t first_nonzero_at = reversed_text.find_first_not_of('0');
+  reversed_text.erase(
+      0, reversed_text[first_nonzero_at] == '.' ? first_nonzero_at + 1 : first_nonzero_at);
+  if (fixed_point_value_ < 0) reversed_text += '-';
+  std::reverse(reversed_text.begin(), reversed_text.end());
+  return reversed_text;
 }
 
 }  // namespace seshat

@@ -33,8 +33,9 @@ class GlobMatcher {
   constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
 
   // Returns whether `text` matches `pattern`. Always returns false once the work limit is exceeded.
-  [[nodiscard]] constexpr bool matches(std::string_view pattern, std::string_view text,
-                                       CaseSensitivity letter_case = CaseSensitivity::kSensitive);
+  [[nodiscard]] constexpr bool matches(
+      std::string_view pattern, std::string_view text,
+      CaseSensitivity case_sensitivity = CaseSensitivity::kSensitive);
   // Adds `steps` to the work limit, unless the limit is already exceeded.
   constexpr void raise_step_limit(std::uint64_t steps) {
     max_steps_ += is_over_step_limit() ? 0 : steps;
@@ -55,16 +56,16 @@ inline constexpr std::string_view kPatternTooSlowError =
 
 [[nodiscard]] constexpr bool glob_matches(
     std::string_view pattern, std::string_view text,
-    CaseSensitivity letter_case = CaseSensitivity::kSensitive) {
-  return GlobMatcher().matches(pattern, text, letter_case);
+    CaseSensitivity case_sensitivity = CaseSensitivity::kSensitive) {
+  return GlobMatcher().matches(pattern, text, case_sensitivity);
 }
 
 // The limit for is_cheap_to_match(). Only the part of a pattern after its first '*' is costly,
 // because the matcher may retry that part at every position of the text.
 inline constexpr std::size_t kMaxPatternBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_cheap_to_match(std::string_view pattern) {
-  const std::size_t star = pattern.find('*');
-  return star == pattern.npos || pattern.size() - star - 1 <= kMaxPatternBytesAfterStar;
+  const std::size_t star_index = pattern.find('*');
+  return star_index == pattern.npos || pattern.size() - star_index - 1 <= kMaxPatternBytesAfterStar;
 }
 
 // =================================================================================================
@@ -73,24 +74,24 @@ inline constexpr std::size_t kMaxPatternBytesAfterStar = 256;
 
 namespace glob_detail {
 
-constexpr char fold_case(char c, CaseSensitivity letter_case) {
-  return letter_case == CaseSensitivity::kInsensitive ? to_lower(c) : c;
+constexpr char fold_case(char c, CaseSensitivity case_sensitivity) {
+  return case_sensitivity == CaseSensitivity::kInsensitive ? to_lower(c) : c;
 }
 
 // Returns whether `c` is in a character set such as [a-z]. `pattern_index` must point just after the '[', and
 // is moved past the ']'. A set without ']' extends to the end of the pattern.
 constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern_index, char c,
-                                  CaseSensitivity letter_case) {
+                                  CaseSensitivity case_sensitivity) {
   const bool is_negated = pattern_index < pattern.size() && pattern[pattern_index] == '^';
   if (is_negated) ++pattern_index;
   bool is_in_class = false;
   while (pattern_index < pattern.size() && pattern[pattern_index] != ']') {
     const bool is_escaped = pattern[pattern_index] == '\\' && pattern_index + 1 < pattern.size();
     if (is_escaped) ++pattern_index;
-    char low = fold_case(pattern[pattern_index++], letter_case);
+    char low = fold_case(pattern[pattern_index++], case_sensitivity);
     char high = low;
     if (!is_escaped && pattern_index + 1 < pattern.size() && pattern[pattern_index] == '-') {
-      high = fold_case(pattern[pattern_index + 1], letter_case);
+      high = fold_case(pattern[pattern_index + 1], case_sensitivity);
       pattern_index += 2;
     }
     if (low > high) std::swap(low, high);
@@ -103,26 +104,26 @@ constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern
 // Returns whether `c` matches the pattern element at `pattern_index`: '?', a [set] or a literal character.
 // Moves `pattern_index` past that element.
 constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& pattern_index, char c,
-                                       CaseSensitivity letter_case) {
-  const char folded = fold_case(c, letter_case);
+                                       CaseSensitivity case_sensitivity) {
+  const char folded = fold_case(c, case_sensitivity);
   switch (pattern[pattern_index++]) {
     case '?':
       return true;
     case '[':
-      return char_class_matches(pattern, pattern_index, folded, letter_case);
+      return char_class_matches(pattern, pattern_index, folded, case_sensitivity);
     case '\\':
       if (pattern_index < pattern.size())
-        return fold_case(pattern[pattern_index++], letter_case) == folded;
+        return fold_case(pattern[pattern_index++], case_sensitivity) == folded;
       return folded == '\\';
     default:
-      return fold_case(pattern[pattern_index - 1], letter_case) == folded;
+      return fold_case(pattern[pattern_index - 1], case_sensitivity) == folded;
   }
 }
 
 }  // namespace glob_detail
 
 constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view text,
-                                    CaseSensitivity letter_case) {
+                                    CaseSensitivity case_sensitivity) {
   constexpr std::size_t kNoStar = std::string_view::npos;
   std::size_t pattern_index = 0;
   std::size_t text_index = 0;
@@ -139,9 +140,9 @@ constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view t
     }
     if (text_index == text.size()) return pattern_index == pattern.size();
     const std::size_t element_start = pattern_index;
-    const bool is_match =
-        pattern_index < pattern.size() &&
-        glob_detail::pattern_element_matches(pattern, pattern_index, text[text_index], letter_case);
+    const bool is_match = pattern_index < pattern.size() &&
+                          glob_detail::pattern_element_matches(pattern, pattern_index,
+                                                               text[text_index], case_sensitivity);
     steps_used_ += pattern_index - element_start;
     if (is_match) {
       ++text_index;

@@ -28,18 +28,18 @@ class Histogram {
   static constexpr std::size_t kBucketCount = 32;
 
   // Returns the index of the bucket for a duration.
-  [[nodiscard]] static std::size_t bucket_of(std::uint64_t duration_us) {
+  [[nodiscard]] static std::size_t bucket_index_of(std::uint64_t duration_us) {
     return std::min<std::size_t>(static_cast<std::size_t>(std::bit_width(duration_us)),
                                  kBucketCount - 1);
   }
 
   void add(std::uint64_t duration_us) {
-    ++buckets_[bucket_of(duration_us)];
+    ++bucket_counts_[bucket_index_of(duration_us)];
     sum_us_ += duration_us;
   }
   // Merges the counts of `other` into this histogram.
   void add(const Histogram& other) {
-    for (std::size_t i = 0; i < kBucketCount; ++i) buckets_[i] += other.buckets_[i];
+    for (std::size_t i = 0; i < kBucketCount; ++i) bucket_counts_[i] += other.bucket_counts_[i];
     sum_us_ += other.sum_us_;
   }
   // Returns this histogram minus `earlier`, an older copy of it. If `earlier` has the higher count,
@@ -47,7 +47,8 @@ class Histogram {
   [[nodiscard]] Histogram delta_since(const Histogram& earlier) const {
     Histogram delta = *this;
     if (count() < earlier.count()) return delta;
-    for (std::size_t i = 0; i < kBucketCount; ++i) delta.buckets_[i] -= earlier.buckets_[i];
+    for (std::size_t i = 0; i < kBucketCount; ++i)
+      delta.bucket_counts_[i] -= earlier.bucket_counts_[i];
     delta.sum_us_ -= earlier.sum_us_;
     return delta;
   }
@@ -56,7 +57,7 @@ class Histogram {
   [[nodiscard]] std::uint64_t count_below_pow2(std::size_t exponent) const {
     std::uint64_t count = 0;
     const std::size_t end = std::min(exponent + 1, kBucketCount);
-    for (std::size_t i = 0; i < end; ++i) count += buckets_[i];
+    for (std::size_t i = 0; i < end; ++i) count += bucket_counts_[i];
     return count;
   }
   [[nodiscard]] std::uint64_t count() const { return count_below_pow2(kBucketCount); }
@@ -68,7 +69,7 @@ class Histogram {
     if (total == 0) return 0;
     std::uint64_t cumulative_count = 0;
     for (std::size_t exponent = 0; exponent < kBucketCount; ++exponent) {
-      cumulative_count += buckets_[exponent];
+      cumulative_count += bucket_counts_[exponent];
       if (cumulative_count > 0 && cumulative_count * 1000 >= total * per_mille)
         return std::uint64_t{1} << exponent;
     }
@@ -76,7 +77,7 @@ class Histogram {
   }
 
  private:
-  std::array<std::uint64_t, kBucketCount> buckets_{};
+  std::array<std::uint64_t, kBucketCount> bucket_counts_{};
   std::uint64_t sum_us_ = 0;
 };
 

@@ -61,7 +61,7 @@ struct KeyedHash {
   // Hashes a number with Dietzfelbinger's multiply-add-shift, a universal hash function.
   [[nodiscard]] std::size_t operator()(std::uint64_t number) const noexcept {
     const Secret& keys = secret();
-    return static_cast<std::size_t>((keys.factor * number + keys.summand) >> 64);
+    return static_cast<std::size_t>((keys.multiplier * number + keys.addend) >> 64);
   }
 
  private:
@@ -72,8 +72,8 @@ struct KeyedHash {
       return Uint128{system_random()} << 64 | system_random();
     }
     SipKey sip_key = {system_random(), system_random()};
-    Uint128 factor = random_uint128();
-    Uint128 summand = random_uint128();
+    Uint128 multiplier = random_uint128();
+    Uint128 addend = random_uint128();
   };
   // Returns the random hash keys of this process. The keys are generated on first use.
   [[nodiscard]] static const Secret& secret() {

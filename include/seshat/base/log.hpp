@@ -165,7 +165,7 @@ class Logger {
   // How many distinct messages get their own rate-limit counter. All others share one counter.
   static constexpr std::size_t kMaxRepeatCounters = 256;
 
-  struct RepeatCounts {
+  struct RepeatCounter {
     std::uint64_t line_count = 0;
     std::uint64_t suppressed_count = 0;
     LogLevel level = LogLevel::kInfo;
@@ -178,12 +178,12 @@ class Logger {
     std::mutex mutex;                 // guards the members below
     std::int64_t current_second = 0;  // the current second of the steady clock
     // The counts for `current_second`, keyed by message.
-    std::map<std::string, RepeatCounts, std::less<>> repeats_by_message;
+    std::map<std::string, RepeatCounter, std::less<>> repeats_by_message;
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
   void write_rate_limited(LogLevel level, std::string_view message, LogFields fields) const {
-    if (!shared_state_->is_rate_limited || check_rate_limit(level, message)) {
+    if (!shared_state_->is_rate_limited || passes_rate_limit(level, message)) {
       write_line(level, component_, message, fields);
     }
   }
@@ -191,7 +191,7 @@ class Logger {
                   LogFields fields) const;
   // Counts a log line for rate limiting. Returns false if the line must be suppressed, because too
   // many lines had the same message in the current second.
-  [[nodiscard]] bool check_rate_limit(LogLevel level, std::string_view message) const;
+  [[nodiscard]] bool passes_rate_limit(LogLevel level, std::string_view message) const;
 
   std::shared_ptr<SharedState> shared_state_;
   LogComponent component_ = LogComponent::kServer;
@@ -267,7 +267,7 @@ inline void append_control_escape(std::string& out, int code) {
 }
 
 // Whether append_escaped() escapes double quotes and backslashes.
-enum class QuoteEscaping : std::uint8_t { kEscaped, kKept };
+enum class QuoteEscaping : std::uint8_t { kEscaped, kUnescaped };
 
 inline void append_escaped(std::string& out, std::string_view text, QuoteEscaping quote_escaping) {
   while (!text.empty()) {
@@ -320,7 +320,7 @@ inline void append_fields(std::string& out, LogFields fields, LogFormat format) 
       out += ':';
     } else {
       out += ' ';
-      append_escaped(out, field.key, QuoteEscaping::kKept);
+      append_escaped(out, field.key, QuoteEscaping::kUnescaped);
       out += '=';
     }
     append_field_value(out, field, format);
@@ -333,7 +333,7 @@ inline void append_text_line_start(std::string& out, std::chrono::system_clock::
   constexpr std::array<std::string_view, 4> kPaddedLevelNames = {" DEBUG ", " INFO  ", " WARN  ",
                                                                  " ERROR "};
   out += kPaddedLevelNames.at(static_cast<std::size_t>(level));
-  append_escaped(out, message, QuoteEscaping::kKept);
+  append_escaped(out, message, QuoteEscaping::kUnescaped);
 }
 
 inline void append_json_line_start(std::string& out, std::chrono::system_clock::time_point time,
@@ -367,7 +367,7 @@ inline void Logger::report_suppressed_lines() const {
   using std::chrono::steady_clock;
   const std::int64_t second =
       std::chrono::floor<std::chrono::seconds>(steady_clock::now().time_since_epoch()).count();
-  std::map<std::string, RepeatCounts, std::less<>> previous_repeats;
+  std::map<std::string, RepeatCounter, std::less<>> previous_repeats;
   {
     const std::lock_guard lock(shared_state_->mutex);
     if (shared_state_->current_second == second) return;
@@ -381,7 +381,7 @@ inline void Logger::report_suppressed_lines() const {
   }
 }
 
-inline bool Logger::check_rate_limit(LogLevel level, std::string_view message) const {
+inline bool Logger::passes_rate_limit(LogLevel level, std::string_view message) const {
   report_suppressed_lines();
   const std::lock_guard lock(shared_state_->mutex);
   auto found = shared_state_->repeats_by_message.find(message);
@@ -391,7 +391,7 @@ inline bool Logger::check_rate_limit(LogLevel level, std::string_view message) c
         shared_state_->repeats_by_message.try_emplace(has_room ? std::string(message) : "others")
             .first;
   }
-  RepeatCounts& repeats = found->second;
+  RepeatCounter& repeats = found->second;
   repeats.level = level;
   repeats.component = component_;
   if (++repeats.line_count <= kMaxRepeatsPerSecond) return true;

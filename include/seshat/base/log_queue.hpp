@@ -135,13 +135,14 @@ namespace log_detail {
 inline std::size_t write_to_fd(int fd, std::string_view text) {
   std::size_t written_bytes = 0;
   while (written_bytes < text.size()) {
-    const ssize_t size = ::write(fd, text.data() + written_bytes, text.size() - written_bytes);
-    if (size > 0) {
-      written_bytes += static_cast<std::size_t>(size);
-    } else if (size < 0 && errno == EAGAIN) {
+    const ssize_t chunk_bytes =
+        ::write(fd, text.data() + written_bytes, text.size() - written_bytes);
+    if (chunk_bytes > 0) {
+      written_bytes += static_cast<std::size_t>(chunk_bytes);
+    } else if (chunk_bytes < 0 && errno == EAGAIN) {
       pollfd poll_fd{fd, POLLOUT, 0};
       (void)::poll(&poll_fd, 1, -1);
-    } else if (size == 0 || errno != EINTR) {
+    } else if (chunk_bytes == 0 || errno != EINTR) {
       break;
     }
   }
@@ -204,16 +205,17 @@ inline void LogQueue::run_writer_thread(SharedState& state) {
     if (state.queued_lines.empty()) return;
     lines.assign(ended_mid_line ? 1 : 0, '\n');
     if (lost_line_count != 0) loss_logger.warn("log lines were lost", {{"lines", lost_line_count}});
-    const std::size_t notice_bytes = lines.size();
+    const std::size_t loss_notice_bytes = lines.size();
     lines += state.queued_lines;
     state.queued_lines.clear();
     const std::uint64_t dropped_line_count = std::exchange(state.dropped_line_count, 0);
     lock.unlock();
     const std::size_t written_bytes = state.write(lines);
     if (written_bytes != 0) ended_mid_line = lines[written_bytes - 1] != '\n';
-    lost_line_count = dropped_line_count + (written_bytes < notice_bytes ? lost_line_count : 0) +
-                      log_detail::count_lines(
-                          std::string_view(lines).substr(std::max(written_bytes, notice_bytes)));
+    lost_line_count =
+        dropped_line_count + (written_bytes < loss_notice_bytes ? lost_line_count : 0) +
+        log_detail::count_lines(
+            std::string_view(lines).substr(std::max(written_bytes, loss_notice_bytes)));
     lock.lock();
     state.is_idle = state.queued_lines.empty();
   }

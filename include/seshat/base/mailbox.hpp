@@ -27,10 +27,10 @@ namespace seshat {
 template <class Item>
 class Mailbox {
  public:
-  // Creates an empty mailbox. `wake` must wake the consumer thread without blocking. `wake` is
+  // Creates an empty mailbox. `wake_consumer` must wake the consumer thread without blocking. `wake_consumer` is
   // called on the pushing thread, with the mailbox unlocked.
-  Mailbox(std::function<void()> wake, std::size_t max_droppable_items)
-      : wake_(std::move(wake)), max_droppable_items_(max_droppable_items) {}
+  Mailbox(std::function<void()> wake_consumer, std::size_t max_droppable_items)
+      : wake_consumer_(std::move(wake_consumer)), max_droppable_items_(max_droppable_items) {}
 
   void push(Item item) {
     bool must_wake = false;
@@ -39,7 +39,7 @@ class Mailbox {
       items_.push_back(std::move(item));
       must_wake = try_claim_wake_up_locked();
     }
-    if (must_wake) wake_();
+    if (must_wake) wake_consumer_();
   }
 
   // Pushes all items with one lock and at most one wake-up. `items` is empty afterwards.
@@ -56,7 +56,7 @@ class Mailbox {
       must_wake = try_claim_wake_up_locked();
     }
     items.clear();
-    if (must_wake) wake_();
+    if (must_wake) wake_consumer_();
   }
 
   // Adds an item without waking the consumer thread. Call try_claim_wake_up() afterwards.
@@ -96,7 +96,7 @@ class Mailbox {
     return !items_.empty() && !std::exchange(is_wake_up_claimed_, true);
   }
 
-  std::function<void()> wake_;
+  std::function<void()> wake_consumer_;
   std::size_t max_droppable_items_;
   std::mutex mutex_;
   std::vector<Item> items_;
@@ -129,7 +129,7 @@ class CombiningLock {
   // that work.
   [[nodiscard]] bool unlock() {
     mutex_.unlock();
-    return has_pending_work_.exchange(false);
+    return has_delegated_work_.exchange(false);
   }
 
   // Runs work() now if the lock is free, and otherwise leaves the work to the lock's holder.
@@ -140,9 +140,9 @@ class CombiningLock {
     // Set the flag before trying the lock. The holder checks the flag right after unlocking. If the
     // flag were set after a failed try_lock(), the holder could miss it, and nobody would do the
     // work.
-    has_pending_work_.exchange(true);
+    has_delegated_work_.exchange(true);
     if (is_owner_waiting_ || !mutex_.try_lock()) return false;
-    has_pending_work_.exchange(false);
+    has_delegated_work_.exchange(false);
     work();
     return unlock();
   }
@@ -152,7 +152,7 @@ class CombiningLock {
   std::atomic<bool> is_owner_waiting_{false};
   // Whether a thread has delegated work to the lock's holder. Every access uses exchange(), so that
   // each access synchronizes with the previous one.
-  std::atomic<bool> has_pending_work_{false};
+  std::atomic<bool> has_delegated_work_{false};
 };
 
 }  // namespace seshat

@@ -129,26 +129,29 @@ using ChangeFinder = std::function<std::optional<ChangedRow>(std::string_view ke
                                                       const ChangeFinder& find_first_change,
                                                       std::string_view from, std::string_view to,
                                                       const OrderedMap::ScanVisitor& visit) {
-  std::string next_key(from);  // all rows before this key were visited or skipped
+  std::string next_unvisited_key(from);  // all rows before this key were visited or skipped
   bool should_continue = true;
-  std::optional<ChangedRow> change = find_first_change(next_key);
+  std::optional<ChangedRow> next_change = find_first_change(next_unvisited_key);
   const auto visit_and_advance = [&](ChangedRow row) {
-    next_key.clear();
-    should_continue = !row.value || visit(row.key, *row.value, next_key);
-    if (next_key.empty()) next_key.assign(row.key) += '\0';
-    if (change && change->key < next_key) change = find_first_change(next_key);
+    next_unvisited_key.clear();
+    should_continue = !row.value || visit(row.key, *row.value, next_unvisited_key);
+    if (next_unvisited_key.empty()) next_unvisited_key.assign(row.key) += '\0';
+    if (next_change && next_change->key < next_unvisited_key)
+      next_change = find_first_change(next_unvisited_key);
   };
   const Lookup lookup = underlying.scan_with_skips(
       from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
-        while (should_continue && change && change->key <= key) visit_and_advance(*change);
-        if (should_continue && next_key <= key) visit_and_advance({key, value});
-        const bool is_next_key_adjacent = next_key.size() == key.size() + 1 &&
-                                          next_key.starts_with(key) && next_key.back() == '\0';
-        if (!is_next_key_adjacent) skip_to = next_key;
+        while (should_continue && next_change && next_change->key <= key)
+          visit_and_advance(*next_change);
+        if (should_continue && next_unvisited_key <= key) visit_and_advance({key, value});
+        const bool is_next_key_adjacent = next_unvisited_key.size() == key.size() + 1 &&
+                                          next_unvisited_key.starts_with(key) &&
+                                          next_unvisited_key.back() == '\0';
+        if (!is_next_key_adjacent) skip_to = next_unvisited_key;
         return should_continue;
       });
-  while (lookup == Lookup::kFound && should_continue && change && change->key < to)
-    visit_and_advance(*change);
+  while (lookup == Lookup::kFound && should_continue && next_change && next_change->key < to)
+    visit_and_advance(*next_change);
   return lookup;
 }
 

@@ -93,7 +93,7 @@ inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint6
 
 struct ProcessMemoryUsage {
   std::uint64_t resident_bytes = 0;
-  std::uint64_t used_bytes = 0;  // resident memory without file-backed pages
+  std::uint64_t anonymous_bytes = 0;  // resident memory without file-backed pages
 };
 
 // Returns this process' current memory use on Linux. Other systems report the peak use, or zeros.
@@ -111,11 +111,11 @@ struct ProcessMemoryUsage {
   rusage usage{};
   if (getrusage(RUSAGE_SELF, &usage) == 0) {
 #if defined(__APPLE__)
-    constexpr std::uint64_t kUnitBytes = 1;
+    constexpr std::uint64_t kMaxRssUnitBytes = 1;
 #else
-    constexpr std::uint64_t kUnitBytes = 1024;
+    constexpr std::uint64_t kMaxRssUnitBytes = 1024;
 #endif
-    const auto peak_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kUnitBytes;
+    const auto peak_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kMaxRssUnitBytes;
     return {peak_bytes, peak_bytes};
   }
 #endif
@@ -151,8 +151,8 @@ inline void release_free_memory() {
 namespace machine_memory_detail {
 
 struct CgroupMount {
-  std::string path;         // where the hierarchy is mounted
-  std::string root_cgroup;  // the cgroup that appears at `path`
+  std::string mount_point;  // where the hierarchy is mounted
+  std::string root_cgroup;  // the cgroup that appears at `mount_point`
   bool is_v2 = false;
 };
 
@@ -174,7 +174,7 @@ struct CgroupMount {
     std::string ignored_field, type, options;
     CgroupMount mount;
     mount_fields >> ignored_field >> ignored_field >> ignored_field >> mount.root_cgroup >>
-        mount.path;
+        mount.mount_point;
     filesystem_fields >> type >> ignored_field >> options;
     mount.is_v2 = type == "cgroup2";
     if (mount.is_v2 || (type == "cgroup" && comma_list_contains(options, "memory")))
@@ -227,12 +227,14 @@ struct CgroupMount {
     cgroup = is_visible ? cgroup.substr(mount.root_cgroup.size()) : "";
   }
   while (cgroup.ends_with('/')) cgroup.pop_back();
-  const std::string mount_path = filesystem_root + mount.path;
-  std::uint64_t limit_bytes = read_hierarchical_limit_bytes(mount_path + cgroup + "/memory.stat");
+  const std::string full_mount_path = filesystem_root + mount.mount_point;
+  std::uint64_t limit_bytes =
+      read_hierarchical_limit_bytes(full_mount_path + cgroup + "/memory.stat");
   while (true) {
     // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
     for (const char* file_name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
-      limit_bytes = std::min(limit_bytes, read_memory_limit_bytes(mount_path + cgroup + file_name));
+      limit_bytes =
+          std::min(limit_bytes, read_memory_limit_bytes(full_mount_path + cgroup + file_name));
     }
     if (cgroup.empty()) return limit_bytes;
     cgroup.resize(cgroup.rfind('/'));

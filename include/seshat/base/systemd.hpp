@@ -38,9 +38,9 @@ namespace seshat::systemd {
 // Sending blocks the event loop, so a longer wait could trigger an election.
 inline constexpr int kSendTimeoutMs = 200;
 
-// Sends `state` to the socket that NOTIFY_SOCKET names. That variable holds a path, or "@name" for
-// an abstract socket. Returns false if `state` was not sent.
-inline bool notify(std::string_view state) {
+// Sends `message` to the socket that NOTIFY_SOCKET names. That variable holds a path, or "@name" for
+// an abstract socket. Returns false if `message` was not sent.
+inline bool notify(std::string_view message) {
 #if __has_include(<sys/un.h>)
   const char* env_value = std::getenv("NOTIFY_SOCKET");
   const std::string_view socket_name = env_value == nullptr ? "" : env_value;
@@ -52,16 +52,17 @@ inline bool notify(std::string_view state) {
   const int socket = ::socket(AF_UNIX, SOCK_DGRAM, 0);
   if (socket < 0) return false;
   // Pass the exact address length, because an abstract socket name is not null-terminated.
-  const auto address_bytes =
+  const auto address_size_bytes =
       static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + socket_name.size());
   const timeval timeout{0, kSendTimeoutMs * 1000};
   (void)::setsockopt(socket, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
-  const ssize_t sent_bytes = ::sendto(socket, state.data(), state.size(), 0,
-                                      reinterpret_cast<const sockaddr*>(&address), address_bytes);
+  const ssize_t sent_bytes =
+      ::sendto(socket, message.data(), message.size(), 0,
+               reinterpret_cast<const sockaddr*>(&address), address_size_bytes);
   ::close(socket);
-  return sent_bytes == static_cast<ssize_t>(state.size());
+  return sent_bytes == static_cast<ssize_t>(message.size());
 #else
-  (void)state;
+  (void)message;
   return false;
 #endif
 }

@@ -39,13 +39,13 @@ inline void check_wal_history(const std::string& history_dir,
     for (auto record = first_record; record; record = wal_reader.read_record(end_lsn)) {
       if (first_commit_us == 0) first_commit_us = record->committed_at_us;
       last_commit_us = std::max(last_commit_us, record->committed_at_us);
-      end_lsn = record->next;
+      end_lsn = record->next_record_lsn;
     }
     report.restorable_ranges_text += last_commit_us == 0
                                          ? "  WAL without a commit\n"
                                          : "  from " + format_iso_time(first_commit_us) + " to " +
                                                format_iso_time(last_commit_us) + "\n";
-    for (const std::string& file : wal_reader.damaged_files(first_record->begin, end_lsn))
+    for (const std::string& file : wal_reader.damaged_files(first_record->start_lsn, end_lsn))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
     if (wal_reader.has_wal_after(end_lsn))
       report.problems.push_back(history_dir + " has a gap: " + wal_reader.segment_name_at(end_lsn) +
@@ -60,10 +60,10 @@ inline void check_wal_history(const std::string& history_dir,
 // Reads every WAL record in `directory` (an sql.archive_dir). Reports the restorable time ranges,
 // gaps and damaged files.
 [[nodiscard]] inline Result<ArchiveReport> check_archive(const std::string& directory) {
-  const auto names = backup::list_folder(directory);
-  if (!names) return names.error();
+  const auto folder_names = backup::list_folder(directory);
+  if (!folder_names) return folder_names.error();
   ArchiveReport report;
-  for (const std::string& name : *names) {
+  for (const std::string& name : *folder_names) {
     if (name.find_first_not_of("0123456789-") != name.npos) continue;
     const std::string history_dir = backup::join_path(directory, name);
     const auto node_folders = postgres::list_node_archive_folders(history_dir);

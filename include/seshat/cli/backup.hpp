@@ -53,7 +53,7 @@ struct BackupSummary {
   std::uint64_t sql_size_bytes = 0;  // 0: there is no SQL database
   std::uint64_t user_count = 0;
   // Unix time up to which the restore replayed PostgreSQL's archived WAL; 0: no replay.
-  std::uint64_t sql_restored_to_us = 0;
+  std::uint64_t sql_restored_until_us = 0;
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -67,11 +67,11 @@ class NodeBackupReader final : public backup::RecordSource {
                    const Options& options)
       : client_(std::move(client)), options_(options) {
     info_.cluster_id = detail::field_as_text(begin_reply, "cluster");
-    info_.index = detail::field_as_number(begin_reply, "index").value_or(0);
-    info_.term = detail::field_as_number(begin_reply, "term").value_or(0);
+    info_.last_included_index = detail::field_as_number(begin_reply, "index").value_or(0);
+    info_.last_included_term = detail::field_as_number(begin_reply, "term").value_or(0);
     info_.taken_at_ms = detail::field_as_number(begin_reply, "taken-at-ms").value_or(0);
     info_.key_count = detail::field_as_number(begin_reply, "keys").value_or(0);
-    info_.version = detail::field_as_text(begin_reply, "version");
+    info_.server_version = detail::field_as_text(begin_reply, "version");
     info_.has_databases_above_15 = detail::field_as_text(begin_reply, "high-databases") == "yes";
     const resp::Value* shards = detail::find_field(begin_reply, "shards");
     if (shards == nullptr) return;
@@ -132,9 +132,9 @@ class NodeBackupReader final : public backup::RecordSource {
     text += ", " + format_with_commas(summary.user_count) +
             (summary.user_count == 1 ? " user" : " users");
   if (summary.sql_size_bytes != 0) text += " and the SQL database";
-  return summary.sql_restored_to_us == 0
+  return summary.sql_restored_until_us == 0
              ? text
-             : text + " as of " + format_iso_time(summary.sql_restored_to_us);
+             : text + " as of " + format_iso_time(summary.sql_restored_until_us);
 }
 
 // A sink that passes records on to another sink and counts the ACL users among them.
@@ -159,9 +159,9 @@ class UserCountingSink final : public backup::RecordSink {
     std::string text = summary.file + ": " + describe_backup_contents(summary) + ", " +
                        format_byte_size(summary.size_bytes) + ", taken at " +
                        format_iso8601_time(info.taken_at_ms);
-    if (info.index != 0) {  // a Redis RDB file has no Raft log index
-      text += " after log entry " + std::to_string(info.index) + " of term " +
-              std::to_string(info.term);
+    if (info.last_included_index != 0) {  // a Redis RDB file has no Raft log index
+      text += " after log entry " + std::to_string(info.last_included_index) + " of term " +
+              std::to_string(info.last_included_term);
     }
     if (!info.shard_log_positions.empty())
       text += " from " + std::to_string(info.shard_log_positions.size()) + " shards";
@@ -172,8 +172,8 @@ class UserCountingSink final : public backup::RecordSink {
                                        {"keys", summary.key_count},
                                        {"bytes", summary.size_bytes},
                                        {"taken_at_ms", info.taken_at_ms},
-                                       {"index", info.index},
-                                       {"term", info.term},
+                                       {"index", info.last_included_index},
+                                       {"term", info.last_included_term},
                                        {"cluster", info.cluster_id},
                                        {"users", summary.user_count}});
   if (summary.sql_size_bytes == 0) return line;
@@ -219,9 +219,9 @@ inline Result<void> copy_records_with_progress(NodeBackupReader& reader, backup:
   ProgressLine progress(err);
   UserCountingSink sink(writer, summary);
   const Result<std::uint64_t> copied_key_count =
-      backup::copy_records(reader, sink, [&](std::uint64_t count) {
+      backup::copy_records(reader, sink, [&](std::uint64_t copied_count) {
         if (progress.is_redraw_due())
-          progress.redraw(count, reader.info().key_count, count, summary.size_bytes);
+          progress.redraw(copied_count, reader.info().key_count, copied_count, summary.size_bytes);
       });
   if (!copied_key_count) return copied_key_count.error();
   summary.key_count = *copied_key_count;
@@ -291,7 +291,7 @@ inline int report_backup_result(const Options& options, const CommandOutcome& ou
                                 const BackupSummary& summary, std::ostream& out,
                                 std::ostream& err) {
   const bool is_backup_on_stdout =
-      options.subcommand->is_backup && !options.verify && options.positional_argument == "-";
+      options.subcommand->is_backup && !options.should_verify && options.positional_argument == "-";
   std::ostream& report_stream = is_backup_on_stdout ? err : out;
   if (outcome.exit_code != kDone) return report_failure(options, outcome, report_stream, err);
   report_stream << format_backup_summary(summary, options.prints_json) << std::flush;

@@ -60,26 +60,27 @@ inline std::optional<std::string> read_backup_cluster_suffix(const std::string& 
   return reader ? "-" + (*reader)->info().cluster_id.substr(0, 8) : "";
 }
 
-// Returns whether one of the backups in `names` was made less than `interval` ago. Ignores backups
+// Returns whether one of the backups in `backup_names` was made less than `interval` ago. Ignores backups
 // dated in the future: they come from a wrong clock and must not delay the next backup.
-inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::time_point now,
-                              std::chrono::seconds interval) {
-  const std::string earliest_name = backup_file_name(now - interval);
-  const std::string latest_name = backup_file_name(now);
-  return std::ranges::any_of(
-      names, [&](const std::string& name) { return name > earliest_name && name <= latest_name; });
+inline bool has_recent_backup(const std::vector<std::string>& backup_names,
+                              WallClock::time_point now, std::chrono::seconds interval) {
+  const std::string interval_start_name = backup_file_name(now - interval);
+  const std::string current_time_name = backup_file_name(now);
+  return std::ranges::any_of(backup_names, [&](const std::string& name) {
+    return name > interval_start_name && name <= current_time_name;
+  });
 }
 
 // Sorts backup names into the order of deletion, oldest first. A date in the future means that the
 // clock was wrong. Backups with such a date sort first, so that they don't outlive backups that
 // were in fact made later.
-inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
+inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> backup_names,
                                                     WallClock::time_point now) {
-  std::sort(names.begin(), names.end());
+  std::sort(backup_names.begin(), backup_names.end());
   const auto first_future_backup =
-      std::upper_bound(names.begin(), names.end(), backup_file_name(now));
-  std::rotate(names.begin(), first_future_backup, names.end());
-  return names;
+      std::upper_bound(backup_names.begin(), backup_names.end(), backup_file_name(now));
+  std::rotate(backup_names.begin(), first_future_backup, backup_names.end());
+  return backup_names;
 }
 
 // Returns the backup file to restore. If `location` names a file, returns `location` unchanged. If
@@ -91,20 +92,21 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   if (!backup::is_url(location) &&
       (location == "-" || !std::filesystem::is_directory(location, ignored)))
     return location;
-  const auto names = backup::list_folder(location);
-  if (!names) return names.error();
-  if (backup::is_url(location) && names->size() == 1 && location.ends_with("/" + names->front()))
+  const auto file_names = backup::list_folder(location);
+  if (!file_names) return file_names.error();
+  if (backup::is_url(location) && file_names->size() == 1 &&
+      location.ends_with("/" + file_names->front()))
     return location;
   // Cluster suffix -> name of its newest backup.
   std::map<std::string, std::string> newest_by_cluster;
-  for (const std::string& name : *names) {
+  for (const std::string& name : *file_names) {
     const auto cluster_suffix = read_backup_cluster_suffix(location, name);
     if (cluster_suffix && (!until_us || parse_backup_time_us(name) <= until_us))
       newest_by_cluster[*cluster_suffix] = name;
   }
   if (newest_by_cluster.size() == 1)
     return backup::join_path(location, newest_by_cluster.begin()->second);
-  if (backup::is_url(location) && names->empty())
+  if (backup::is_url(location) && file_names->empty())
     return Error{location + ": " += backup::Rclone::kNotFoundMessage};
   if (newest_by_cluster.empty())
     return Error{location + " is a directory without backups of `seshat backup --every`" +
@@ -131,14 +133,14 @@ inline Result<void> prune_wal_archive(const std::string& archive_dir,
       });
   if (!wal_origin) return {};
   const auto node_folders =
-      postgres::list_node_archive_folders(backup::join_path(archive_dir, wal_origin->history_name));
+      postgres::list_node_archive_folders(backup::join_path(archive_dir, wal_origin->history_id));
   if (!node_folders) return node_folders.error();
   if (node_folders->empty())
     return Error{archive_dir + " has no WAL of this cluster: check --archive"};
   for (const std::string& folder : *node_folders) {
-    const auto names = backup::list_folder(folder);
-    if (!names) return names.error();
-    for (const std::string& name : *names) {
+    const auto file_names = backup::list_folder(folder);
+    if (!file_names) return file_names.error();
+    for (const std::string& name : *file_names) {
       if (postgres::parse_segment_start_lsn(name).value_or(wal_origin->start_lsn) >=
           wal_origin->start_lsn)
         continue;
@@ -169,8 +171,8 @@ class BackupScheduler {
     if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
     if (!backup::is_url(folder_) && !std::filesystem::is_directory(folder_, ignored))
       return report_failure(folder_ + " is not a directory and can't be created");
-    if (const auto names = backup::list_folder(folder_); !names)
-      return report_failure(names.error().text);
+    if (const auto file_names = backup::list_folder(folder_); !file_names)
+      return report_failure(file_names.error().text);
     for (;;) {
       const int exit_code = back_up_from_any_node();
       if (options_.runs_once || exit_code == kBadUsage) return exit_code;
@@ -231,9 +233,9 @@ class BackupScheduler {
     if (const detail::CommandOutcome discovery_outcome = discover_cluster();
         discovery_outcome.exit_code != kDone)
       return detail::report_failure(options_, discovery_outcome, out_, err_);
-    auto names = backup::list_folder(folder_);
-    if (!names) return report_failure(names.error().text);
-    cluster_backup_names_ = file_names_in_folder_ = *std::move(names);
+    auto file_names = backup::list_folder(folder_);
+    if (!file_names) return report_failure(file_names.error().text);
+    cluster_backup_names_ = file_names_in_folder_ = *std::move(file_names);
     std::erase_if(cluster_backup_names_,
                   [this](const std::string& name) { return !is_backup_of_this_cluster(name); });
     if (detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) {
@@ -281,9 +283,9 @@ class BackupScheduler {
       if (!options_.prints_json)
         out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
-    if (options_.sql.archive_dir.empty() || oldest_kept_backup == wal_pruned_up_to_backup_)
+    if (options_.sql_config.archive_dir.empty() || oldest_kept_backup == wal_pruned_up_to_backup_)
       return {};
-    Result<void> pruned = detail::prune_wal_archive(options_.sql.archive_dir,
+    Result<void> pruned = detail::prune_wal_archive(options_.sql_config.archive_dir,
                                                     backup::join_path(folder_, oldest_kept_backup));
     if (pruned) wal_pruned_up_to_backup_ = oldest_kept_backup;
     return pruned;

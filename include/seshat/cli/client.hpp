@@ -146,15 +146,16 @@ class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
 
-  // Enables TLS. Must be called before connect(). If `host` is not empty, the server's certificate
+  // Enables TLS. Must be called before connect(). If `expected_certificate_name` is not empty, the server's certificate
   // must contain that name. Returns an error if the files cannot be used.
-  [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
+  [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& pem_files,
+                                        const std::string& expected_certificate_name) {
     if (const auto load_error =
-            tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kRequired)) {
+            tls_context_.load(pem_files, tls::Role::kClient, tls::PeerVerification::kRequired)) {
       return Error{load_error->setting_name + " " + load_error->path + ": " +
                    load_error->description};
     }
-    tls_session_ = std::make_unique<tls::Session>(tls_context_, host);
+    tls_session_ = std::make_unique<tls::Session>(tls_context_, expected_certificate_name);
     return {};
   }
 
@@ -179,9 +180,9 @@ class Client {
     if (hello_reply->kind != resp::Kind::kError) return {};
     constexpr std::array<std::string_view, 3> kAuthErrorPrefixes = {"NOAUTH ", "WRONGPASS ",
                                                                     "ERR invalid password"};
-    const bool is_auth_error = std::ranges::any_of(kAuthErrorPrefixes, [&](std::string_view code) {
-      return hello_reply->text.starts_with(code);
-    });
+    const bool is_auth_error = std::ranges::any_of(
+        kAuthErrorPrefixes,
+        [&](std::string_view error_prefix) { return hello_reply->text.starts_with(error_prefix); });
     if (!is_auth_error) return Error{hello_reply->text};
     std::string problem = "the password is wrong";
     if (login.user != "default") problem = "the user name or the password is wrong";
@@ -356,14 +357,15 @@ struct Options {
   std::string user = "default";
   std::string password;  // empty: no password
   // The certificate, key and CA files for connecting with TLS; nullopt: no TLS.
-  std::optional<tls::PemFiles> tls = std::nullopt;
+  std::optional<tls::PemFiles> tls_files = std::nullopt;
   // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
   bool verifies_host_name = false;
   bool is_forced = false;
   bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
   bool prints_json = false;
   bool shows_help = false;
-  std::uint64_t shard = 0;  // --shard: the shard for `seshat transfer-leader`; 0: not given
+  // --shard: the shard for `seshat transfer-leader`; 0: not given.
+  std::uint64_t leader_transfer_shard = 0;
   // Flags of `seshat reshard` and `seshat move`.
   bool should_cancel_move = false;  // --cancel: stop the move that is in progress
   // --keep-database-0: keep all of database 0 in one shard.
@@ -372,7 +374,8 @@ struct Options {
   std::string database_to_move;  // --database: the number of the database to move
   std::string target_shard;      // --to: the number of the destination shard, or "new"
   // Flags of `seshat backup`, `seshat restore` and `seshat import`.
-  bool verify = false;  // set by `seshat backup verify` and `seshat import --verify`
+  bool should_verify =
+      false;  // set by `seshat backup should_verify` and `seshat import --should_verify`
   bool should_skip_unsupported = false;  // skip keys and writes that Seshat does not support
   bool should_follow_source = false;  // --follow: keep applying the source's writes after the copy
   bool should_finish_import = false;  // --finish: end an import that was started with --follow
@@ -390,14 +393,14 @@ struct Options {
   // --until: restore the SQL database as it was at this Unix time. The default is the time of the
   // backup.
   std::optional<std::uint64_t> sql_restore_until_us;
-  Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
+  Config::Sql sql_config;  // the SQL settings; `archive_dir` is set only with --until or --archive
   // --without-sql: leave the SQL database out of the backup or restore.
   bool omits_sql = false;
   bool runs_once = false;  // --once: make a backup if one is due, then exit
   // Nodes that a scheduled backup tries if `address` fails.
   std::vector<HostPort> fallback_addresses;
-  ServerUrl source;             // the server that `seshat import` copies from
-  tls::PemFiles source_tls = {  // TLS files for a rediss:// source
+  ServerUrl source_url;               // the server that `seshat import` copies from
+  tls::PemFiles source_tls_files = {  // TLS files for a rediss:// source
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};
@@ -447,7 +450,8 @@ inline std::vector<std::string> build_request(const Options& options) {
   std::vector<std::string> words = {std::string(options.subcommand->resp_command)};
   if (!options.positional_argument.empty()) words.push_back(options.positional_argument);
   if (options.is_forced) words.emplace_back("FORCE");
-  if (options.shard != 0) words.insert(words.end(), {"SHARD", std::to_string(options.shard)});
+  if (options.leader_transfer_shard != 0)
+    words.insert(words.end(), {"SHARD", std::to_string(options.leader_transfer_shard)});
   return words;
 }
 
@@ -457,9 +461,10 @@ inline std::string error_text_for_user(const std::string& error, const std::stri
     return "the server at " + address +
            " does not know this command; it is not Seshat, or an older version";
   }
-  for (const std::string_view code : {"ERR ", "DENIED ", "NOPERM ", "CLUSTERDOWN ", "LOADING ",
-                                      "TRYAGAIN ", "INPROGRESS ", "OTHERIMPORT "}) {
-    if (error.starts_with(code)) return error.substr(code.size());
+  for (const std::string_view error_prefix :
+       {"ERR ", "DENIED ", "NOPERM ", "CLUSTERDOWN ", "LOADING ", "TRYAGAIN ", "INPROGRESS ",
+        "OTHERIMPORT "}) {
+    if (error.starts_with(error_prefix)) return error.substr(error_prefix.size());
   }
   return error;
 }
@@ -495,9 +500,10 @@ inline std::string expected_certificate_host(const HostPort& address) {
 // connection. The result has an exit code and any error, but no reply.
 inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
-  if (options.tls) {
+  if (options.tls_files) {
     const Result<void> tls_enabled = client->enable_tls(
-        *options.tls, options.verifies_host_name ? expected_certificate_host(options.address) : "");
+        *options.tls_files,
+        options.verifies_host_name ? expected_certificate_host(options.address) : "");
     if (!tls_enabled) return {kBadUsage, tls_enabled.error().text};
   }
   LoginOptions login{options.password, options.user};
@@ -566,10 +572,10 @@ inline CommandOutcome call_with_retries(const Options& options,
     request_may_take_effect = request_may_take_effect || outcome.exit_code == kInProgress;
     const bool is_timed_out = SteadyClock::now() + retry_delay > deadline;
     if (!is_temporary_failure(outcome.reply) || is_timed_out) {
-      const bool mentions_unknown_outcome =
+      const bool is_unknown_outcome_explained =
           outcome.exit_code == kInProgress && outcome.reply.kind != resp::Kind::kError;
       if (request_may_take_effect) outcome.exit_code = kInProgress;
-      if (request_may_take_effect && !mentions_unknown_outcome)
+      if (request_may_take_effect && !is_unknown_outcome_explained)
         outcome.error_message += "; it may still happen";
       if (is_temporary_failure(outcome.reply)) {
         outcome.error_message += "; gave up after " + timeout_text +

@@ -104,7 +104,7 @@ namespace seshat::cli {
   probe.dir = path.string();
   const std::filesystem::space_info space = std::filesystem::space(path, error);
   if (!error) probe.free_bytes = space.available;
-  if (!error) probe.size_bytes = space.capacity;
+  if (!error) probe.capacity_bytes = space.capacity;
   std::string temp_file_path = probe.dir + "/seshat-doctor-XXXXXX";
   const int fd = ::mkstemp(temp_file_path.data());
   if (fd < 0) {
@@ -242,15 +242,15 @@ class Doctor {
           {Severity::kNote, config_.node.data_dir + " contains no data: this is a new node"});
       return;
     }
-    const Result<StoppedNodeSummary> node = examine_stopped_node(config_.node.data_dir);
+    const Result<StoppedNodeSummary> node_summary = examine_stopped_node(config_.node.data_dir);
     completed_checks_.push_back("the data in " + config_.node.data_dir);
-    add_findings(diagnose(node, config_));
-    if (!node) return;
-    local_node_.cluster_id = node->identity.cluster_id;
-    local_node_.incarnation = node->identity.incarnation;
-    local_node_.is_joining =
-        node->identity.origin.has_join_address() && node->identity.cluster_id.empty();
-    members_ = node->membership.members;
+    add_findings(diagnose(node_summary, config_));
+    if (!node_summary) return;
+    local_node_.cluster_id = node_summary->identity.cluster_id;
+    local_node_.incarnation = node_summary->identity.incarnation;
+    local_node_.is_joining = node_summary->identity.origin.has_join_address() &&
+                             node_summary->identity.cluster_id.empty();
+    members_ = node_summary->membership.members;
   }
 
   void check_postgres() {

@@ -75,30 +75,30 @@ struct DiskProbeResult {
   std::optional<std::string> error;               // why `dir` can't be written
   std::vector<std::uint64_t> fsync_durations_us;  // how long each of several writes with fsync took
   std::uint64_t free_bytes = 0;
-  std::uint64_t size_bytes = 0;
+  std::uint64_t capacity_bytes = 0;
 };
 
 // Returns the problems of the data disk, such as failed writes, low free space or slow fsync.
 [[nodiscard]] inline Findings diagnose(const DiskProbeResult& disk, const Config& config) {
   const std::uint64_t min_free_bytes = config.limits.min_free_disk_mb << 20;
-  const bool is_full = disk.size_bytes != 0 && disk.free_bytes < min_free_bytes;
+  const bool is_below_min_free_space = disk.capacity_bytes != 0 && disk.free_bytes < min_free_bytes;
   if (disk.error) {
-    return {{Severity::kProblem,
-             "the data directory " + disk.dir + " can't be written: " + *disk.error,
-             is_full ? "free some space"
-                     : "give it to the user that runs the node, or set node.data_dir"}};
+    return {
+        {Severity::kProblem, "the data directory " + disk.dir + " can't be written: " + *disk.error,
+         is_below_min_free_space ? "free some space"
+                                 : "give it to the user that runs the node, or set node.data_dir"}};
   }
   Findings findings;
   const std::string free_space_text =
       "the disk of " + disk.dir + " has " + format_byte_size(disk.free_bytes) + " left";
-  if (is_full) {
+  if (is_below_min_free_space) {
     findings.push_back({Severity::kProblem,
                         free_space_text + "; below " + format_byte_size(min_free_bytes) +
                             ", nodes refuse new data",
                         "free some space: delete keys, or enlarge the disk"});
-  } else if (disk.free_bytes < std::max(2 * min_free_bytes, disk.size_bytes / 10)) {
+  } else if (disk.free_bytes < std::max(2 * min_free_bytes, disk.capacity_bytes / 10)) {
     findings.push_back({Severity::kWarning,
-                        free_space_text + " of " + format_byte_size(disk.size_bytes),
+                        free_space_text + " of " + format_byte_size(disk.capacity_bytes),
                         "free some space, or use a larger disk"});
   }
   if (disk.fsync_durations_us.empty()) return findings;
@@ -142,8 +142,8 @@ struct ClockProbeResult {
   std::optional<bool> is_synchronized;  // whether NTP keeps the clock in sync; nullopt: unknown
   struct PeerClock {
     std::string addr;
-    std::int64_t ahead_ms = 0;         // the other node's clock minus ours
-    std::uint64_t uncertainty_ms = 0;  // round-trip time of the TIME request
+    std::int64_t ahead_ms = 0;        // the other node's clock minus ours
+    std::uint64_t round_trip_ms = 0;  // round-trip time of the TIME request
   };
   std::vector<PeerClock> peer_clocks;
 };
@@ -157,7 +157,7 @@ struct ClockProbeResult {
   }
   for (const ClockProbeResult::PeerClock& peer_clock : clock.peer_clocks) {
     const std::int64_t skew_ms = std::abs(peer_clock.ahead_ms);
-    if (skew_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(peer_clock.uncertainty_ms)) continue;
+    if (skew_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(peer_clock.round_trip_ms)) continue;
     findings.push_back(
         {Severity::kWarning,
          "the clock of the node at " + peer_clock.addr + " is " + std::to_string(skew_ms / 1000) +
@@ -211,24 +211,25 @@ struct PortProbeResult {
 }
 
 // Checks the data directory of a stopped node.
-[[nodiscard]] inline Findings diagnose(const Result<StoppedNodeSummary>& node,
+[[nodiscard]] inline Findings diagnose(const Result<StoppedNodeSummary>& node_summary,
                                        const Config& config) {
-  if (!node) return {{Severity::kProblem, node.error().text}};
-  const NodeIdentity& identity = node->identity;
+  if (!node_summary) return {{Severity::kProblem, node_summary.error().text}};
+  const NodeIdentity& identity = node_summary->identity;
   Findings findings;
   if (identity.id != NodeId{config.node.id}) {
     findings.push_back({Severity::kProblem,
-                        node->data_dir + " belongs to node " + std::to_string(identity.id.value) +
-                            ", but node.id is " + std::to_string(config.node.id),
+                        node_summary->data_dir + " belongs to node " +
+                            std::to_string(identity.id.value) + ", but node.id is " +
+                            std::to_string(config.node.id),
                         "give each node its own data directory, or correct node.id"});
   }
-  if (identity.removed) {
+  if (identity.was_removed) {
     findings.push_back({Severity::kProblem,
                         "this node was removed from its cluster, " + identity.cluster_id,
                         "to return, start it with an empty data directory and let it join "
                         "(seshat join)"});
   }
-  for (Finding& finding : check_data_version(identity.written_by)) {
+  for (Finding& finding : check_data_version(identity.last_writer_version)) {
     findings.push_back(std::move(finding));
   }
   return findings;

@@ -60,10 +60,11 @@ namespace detail {
 class ImportCheckpoint {
  public:
   explicit ImportCheckpoint(const Options& options)
-      : path_("seshat-import-" + address_for_file_name(options.source.address) +
-              (options.source.database ? "-" + std::to_string(*options.source.database) : "") +
+      : path_("seshat-import-" + address_for_file_name(options.source_url.address) +
+              (options.source_url.database ? "-" + std::to_string(*options.source_url.database)
+                                           : "") +
               "-to-" + address_for_file_name(options.address) +
-              (options.target_database != options.source.database
+              (options.target_database != options.source_url.database
                    ? "-" + std::to_string(*options.target_database)
                    : "")) {}
 
@@ -77,13 +78,14 @@ class ImportCheckpoint {
   [[nodiscard]] bool try_load() {
     std::string run_id;
     std::string cluster_id;
-    std::string saved_cursor;
+    std::string saved_position;
     std::uint64_t saved_key_count = 0;
     std::ifstream file(path_);
-    const bool has_same_servers = file >> run_id >> cluster_id >> saved_cursor >> saved_key_count &&
-                                  run_id == source_run_id_ && cluster_id == target_cluster_id_;
+    const bool has_same_servers =
+        file >> run_id >> cluster_id >> saved_position >> saved_key_count &&
+        run_id == source_run_id_ && cluster_id == target_cluster_id_;
     if (!has_same_servers) return false;
-    scan_cursor = std::move(saved_cursor);
+    scan_position = std::move(saved_position);
     copied_key_count = saved_key_count;
     return true;
   }
@@ -93,8 +95,9 @@ class ImportCheckpoint {
     if (source_run_id_.empty() || target_cluster_id_.empty()) return {};
     Result<backup::AtomicFile> file = backup::AtomicFile::create(path_);
     if (!file) return file.error();
-    Result<void> written = file->write(source_run_id_ + " " + target_cluster_id_ + " " +
-                                       scan_cursor + " " + std::to_string(copied_key_count) + "\n");
+    Result<void> written =
+        file->write(source_run_id_ + " " + target_cluster_id_ + " " + scan_position + " " +
+                    std::to_string(copied_key_count) + "\n");
     return written ? file->commit() : written;
   }
   // Deletes the checkpoint file, ignoring errors.
@@ -103,7 +106,7 @@ class ImportCheckpoint {
     std::filesystem::remove(path_, ignored);
   }
 
-  std::string scan_cursor = "0";
+  std::string scan_position = "0";
   std::uint64_t copied_key_count = 0;
 
  private:
@@ -120,7 +123,8 @@ class ImportCheckpoint {
 };
 
 // Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
-inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& scanner, ClusterWriter& writer,
+inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& scanner,
+                                               RunningClusterWriter& writer,
                                                ImportCheckpoint& checkpoint,
                                                ProgressLine& progress) {
   constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
@@ -143,7 +147,7 @@ inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& scanner, Cluste
     if (Result<void> written = writer.finish(); !written) return written;
     checkpointed_key_count = checkpoint.copied_key_count;
     if (scanner.scan_position().empty()) continue;  // no SCAN cursor to save at a database's end
-    checkpoint.scan_cursor = scanner.scan_position();
+    checkpoint.scan_position = scanner.scan_position();
     if (Result<void> stored = checkpoint.save(); !stored) return stored;
   }
 }
@@ -151,20 +155,20 @@ inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& scanner, Cluste
 inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScanner& scanner,
                                           std::ostream& err, std::uint64_t& key_count) {
   std::unique_ptr<Client> client;
-  const std::string target_info =
+  const std::string target_info_reply =
       call_with_retries(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
   ImportCheckpoint checkpoint(options);
   checkpoint.set_server_ids(scanner.source_run_id(),
-                            parse_info_field(target_info, "raft_cluster_id"));
+                            parse_info_field(target_info_reply, "raft_cluster_id"));
   // The options for writing to the target cluster.
   Options target_options = options;
   backup::RecordStats record_stats;
   ProgressLine progress(err);
-  if (!parse_keyspace_info(target_info).empty() && checkpoint.try_load()) {
+  if (!parse_keyspace_info(target_info_reply).empty() && checkpoint.try_load()) {
     err << "seshat: continuing after " << format_with_commas(checkpoint.copied_key_count)
         << " keys\n";
-    scanner.resume_scan_at(checkpoint.scan_cursor);
+    scanner.resume_scan_at(checkpoint.scan_position);
     record_stats.highest_database = scanner.highest_database();
     target_options.is_forced = true;
   } else {
@@ -172,7 +176,7 @@ inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScann
     if (!scanned_stats) return make_refusal_outcome(scanned_stats.error().text);
     record_stats = *scanned_stats;
   }
-  ClusterWriter writer(target_options, err);
+  RunningClusterWriter writer(target_options, err);
   if (Result<void> restore_check = writer.check_can_restore(record_stats); !restore_check)
     return make_refusal_outcome(restore_check.error().text);
   if (Result<void> stored = checkpoint.save(); !stored)
@@ -201,8 +205,9 @@ inline CommandOutcome import_into_directory(const Options& options, ServerKeySca
              : writer.error();
   if (!started) return make_refusal_outcome(started.error().text + "; nothing was written");
   const Result<std::uint64_t> copied_key_count =
-      backup::copy_records(scanner, **writer, [&](std::uint64_t count) {
-        if (progress.is_redraw_due()) progress.redraw(count, record_stats->key_count, count, 0);
+      backup::copy_records(scanner, **writer, [&](std::uint64_t copied_count) {
+        if (progress.is_redraw_due())
+          progress.redraw(copied_count, record_stats->key_count, copied_count, 0);
       });
   if (!copied_key_count) return make_refusal_outcome(copied_key_count.error().text);
   key_count = *copied_key_count;
@@ -220,7 +225,7 @@ inline CommandOutcome verify_import(const Options& options, std::ostream& err,
   {
     ProgressLine progress(err);
     Result<std::uint64_t> digested_key_count = comparison.collect_digests(
-        source, KeyspaceComparison::kSource, options.source.database, progress);
+        source, KeyspaceComparison::kSource, options.source_url.database, progress);
     if (!digested_key_count) return make_refusal_outcome(digested_key_count.error().text);
     std::unique_ptr<Client> client;
     CommandOutcome begin_outcome =
@@ -245,17 +250,18 @@ inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream&
                                            std::ostream& err, std::uint64_t& key_count) {
   // Test the connections first, so that a wrong address or password fails at once.
   if (!options.should_finish_import || !options.is_forced) {
-    if (const auto connected = ImportSource(options).connect(options.source.address); !connected)
+    if (const auto connected = ImportSource(options).connect(options.source_url.address);
+        !connected)
       return connected.error();
   }
   if (std::unique_ptr<Client> client; options.targets_running_cluster) {
     if (CommandOutcome connected = connect(options, client); connected.exit_code != kDone)
       return connected;
   }
-  const auto verify = [&] { return verify_import(options, err, key_count); };
+  const auto run_verification = [&] { return verify_import(options, err, key_count); };
   if (options.should_follow_source) return ContinuousImport(options, out, err).run();
-  if (options.should_finish_import) return finish_import(options, err, verify);
-  if (options.verify) return verify();
+  if (options.should_finish_import) return finish_import(options, err, run_verification);
+  if (options.should_verify) return run_verification();
   ServerKeyScanner scanner(options);
   if (Result<void> connected = scanner.connect_to_masters(); !connected)
     return make_refusal_outcome(connected.error().text);
@@ -271,13 +277,14 @@ inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream&
 inline std::string import_summary_text(const Options& options, const std::string& finish_message,
                                        std::uint64_t key_count) {
   const bool shows_key_count =
-      options.verify || !(options.should_follow_source || options.should_finish_import);
+      options.should_verify || !(options.should_follow_source || options.should_finish_import);
   if (options.prints_json)
     return shows_key_count ? format_json_line({{"ok", true}, {"keys", key_count}})
                            : format_json_line({{"ok", true}, {"message", finish_message}});
   if (options.should_follow_source) return "the import was finished\n";
-  std::string text =
-      options.verify ? "both sides have the same " + format_with_commas(key_count) + " keys\n" : "";
+  std::string text = options.should_verify
+                         ? "both sides have the same " + format_with_commas(key_count) + " keys\n"
+                         : "";
   if (options.should_finish_import) text += "finished: " + finish_message + "\n";
   return text.empty() ? "imported " + format_with_commas(key_count) + " keys" +
                             hint_for_starting_node(options) + "\n"

@@ -147,9 +147,9 @@ class NewClusterWriter final : public backup::RecordSink {
     if (first_error_.empty() && !is_stopping_) first_error_ = "the node has stopped";
     state_changed_condition_.notify_all();
   }
-  // Repeats a request until its reply contains `expected`.
+  // Repeats a request until its reply contains `expected_text`.
   [[nodiscard]] Result<void> poll_until_reply_contains(const Words& words,
-                                                       std::string_view expected);
+                                                       std::string_view expected_text);
   // Sends RESP requests to the in-process node without waiting for the replies. The first error is
   // stored in `first_error_`.
   void send_batch(std::string requests) {
@@ -284,18 +284,19 @@ inline Result<void> NewClusterWriter::create_staging_dir() {
 }
 
 inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& words,
-                                                                std::string_view expected) {
+                                                                std::string_view expected_text) {
   const auto deadline = std::chrono::steady_clock::now() + 10 * kStartTimeout;
   std::string request;
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
   while (std::chrono::steady_clock::now() < deadline) {
-    if (Result<void> node_status = wait_for_in_flight_batches(0); !node_status) return node_status;
+    if (Result<void> health_check = wait_for_in_flight_batches(0); !health_check)
+      return health_check;
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();
     server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
     if (reply.wait_for(kStartTimeout) == std::future_status::ready &&
-        reply.get().find(expected) != std::string::npos)
+        reply.get().find(expected_text) != std::string::npos)
       return {};
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
@@ -308,13 +309,13 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
 // concurrently. But a batch that continues a collection waits for all earlier batches, so that the
 // elements stay in order.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
-  const std::uint64_t shards = settings_.command_line.config.cluster.shards;
-  if (const std::uint32_t database_count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;
+  const std::uint64_t shard_count = settings_.command_line.config.cluster.shards;
+  if (const std::uint32_t database_count = shard_count > 1 ? kMaxDatabases : kStandardDatabaseCount;
       record.database >= database_count) {
     return Error{"the data has keys in database " + std::to_string(record.database) +
-                 ", but a cluster with " + format_shard_count(shards) + " has only " +
+                 ", but a cluster with " + format_shard_count(shard_count) + " has only " +
                  std::to_string(database_count) + ", from 0 on" +
-                 (shards > 1 ? "" : ". Give it more with --shards")};
+                 (shard_count > 1 ? "" : ". Give it more with --shards")};
   }
   if (record.is_continuation() && pending_batch_.request_count() == 0) {
     if (Result<void> written = wait_for_in_flight_batches(0); !written) return written;

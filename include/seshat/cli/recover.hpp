@@ -79,7 +79,8 @@ inline std::string describe_data_loss(const RecoveryLosses& losses) {
   constexpr std::size_t kMaxListedCommands = 20;
   constexpr std::size_t kMaxListedDatabases = 32;
   std::string text;
-  for (const KeySet& keys : {KeySet{losses.keys.slots}, KeySet{{}, losses.keys.databases}}) {
+  for (const KeySet& keys :
+       {KeySet{losses.lost_keys.slots}, KeySet{{}, losses.lost_keys.databases}}) {
     if (!keys.empty())
       text += "- LOST: all keys of " +
               keys.to_string(keys.slots.empty() ? kMaxListedDatabases : kKeyUnitCount) + ".\n";
@@ -88,7 +89,7 @@ inline std::string describe_data_loss(const RecoveryLosses& losses) {
     text += "  This node has replicas of only some shards; it lacks " +
             shard_list_text(losses.missing_shards) +
             ". If most nodes still run, see\n  seshat recover --shards.\n";
-  } else if (!losses.keys.empty()) {
+  } else if (!losses.lost_keys.empty()) {
     text += "  They have moved to another shard, and their new copy has not reached this node.\n";
   }
   if (!losses.outdated_keys.empty())
@@ -117,7 +118,7 @@ inline std::string describe_data_loss(const RecoveryLosses& losses) {
 inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
   std::string text =
       "- Writes that had not reached this node are lost, even if they were acknowledged.\n";
-  if (node.identity.removed) {
+  if (node.identity.was_removed) {
     text +=
         "- This node was removed from its cluster. It lacks everything that was written later.\n";
   } else if (node.was_learner) {
@@ -148,11 +149,12 @@ inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
   const std::string cluster_text = node.identity.cluster_id.empty()
                                        ? " of a cluster without an id"
                                        : " of cluster " + node.identity.cluster_id;
-  const std::string age_text = format_time_ago(node.last_write_at_ms, now_ms);
+  const std::string last_write_age_text = format_time_ago(node.last_write_at_ms, now_ms);
   return "data directory  " + node.data_dir + "\nnode            " + id + cluster_text +
          detail::other_members_text(node) + "\nlast write      " +
-         (age_text.empty() ? "at an unknown time"
-                           : format_iso8601_time(node.last_write_at_ms) + ", " + age_text) +
+         (last_write_age_text.empty()
+              ? "at an unknown time"
+              : format_iso8601_time(node.last_write_at_ms) + ", " + last_write_age_text) +
          (detail::has_sql_group(node) ? ", of a key; SQL may be newer" : "") + " (term " +
          std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last_index.value) +
          ")\nkeys            " + std::to_string(node.key_count) +
@@ -216,7 +218,7 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
   };
   const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);
   if (!node) return refuse(node.error().text);
-  if (!node->has_lost_nodes) {
+  if (!node->has_replicas_on_lost_nodes) {
     return refuse(
         "no shard depends on this node alone. Start the node, run seshat leave for all other "
         "members of the shard, also for learners, and stop it again. Nothing was changed");

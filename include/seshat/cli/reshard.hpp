@@ -37,13 +37,14 @@ namespace seshat::cli {
 namespace detail {
 
 // Formats the reply of SESHAT.MOVES as one line of progress.
-inline std::string format_reshard_progress(const resp::Value& status) {
-  std::string text = field_as_text(status, "percent") + "%, " + field_as_text(status, "step");
-  if (const auto sent_bytes = field_as_number(status, "sent-bytes"); sent_bytes > 100'000U)
+inline std::string format_reshard_progress(const resp::Value& moves_reply) {
+  std::string text =
+      field_as_text(moves_reply, "percent") + "%, " + field_as_text(moves_reply, "step");
+  if (const auto sent_bytes = field_as_number(moves_reply, "sent-bytes"); sent_bytes > 100'000U)
     text += " (" + format_byte_size(*sent_bytes) + " copied)";
-  return field_as_text(status, "problem").empty()
+  return field_as_text(moves_reply, "problem").empty()
              ? text
-             : text + "; waiting: " + field_as_text(status, "problem");
+             : text + "; waiting: " + field_as_text(moves_reply, "problem");
 }
 
 inline std::vector<std::string> build_reshard_or_move_request(const Options& options) {
@@ -59,35 +60,36 @@ inline std::vector<std::string> build_reshard_or_move_request(const Options& opt
 
 // Returns connection options for each member, starting with the node that the user named.
 inline std::vector<Options> fetch_member_connect_options(const Options& options, Client& client) {
-  std::vector<Options> member_options = {options};
-  member_options[0].retry_timeout_ms = 0;
-  member_options[0].reply_timeout_ms = 5'000;
+  std::vector<Options> options_per_member = {options};
+  options_per_member[0].retry_timeout_ms = 0;
+  options_per_member[0].reply_timeout_ms = 5'000;
   const Result<resp::Value> members_reply =
       client.call({"SESHAT.MEMBERS"}, deadline_after_ms(5'000));
-  if (!members_reply) return member_options;
+  if (!members_reply) return options_per_member;
   for (const resp::Value& member : members_reply->elements) {
     std::optional<HostPort> address = split_host_port(field_as_text(member, "client-addr"));
     if (!address || field_as_text(member, "self") == "yes" ||
         field_as_text(member, "state") == "removed")
       continue;
-    if (options.tls && address->host != options.address.host) address->port = options.address.port;
-    member_options.push_back(member_options[0]);
-    member_options.back().address = *address;
+    if (options.tls_files && address->host != options.address.host)
+      address->port = options.address.port;
+    options_per_member.push_back(options_per_member[0]);
+    options_per_member.back().address = *address;
   }
-  return member_options;
+  return options_per_member;
 }
 
 // Returns a warning that commands across slots or databases may fail after sharding. It includes
 // how many such commands the nodes have run so far.
-inline std::string build_cross_shard_warning(const std::vector<Options>& member_options,
+inline std::string build_cross_shard_warning(const std::vector<Options>& options_per_member,
                                              bool splits_database_0) {
   std::uint64_t cross_slot_count = 0;
   std::uint64_t cross_database_count = 0;
-  std::size_t reply_count = 0;
-  for (const Options& member : member_options) {
+  std::size_t responding_node_count = 0;
+  for (const Options& member : options_per_member) {
     std::unique_ptr<Client> client;
     const CommandOutcome info_outcome = connect_and_call(member, {"INFO", "stats"}, client);
-    reply_count += info_outcome.exit_code == kDone ? 1 : 0;
+    responding_node_count += info_outcome.exit_code == kDone ? 1 : 0;
     for (const std::string_view line : split(info_outcome.reply.text, "\r\n")) {
       const std::uint64_t count =
           parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
@@ -98,7 +100,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& member_
   std::string text =
       "nothing was changed, because many shards allow fewer commands (docs/shards.md).\nSince "
       "their start, " +
-      std::to_string(reply_count) + " of " + std::to_string(member_options.size()) +
+      std::to_string(responding_node_count) + " of " + std::to_string(options_per_member.size()) +
       " nodes have counted:\n\n";
   if (splits_database_0)
     text += "  " + format_with_commas(cross_slot_count) +
@@ -107,7 +109,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& member_
   text += "  " + format_with_commas(cross_database_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do it anyway, add --force.";
-  if (splits_database_0 && member_options[0].subcommand->is_reshard)
+  if (splits_database_0 && options_per_member[0].subcommand->is_reshard)
     text +=
         " To keep database 0 in one shard, where all its commands work,\nadd --keep-database-0, "
         "too.";
@@ -117,25 +119,25 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& member_
 // Polls the cluster's nodes until the resharding with the id `plan_id` has ended. Returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
-inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& member_options,
-                                           std::uint64_t plan_id, std::uint64_t timeout_ms,
+inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& options_per_member,
+                                           std::uint64_t plan_id, std::uint64_t no_reply_timeout_ms,
                                            std::ostream& err) {
-  Deadline deadline = deadline_after_ms(timeout_ms);
+  Deadline deadline = deadline_after_ms(no_reply_timeout_ms);
   Deadline next_report_at = deadline_after_ms(5'000);
   std::string last_copy_step;
   for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
     std::unique_ptr<Client> client;
     CommandOutcome moves_outcome = connect_and_call(
-        member_options[member_index % member_options.size()], {"SESHAT.MOVES"}, client);
+        options_per_member[member_index % options_per_member.size()], {"SESHAT.MOVES"}, client);
     if (moves_outcome.exit_code != kDone ||
         field_as_number(moves_outcome.reply, "plan") < plan_id) {
-      if (++member_index >= member_options.size() && SteadyClock::now() > deadline)
+      if (++member_index >= options_per_member.size() && SteadyClock::now() > deadline)
         return {kInProgress,
                 "no node reports the progress. The change continues when the cluster runs; see "
                 "`seshat shards`"};
       continue;
     }
-    deadline = deadline_after_ms(timeout_ms);
+    deadline = deadline_after_ms(no_reply_timeout_ms);
     if (field_as_number(moves_outcome.reply, "plan") > plan_id)
       return {kInProgress, "another change has begun since; see `seshat shards`"};
     if (field_as_text(moves_outcome.reply, "state") != "active") return moves_outcome;
@@ -157,11 +159,11 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& member_op
 // Returns the progress line that `seshat shards` prints during a move. Returns "" if no move is in
 // progress.
 [[nodiscard]] inline std::string fetch_reshard_progress_line(Client& client) {
-  const Result<resp::Value> status =
+  const Result<resp::Value> moves_reply =
       client.call({"SESHAT.MOVES"}, detail::deadline_after_ms(5'000));
-  if (!status || detail::field_as_text(*status, "state") != "active") return {};
-  return "Under way: " + detail::field_as_text(*status, "goal") + ": " +
-         detail::format_reshard_progress(*status) + "\n";
+  if (!moves_reply || detail::field_as_text(*moves_reply, "state") != "active") return {};
+  return "Under way: " + detail::field_as_text(*moves_reply, "goal") + ": " +
+         detail::format_reshard_progress(*moves_reply) + "\n";
 }
 
 // Runs `seshat reshard` or `seshat move`, and returns the exit code.

@@ -3,7 +3,7 @@
 //
 //   --data-dir   FILE ──> DatabaseRestorer, NewClusterWriter ──> a new data directory, in one pass
 //   verify       the same, into a temporary directory
-//   --into       FILE ── is it complete and undamaged? ──> ClusterWriter
+//   --into       FILE ── is it complete and undamaged? ──> RunningClusterWriter
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_RESTORE_HPP
@@ -86,7 +86,8 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   ProgressLine progress(err);
   Result<backup::RecordStats> record_stats =
       backup::collect_record_stats(**source, make_progress_callback(file, progress));
-  if (record_stats && (has_sql || (*source)->info().has_sql_file || record_stats->user_count != 0))
+  if (record_stats &&
+      (has_sql || (*source)->info().has_separate_sql_file || record_stats->user_count != 0))
     err << "seshat: --into restores only the keys and functions; users and the SQL database need "
            "--data-dir DIR\n";
   if (Result<void> rewind_result = file.rewind(); !rewind_result) return rewind_result.error();
@@ -103,7 +104,7 @@ inline CommandOutcome restore_into_running_cluster(const Options& options, backu
   std::unique_ptr<Client> client;
   if (CommandOutcome connect_outcome = connect(options, client); connect_outcome.exit_code != kDone)
     return connect_outcome;
-  ClusterWriter cluster_writer(options, err);
+  RunningClusterWriter cluster_writer(options, err);
   Result<void> restore_result = cluster_writer.check_can_restore(*record_stats);
   if (restore_result) restore_result = copy_backup_to(cluster_writer, **source, file, err, summary);
   if (restore_result) return {kDone};
@@ -145,10 +146,10 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   const auto on_sql_chunk = [&](std::string_view bytes) -> Result<void> {
     if (options.omits_sql) return {};
     if (!sql_restorer) {
-      Result<postgres::PostgresHome> home =
-          postgres::PostgresHome::open(cluster_writer.staging_dir(), options.sql.user);
-      if (!home) return home.error();
-      sql_restorer.emplace(*std::move(home), options.sql);
+      Result<postgres::PostgresHome> postgres_home =
+          postgres::PostgresHome::open(cluster_writer.staging_dir(), options.sql_config.user);
+      if (!postgres_home) return postgres_home.error();
+      sql_restorer.emplace(*std::move(postgres_home), options.sql_config);
     }
     summary.sql_size_bytes += bytes.size();
     return sql_restorer->unpack_backup_chunk(bytes);
@@ -160,7 +161,7 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   if (is_backup_after_target_time(info, options))
     return Error{"this backup was made after " + format_iso_time(*options.sql_restore_until_us) +
                  ": use an older one"};
-  if (info.has_sql_file && !options.omits_sql) {
+  if (info.has_separate_sql_file && !options.omits_sql) {
     if (Result<void> read_result = read_legacy_sql_file(file.name(), info, on_sql_chunk);
         !read_result)
       return read_result;
@@ -171,10 +172,11 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
     const Result<std::uint64_t> restored_to_us = sql_restorer->replay_wal_and_finish(
         info.taken_at_ms, options.sql_restore_until_us, options.is_forced);
     if (!restored_to_us) return restored_to_us.error();
-    for (const std::string& name : sql_restorer->unusable_databases())
-      err << "seshat: the database " << name << " is restored, but can't be opened\n";
+    for (const std::string& database_name : sql_restorer->unusable_databases())
+      err << "seshat: the database " << database_name << " is restored, but can't be opened\n";
     if (options.sql_restore_until_us)
-      summary.sql_restored_to_us = *restored_to_us != 0 ? *restored_to_us : info.taken_at_ms * 1000;
+      summary.sql_restored_until_us =
+          *restored_to_us != 0 ? *restored_to_us : info.taken_at_ms * 1000;
   }
   const std::uint64_t shard_count =
       options.shard_count != 0
@@ -196,7 +198,7 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
   summary.file = file->name();
   if (options.targets_running_cluster)
     return restore_into_running_cluster(options, *file, err, summary);
-  const std::string error_suffix = options.verify ? "" : "; nothing was written";
+  const std::string error_suffix = options.should_verify ? "" : "; nothing was written";
   const auto cluster_writer = NewClusterWriter::create(options.data_dir);
   if (!cluster_writer) return make_refusal_outcome(cluster_writer.error().text + error_suffix);
   const Result<void> restore_result =
@@ -210,16 +212,16 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
 // before --until may still contain later data. In that case, tries the next older backup.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
-  for (std::optional<std::uint64_t> latest_start_us = options.sql_restore_until_us;;) {
+  for (std::optional<std::uint64_t> max_backup_start_us = options.sql_restore_until_us;;) {
     const Result<std::string> location =
-        choose_backup_to_restore(options.positional_argument, latest_start_us);
+        choose_backup_to_restore(options.positional_argument, max_backup_start_us);
     if (!location) return make_refusal_outcome(location.error().text);
     summary = {};
     CommandOutcome outcome = restore_from_file(*location, options, err, summary);
     if (*location == options.positional_argument ||
         !is_backup_after_target_time(summary.info, options))
       return outcome;
-    latest_start_us =
+    max_backup_start_us =
         parse_backup_time_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
   }
 }
@@ -259,16 +261,16 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
 
 // Runs `seshat backup verify`, and returns the exit code.
 [[nodiscard]] inline int verify_backup(Options options, std::ostream& out, std::ostream& err) {
-  const auto scratch_dir = detail::acquire_scratch_directory();
-  if (!scratch_dir)
-    return detail::report_failure(options, detail::make_refusal_outcome(scratch_dir.error().text),
-                                  out, err);
-  options.data_dir = scratch_dir->first + "/data";
+  const auto scratch_dir_and_lock = detail::acquire_scratch_directory();
+  if (!scratch_dir_and_lock)
+    return detail::report_failure(
+        options, detail::make_refusal_outcome(scratch_dir_and_lock.error().text), out, err);
+  options.data_dir = scratch_dir_and_lock->first + "/data";
   std::error_code ignored_error;
   std::filesystem::remove_all(options.data_dir, ignored_error);
   BackupSummary summary;
   const detail::CommandOutcome outcome = detail::choose_and_restore_backup(options, err, summary);
-  std::filesystem::remove_all(scratch_dir->first, ignored_error);
+  std::filesystem::remove_all(scratch_dir_and_lock->first, ignored_error);
   const int exit_code = detail::report_backup_result(options, outcome, summary, out, err);
   if (exit_code == kDone && !options.prints_json)
     out << "verified: a trial restore has succeeded\n";

@@ -56,7 +56,8 @@ using Words = std::vector<std::string_view>;
 
 // Calls `emit_command` with the commands that write the next batch of a collection's elements. Returns
 // whether more elements may remain.
-inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
+inline bool emit_element_commands(const backup::Record& record,
+                                  backup::ElementReader& element_reader,
                                   const std::function<void(const Words&)>& emit_command) {
   // This limit keeps a write far below limits.max_steps_per_write, even if each element touches a
   // different storage page. It does not apply to lists: their elements are all appended at the end,
@@ -68,7 +69,8 @@ inline bool emit_element_commands(const backup::Record& record, backup::ElementR
   Words words = {kAddCommandByType.at(static_cast<std::size_t>(record.type)), record.key};
   std::deque<std::string> score_texts;
   std::size_t element_count = 0;
-  for (backup::Element element; element_count < kMaxElementsPerBatch && elements.next(element);) {
+  for (backup::Element element;
+       element_count < kMaxElementsPerBatch && element_reader.next(element);) {
     if (record.type != backup::RecordType::kList) ++element_count;
     if (element.expires_at_ms != 0) {
       const std::string expiry_ms_text =
@@ -105,16 +107,17 @@ inline void emit_record_commands(const backup::Record& record,
                ? emit_command({"SET", record.key, record.value, "PXAT", expiry_ms_text})
                : emit_command({"SET", record.key, record.value});
   }
-  backup::ElementReader elements(record);
+  backup::ElementReader element_reader(record);
   for (bool is_first_batch = true, has_more_elements = true; has_more_elements;
        is_first_batch = false) {
     emit_command({"MULTI"});
     if (is_first_batch && !record.is_continuation()) {
       emit_command({"DEL", record.key});
     } else if (is_first_batch && record.type == backup::RecordType::kList) {
-      emit_command({"LTRIM", record.key, "0", std::to_string(elements.first_element_index() - 1)});
+      emit_command(
+          {"LTRIM", record.key, "0", std::to_string(element_reader.first_element_index() - 1)});
     }
-    has_more_elements = emit_element_commands(record, elements, emit_command);
+    has_more_elements = emit_element_commands(record, element_reader, emit_command);
     if (record.expires_at_ms) emit_command({"PEXPIREAT", record.key, expiry_ms_text});
     emit_command({"EXEC"});
   }
@@ -194,11 +197,12 @@ inline std::vector<DatabaseSize> parse_keyspace_info(const std::string& info) {
 }  // namespace detail
 
 // A client that writes backup records to the leader of a running cluster, with retries.
-class ClusterWriter final : public backup::RecordSink {
+class RunningClusterWriter final : public backup::RecordSink {
  public:
   // Creates a client for the cluster of the node at `options.address`. The login and TLS options
   // apply to all nodes.
-  ClusterWriter(Options options, std::ostream& err) : options_(std::move(options)), err_(err) {}
+  RunningClusterWriter(Options options, std::ostream& err)
+      : options_(std::move(options)), err_(err) {}
 
   // Checks that the cluster is empty and accepts the databases and sizes in `record_stats`. With
   // options.is_forced, the cluster need not be empty. Call this before add().
@@ -237,11 +241,11 @@ class ClusterWriter final : public backup::RecordSink {
   // Sends `request_count` pipelined requests to the leader, and returns the replies. A permanent error is
   // returned as a reply. After a temporary failure all requests are sent again, so they must be
   // idempotent.
-  [[nodiscard]] Result<std::vector<resp::Value>> call_pipelined(const std::string& requests,
+  [[nodiscard]] Result<std::vector<resp::Value>> call_pipelined(const std::string& encoded_requests,
                                                                 std::size_t request_count) {
     Result<std::vector<resp::Value>> replies = Error{};
     const Result<void> send_result = retry_at_leader([&] {
-      replies = client_->send_pipeline(requests, request_count,
+      replies = client_->send_pipeline(encoded_requests, request_count,
                                        detail::deadline_after_ms(options_.reply_timeout_ms));
       if (!replies) return connection_lost_error(replies.error());
       for (const resp::Value& reply : *replies) {
@@ -262,9 +266,9 @@ class ClusterWriter final : public backup::RecordSink {
       return Error{classify_error(replies->front()).error_message};
     return replies->front();
   }
-  // Fails if the cluster (or the --into database) has keys. `advice` is appended to the error.
-  [[nodiscard]] Result<void> require_empty(const std::string& advice) {
-    return retry_at_leader([&] { return check_empty(advice); });
+  // Fails if the cluster (or the --into database) has keys. `error_hint` is appended to the error.
+  [[nodiscard]] Result<void> require_empty(const std::string& error_hint) {
+    return retry_at_leader([&] { return check_empty(error_hint); });
   }
 
  private:
@@ -304,8 +308,8 @@ class ClusterWriter final : public backup::RecordSink {
   [[nodiscard]] detail::CommandOutcome connect_to_leader() {
     if (node_addresses_.empty()) node_addresses_ = {options_.address};
     detail::CommandOutcome outcome;
-    for (const HostPort& node : std::vector<HostPort>(node_addresses_)) {
-      outcome = connect(node);
+    for (const HostPort& node_address : std::vector<HostPort>(node_addresses_)) {
+      outcome = connect(node_address);
       if (outcome.exit_code != kDone) continue;
       const detail::CommandOutcome slots_outcome = call_once({"CLUSTER", "SLOTS"});
       if (slots_outcome.exit_code == kNotReachable) continue;
@@ -315,10 +319,11 @@ class ClusterWriter final : public backup::RecordSink {
         outcome = slots_outcome;
         continue;
       }
-      const std::vector<HostPort> members = detail::nodes_in_slots_reply(slots_outcome.reply);
-      if (members.empty()) continue;
-      node_addresses_ = members;
-      outcome = connect(members.front());
+      const std::vector<HostPort> member_addresses =
+          detail::nodes_in_slots_reply(slots_outcome.reply);
+      if (member_addresses.empty()) continue;
+      node_addresses_ = member_addresses;
+      outcome = connect(member_addresses.front());
       const bool has_multiple_shards = slots_outcome.reply.elements.size() > 1;
       return outcome.exit_code == kDone && has_multiple_shards ? call_once({"SESHAT.FORWARD"})
                                                                : outcome;
@@ -348,17 +353,17 @@ class ClusterWriter final : public backup::RecordSink {
   // ---- Checks
 
   [[nodiscard]] detail::CommandOutcome check_empty(std::uint32_t database,
-                                                   const std::string& advice) {
+                                                   const std::string& error_hint) {
     detail::CommandOutcome outcome = check_database_exists(database);
     if (outcome.exit_code == kDone) outcome = call_once({"SELECT", std::to_string(database)});
     if (outcome.exit_code == kDone) outcome = call_once({"DBSIZE"});
     if (outcome.exit_code != kDone) return outcome;
     if (outcome.reply.integer == 0) return call_once({"SELECT", "0"});
     return {kRefused, "database " + std::to_string(database) + " is not empty: it has " +
-                          std::to_string(outcome.reply.integer) + " keys. " + advice};
+                          std::to_string(outcome.reply.integer) + " keys. " + error_hint};
   }
-  [[nodiscard]] detail::CommandOutcome check_empty(const std::string& advice) {
-    if (options_.target_database) return check_empty(*options_.target_database, advice);
+  [[nodiscard]] detail::CommandOutcome check_empty(const std::string& error_hint) {
+    if (options_.target_database) return check_empty(*options_.target_database, error_hint);
     detail::CommandOutcome dbsize_outcome = call_once({"DBSIZE"});
     if (dbsize_outcome.exit_code != kDone) return dbsize_outcome;
     detail::CommandOutcome keyspace_outcome = call_once({"INFO", "keyspace"});
@@ -369,8 +374,8 @@ class ClusterWriter final : public backup::RecordSink {
       if (database_size.database != 0) key_count += database_size.key_count;
     }
     if (key_count == 0) return {kDone};
-    return {kRefused,
-            "the cluster is not empty: it has " + std::to_string(key_count) + " keys. " + advice};
+    return {kRefused, "the cluster is not empty: it has " + std::to_string(key_count) + " keys. " +
+                          error_hint};
   }
 
   // Checks that the database number `highest_database` exists in the cluster. Otherwise a SELECT would fail
@@ -398,8 +403,8 @@ class ClusterWriter final : public backup::RecordSink {
     detail::CommandOutcome outcome = call_once({"CONFIG", "GET", setting});
     if (outcome.exit_code == kNotReachable) return outcome;
     const std::string limit_text = detail::field_as_text(outcome.reply, setting);
-    const auto limit = resp::parse_integer(limit_text);
-    if (!limit || static_cast<std::uint64_t>(*limit) >= needed_bytes) return {kDone};
+    const auto limit_bytes = resp::parse_integer(limit_text);
+    if (!limit_bytes || static_cast<std::uint64_t>(*limit_bytes) >= needed_bytes) return {kDone};
     return {kRefused, "the data needs " + std::string(setting) + " = " +
                           std::to_string(needed_bytes) + " or more, but the cluster has " +
                           limit_text + ": change it on every node"};

@@ -41,11 +41,14 @@ inline std::string format_integer_list(const resp::Value& row, std::string_view 
 // Formats a shard's first four slot ranges, as in "0-99,200-299". Only --json shows all ranges.
 inline std::string format_slot_ranges(const resp::Value& shard) {
   constexpr std::size_t kMaxRangeBoundsShown = 8;
-  const resp::Value* slots = find_field(shard, "slots");
+  const resp::Value* range_bounds = find_field(shard, "slots");
   std::string text;
-  for (std::size_t i = 0; slots != nullptr && i < slots->elements.size(); ++i) {
+  for (std::size_t i = 0; range_bounds != nullptr && i < range_bounds->elements.size(); ++i) {
     if (i == kMaxRangeBoundsShown) return text + ",...";
-    text += (i == 0 ? "" : i % 2 == 0 ? "," : "-") + std::to_string(slots->elements[i].integer);
+    text += (i == 0       ? ""
+             : i % 2 == 0 ? ","
+                          : "-") +
+            std::to_string(range_bounds->elements[i].integer);
   }
   return text;
 }
@@ -55,7 +58,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
 }  // namespace detail
 
 // Formats the reply of SESHAT.SHARDS as a table.
-[[nodiscard]] inline std::string format_shards_table(const resp::Value& shards) {
+[[nodiscard]] inline std::string format_shards_table(const resp::Value& shards_reply) {
   using detail::field_as_text;
   Table table({{"SHARD", Align::kRight},
                {"SLOTS"},
@@ -66,7 +69,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
                {"KEYS", Align::kRight},
                {"SIZE", Align::kRight},
                {"WRITES/S", Align::kRight}});
-  for (const resp::Value& shard : shards.elements) {
+  for (const resp::Value& shard : shards_reply.elements) {
     const auto number_field = [&](const char* field_name) {
       return detail::field_as_number(shard, field_name).value_or(0);
     };
@@ -97,7 +100,8 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
     std::string state;
     std::uint64_t shard_count = 0;
     std::uint64_t led_shard_count = 0;
-    std::uint64_t lag_entry_count = 0;  // committed log entries that the node has not applied yet
+    // Committed log entries that the node has not applied yet.
+    std::uint64_t unapplied_entry_count = 0;
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, NodeTotals> totals_by_node;
@@ -111,7 +115,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
     const bool is_leader = detail::field_as_text(row, "role") == "leader";
     totals.led_shard_count += is_leader ? 1 : 0;
     has_leader_by_shard[*detail::field_as_number(row, "group")] |= is_leader;
-    totals.lag_entry_count += detail::field_as_number(row, "lag").value_or(0);
+    totals.unapplied_entry_count += detail::field_as_number(row, "lag").value_or(0);
     totals.log_bytes += detail::field_as_number(row, "log-bytes").value_or(0);
   }
   Table table({{"NODE", Align::kRight},
@@ -123,15 +127,17 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
                {"STATE"}});
   for (const auto& [id, totals] : totals_by_node) {
     table.add_row({std::to_string(id), totals.address, std::to_string(totals.shard_count),
-                   std::to_string(totals.led_shard_count), std::to_string(totals.lag_entry_count),
-                   format_byte_size(totals.log_bytes), totals.state});
+                   std::to_string(totals.led_shard_count),
+                   std::to_string(totals.unapplied_entry_count), format_byte_size(totals.log_bytes),
+                   totals.state});
   }
-  std::string leaderless_shards;
+  std::string leaderless_shards_text;
   for (const auto& [shard, has_leader] : has_leader_by_shard) {
-    if (!has_leader) leaderless_shards += " " + std::to_string(shard);
+    if (!has_leader) leaderless_shards_text += " " + std::to_string(shard);
   }
-  return table.text() +
-         (leaderless_shards.empty() ? "" : "Shards without a leader:" + leaderless_shards + "\n");
+  return table.text() + (leaderless_shards_text.empty()
+                             ? ""
+                             : "Shards without a leader:" + leaderless_shards_text + "\n");
 }
 
 }  // namespace seshat::cli

@@ -23,7 +23,7 @@
 namespace seshat::cli {
 
 // Formats the reply of SESHAT.SQL STATUS as a table, followed by the nodes' problems.
-[[nodiscard]] inline std::string format_sql_status_table(const resp::Value& nodes) {
+[[nodiscard]] inline std::string format_sql_status_table(const resp::Value& status_reply) {
   using detail::field_as_text;
   Table table({{"NODE", Align::kRight},
                {"STATE"},
@@ -31,20 +31,21 @@ namespace seshat::cli {
                {"TIMELINE", Align::kRight},
                {"WAL"},
                {"LAG", Align::kRight}});
-  std::string problems;
-  for (const resp::Value& node : nodes.elements) {
+  std::string problem_lines;
+  for (const resp::Value& node : status_reply.elements) {
     const auto lag_bytes = detail::field_as_number(node, "lag-bytes");
     table.add_row({field_as_text(node, "node"), field_as_text(node, "state"),
                    field_as_text(node, "version"), field_as_text(node, "timeline"),
                    field_as_text(node, "wal"), lag_bytes ? format_byte_size(*lag_bytes) : ""});
     const std::string problem = field_as_text(node, "problem");
-    if (!problem.empty()) problems += "node " + field_as_text(node, "node") + ": " + problem + "\n";
+    if (!problem.empty())
+      problem_lines += "node " + field_as_text(node, "node") + ": " + problem + "\n";
   }
-  return table.text() + problems;
+  return table.text() + problem_lines;
 }
 
 // Formats the reply of SESHAT.SQL USERS as a table.
-[[nodiscard]] inline std::string format_sql_users_table(const resp::Value& users) {
+[[nodiscard]] inline std::string format_sql_users_table(const resp::Value& users_reply) {
   using detail::field_as_text;
   Table table({{"NAME"},
                {"KIND"},
@@ -53,7 +54,7 @@ namespace seshat::cli {
                {"CONNECTIONS", Align::kRight},
                {"GROUPS"},
                {"DATABASES"}});
-  for (const resp::Value& user : users.elements) {
+  for (const resp::Value& user : users_reply.elements) {
     table.add_row({field_as_text(user, "name"), field_as_text(user, "kind"),
                    field_as_text(user, "keys"), field_as_text(user, "locked"),
                    field_as_text(user, "connections"), field_as_text(user, "groups"),
@@ -87,15 +88,15 @@ namespace seshat::cli {
                                             std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};
   words.insert(words.end(), options.command_words.begin(), options.command_words.end());
-  std::string new_password;
+  std::string generated_password;
   if (options.is_forced) words.emplace_back("FORCE");
   if (options.positional_argument == "user" || options.positional_argument == "reader" ||
       options.positional_argument == "operator") {
-    const auto password_variable = environment.find("PGPASSWORD");
-    if (password_variable == environment.end() || password_variable->second.empty())
-      new_password = random_hex(32);
-    words.push_back(new_password.empty() ? password_variable->second : new_password);
-    if (new_password.empty() && !options.prints_json)
+    const auto pgpassword_entry = environment.find("PGPASSWORD");
+    if (pgpassword_entry == environment.end() || pgpassword_entry->second.empty())
+      generated_password = random_hex(32);
+    words.push_back(generated_password.empty() ? pgpassword_entry->second : generated_password);
+    if (generated_password.empty() && !options.prints_json)
       err << "seshat: " << options.command_words[1] << " gets the password that is in PGPASSWORD\n";
   }
   std::unique_ptr<Client> client;
@@ -108,13 +109,14 @@ namespace seshat::cli {
   } else if (options.positional_argument == "users") {
     out << (options.prints_json ? format_json_line({{"users", &outcome.reply}})
                                 : format_sql_users_table(outcome.reply));
-  } else if (new_password.empty()) {
+  } else if (generated_password.empty()) {
     out << (options.prints_json ? format_json_line({{"ok", true}, {"message", text}})
                                 : text + "\n");
   } else {
     out << (options.prints_json
-                ? format_json_line({{"ok", true}, {"message", text}, {"password", new_password}})
-                : text + "\npassword: " + new_password + "\n");
+                ? format_json_line(
+                      {{"ok", true}, {"message", text}, {"password", generated_password}})
+                : text + "\npassword: " + generated_password + "\n");
   }
   return kDone;
 }

@@ -58,11 +58,12 @@ class SqlBackup {
   [[nodiscard]] std::uint64_t copied_bytes() const { return copied_bytes_; }
 
  private:
-  [[nodiscard]] Result<std::string> send_backup_command(const char* step) {
+  [[nodiscard]] Result<std::string> send_backup_command(const char* backup_subcommand) {
     // The timeout is long because PostgreSQL makes a checkpoint before it sends the first bytes.
     constexpr std::uint64_t kTimeoutMs = 600'000;
-    Result<resp::Value> reply = client_->call({"SESHAT.SQL", "BACKUP", step, backup_id_},
-                                              detail::deadline_after_ms(kTimeoutMs));
+    Result<resp::Value> reply =
+        client_->call({"SESHAT.SQL", "BACKUP", backup_subcommand, backup_id_},
+                      detail::deadline_after_ms(kTimeoutMs));
     if (reply && reply->kind != resp::Kind::kError) return std::move(reply->text);
     return Error{"the backup of the SQL database was not finished: " +
                  (reply ? detail::error_text_for_user(reply->text, {}) : reply.error().text)};
@@ -74,7 +75,8 @@ class SqlBackup {
       if (!bytes) return bytes.error();
       if (bytes->empty()) return {};
       copied_bytes_ += bytes->size();
-      if (Result<void> write_result = writer_.add_sql(*bytes); !write_result) return write_result;
+      if (Result<void> write_result = writer_.add_sql_chunk(*bytes); !write_result)
+        return write_result;
     }
   }
 

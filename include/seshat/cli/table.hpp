@@ -72,10 +72,10 @@ class Table {
       for (const auto& row : rows_) widths[i] = std::max(widths[i], row[i].size());
     }
     std::string out;
-    const auto append_row = [&](auto cell_in_column) {
+    const auto append_row = [&](auto get_cell) {
       std::string line;
       for (std::size_t i = 0; i < columns_.size(); ++i) {
-        const std::string_view cell = cell_in_column(i);
+        const std::string_view cell = get_cell(i);
         const std::string padding(widths[i] - cell.size(), ' ');
         if (i != 0) line += "  ";
         line += columns_[i].align == Align::kRight ? padding + std::string(cell)
@@ -99,13 +99,13 @@ class Table {
 [[nodiscard]] inline std::string format_byte_size(std::uint64_t size_bytes) {
   constexpr std::array<std::string_view, 5> kUnits = {"kB", "MB", "GB", "TB", "PB"};
   if (size_bytes < 1000) return std::to_string(size_bytes) + "B";
-  std::uint64_t tenths = size_bytes / 100;
+  std::uint64_t tenths_of_unit = size_bytes / 100;
   std::size_t unit_index = 0;
-  while (tenths >= 10'000 && unit_index + 1 < kUnits.size()) {
-    tenths /= 1000;
+  while (tenths_of_unit >= 10'000 && unit_index + 1 < kUnits.size()) {
+    tenths_of_unit /= 1000;
     ++unit_index;
   }
-  return std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) +
+  return std::to_string(tenths_of_unit / 10) + "." + std::to_string(tenths_of_unit % 10) +
          std::string(kUnits[unit_index]);
 }
 
@@ -150,9 +150,9 @@ inline void append_json_elements(std::string& out, const resp::Value& value) {
   const bool is_map = value.kind == resp::Kind::kMap;
   out += is_map ? '{' : '[';
   for (std::size_t i = 0; i < value.elements.size(); ++i) {
-    const bool is_name = is_map && i % 2 == 0;
-    if (i != 0) out += is_map && !is_name ? ": " : ", ";
-    if (!is_name) {
+    const bool is_map_key = is_map && i % 2 == 0;
+    if (i != 0) out += is_map && !is_map_key ? ": " : ", ";
+    if (!is_map_key) {
       append_json(out, value.elements[i]);
       continue;
     }
@@ -229,23 +229,23 @@ class ProgressLine {
     return is_terminal_ && Clock::now() - last_drawn_at_ >= kRedrawInterval;
   }
 
-  // Redraws the line, with `done_amount` as a percentage of `total_amount`. Pass 0 for `total_amount` or `size_bytes` if
+  // Redraws the line, with `done_amount` as a percentage of `total_amount`. Pass 0 for `total_amount` or `copied_bytes` if
   // the value is unknown.
   void redraw(std::uint64_t done_amount, std::uint64_t total_amount, std::uint64_t key_count,
-              std::uint64_t size_bytes) {
+              std::uint64_t copied_bytes) {
     last_drawn_at_ = Clock::now();
     is_shown_ = true;
     err_ << '\r';
     if (total_amount != 0)
       err_ << std::min<std::uint64_t>(done_amount * 100 / total_amount, 99) << "%  ";
     err_ << format_with_commas(key_count) << " keys";
-    if (size_bytes != 0) {
+    if (copied_bytes != 0) {
       const auto elapsed =
           std::chrono::duration_cast<std::chrono::milliseconds>(last_drawn_at_ - started_at_);
       const auto elapsed_ms =
           std::max<std::uint64_t>(1, static_cast<std::uint64_t>(elapsed.count()));
-      err_ << "  " << format_byte_size(size_bytes) << "  "
-           << format_byte_size(size_bytes * 1000 / elapsed_ms) << "/s";
+      err_ << "  " << format_byte_size(copied_bytes) << "  "
+           << format_byte_size(copied_bytes * 1000 / elapsed_ms) << "/s";
     }
     err_ << "\x1b[K" << std::flush;
   }

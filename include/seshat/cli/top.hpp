@@ -64,46 +64,49 @@ inline constexpr std::size_t kMaxTableRows = 5;  // row limit of the command tab
 struct CallStats {
   std::uint64_t count = 0;
   // Latency histogram: the number of calls in each bucket, by the bucket's upper limit.
-  std::map<std::uint64_t, std::uint64_t> histogram_us = {};
+  std::map<std::uint64_t, std::uint64_t> count_by_bucket_limit_us = {};
 
   void add(const CallStats& other) {
     count += other.count;
-    for (const auto& [limit_us, call_count] : other.histogram_us)
-      histogram_us[limit_us] += call_count;
+    for (const auto& [bucket_limit_us, call_count] : other.count_by_bucket_limit_us)
+      count_by_bucket_limit_us[bucket_limit_us] += call_count;
   }
   // Returns the calls made since the sample `earlier_stats`. Returns all calls if the counters were reset
   // in between, by CONFIG RESETSTAT or a restart.
   [[nodiscard]] CallStats delta_since(CallStats earlier_stats) const {
     if (count < earlier_stats.count) return *this;
     CallStats delta{count - earlier_stats.count};
-    for (const auto& [limit_us, call_count] : histogram_us) {
-      delta.histogram_us[limit_us] =
-          call_count - std::min(call_count, earlier_stats.histogram_us[limit_us]);
+    for (const auto& [bucket_limit_us, call_count] : count_by_bucket_limit_us) {
+      delta.count_by_bucket_limit_us[bucket_limit_us] =
+          call_count -
+          std::min(call_count, earlier_stats.count_by_bucket_limit_us[bucket_limit_us]);
     }
     return delta;
   }
   // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
   [[nodiscard]] std::string format_latency_percentile(std::uint64_t percent) const {
     std::uint64_t total_count = 0;
-    for (const auto& [limit_us, call_count] : histogram_us) total_count += call_count;
+    for (const auto& [bucket_limit_us, call_count] : count_by_bucket_limit_us)
+      total_count += call_count;
     std::uint64_t cumulative_count = 0;
-    for (const auto& [limit_us, call_count] : histogram_us) {
+    for (const auto& [bucket_limit_us, call_count] : count_by_bucket_limit_us) {
       cumulative_count += call_count;
       if (cumulative_count == 0 || cumulative_count * 100 < total_count * percent) continue;
-      if (limit_us < 1000) return "<" + std::to_string(limit_us) + "us";
-      const bool shows_seconds = limit_us >= 1'000'000;
-      const std::uint64_t tenths = (limit_us - 1) / (shows_seconds ? 100'000 : 100) + 1;
-      return "<" + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) +
+      if (bucket_limit_us < 1000) return "<" + std::to_string(bucket_limit_us) + "us";
+      const bool shows_seconds = bucket_limit_us >= 1'000'000;
+      const std::uint64_t tenths_of_unit =
+          (bucket_limit_us - 1) / (shows_seconds ? 100'000 : 100) + 1;
+      return "<" + std::to_string(tenths_of_unit / 10) + "." + std::to_string(tenths_of_unit % 10) +
              (shows_seconds ? "s" : "ms");
     }
     return {};
   }
 };
-using CallsByCommand = std::map<std::string, CallStats>;
+using CallStatsByCommand = std::map<std::string, CallStats>;
 
 // Parses a reply of LATENCY HISTOGRAM. The bucket counts in the reply are cumulative.
-inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
-  CallsByCommand calls_by_command;
+inline CallStatsByCommand parse_latency_histograms(const resp::Value& reply) {
+  CallStatsByCommand calls_by_command;
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
     CallStats& call_stats = calls_by_command[reply.elements[i].text];
     call_stats.count = detail::field_as_number(reply.elements[i + 1], "calls").value_or(0);
@@ -111,7 +114,8 @@ inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
     std::uint64_t previous_cumulative_count = 0;
     for (std::size_t j = 0; buckets != nullptr && j + 1 < buckets->elements.size(); j += 2) {
       const auto cumulative_count = static_cast<std::uint64_t>(buckets->elements[j + 1].integer);
-      call_stats.histogram_us[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
+      call_stats
+          .count_by_bucket_limit_us[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
           cumulative_count - previous_cumulative_count;
       previous_cumulative_count = cumulative_count;
     }
@@ -138,9 +142,10 @@ class NodePoller {
   }
 
   // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the result
-  // is empty and last_error() says why. `stats_name` is the command's name in the node's statistics.
+  // is empty and last_error() says why. `command_stats_name` is the command's name in the node's statistics.
   [[nodiscard]] std::vector<resp::Value> send_pipeline(
-      const std::string& stats_name, const std::vector<std::vector<std::string>>& requests) {
+      const std::string& command_stats_name,
+      const std::vector<std::vector<std::string>>& requests) {
     if (client_ == nullptr) {
       const detail::CommandOutcome connect_outcome = detail::connect(options_, client_);
       if (connect_outcome.exit_code != kDone)
@@ -154,16 +159,16 @@ class NodePoller {
     auto replies = client_->send_pipeline(std::move(encoded_requests), requests.size(),
                                           detail::deadline_after_ms(kReplyTimeoutMs));
     if (!replies) return disconnect_with_error(replies.error().text);
-    own_call_counts_[stats_name] += requests.size();
+    own_call_counts_[command_stats_name] += requests.size();
     for (const resp::Value& reply : *replies) {
       if (reply.kind == resp::Kind::kError) last_error_ = reply.text;
     }
     return *std::move(replies);
   }
   // Sends one command and returns its reply. Returns nullopt for no reply or an error reply.
-  [[nodiscard]] std::optional<resp::Value> send_command(const std::string& stats_name,
+  [[nodiscard]] std::optional<resp::Value> send_command(const std::string& command_stats_name,
                                                         const std::vector<std::string>& words) {
-    std::vector<resp::Value> replies = send_pipeline(stats_name, {words});
+    std::vector<resp::Value> replies = send_pipeline(command_stats_name, {words});
     if (replies.empty() || replies.front().kind == resp::Kind::kError) return std::nullopt;
     return std::move(replies.front());
   }
@@ -171,8 +176,8 @@ class NodePoller {
 
   // The statistics from one poll of the node.
   struct Sample {
-    std::string info;           // the node's reply to INFO
-    CallsByCommand calls = {};  // calls since the last sample; `count` is per second
+    std::string info;               // the node's reply to INFO
+    CallStatsByCommand calls = {};  // calls since the last sample; `count` is per second
   };
   // Fetches the node's INFO, and its call rates since the last sample. Returns nullopt if a request
   // fails.
@@ -184,16 +189,16 @@ class NodePoller {
     Sample sample{info->text};
     const auto now = detail::SteadyClock::now();
     const auto elapsed = std::chrono::ceil<std::chrono::milliseconds>(now - sampled_at_);
-    CallsByCommand totals = parse_latency_histograms(*histograms);
-    for (const auto& [name, total] : totals) {
-      if (!previous_totals_ || is_monitoring_command(name)) continue;
-      CallStats calls = total.delta_since((*previous_totals_)[name]);
+    CallStatsByCommand cumulative_stats = parse_latency_histograms(*histograms);
+    for (const auto& [name, command_total] : cumulative_stats) {
+      if (!previous_cumulative_stats_ || is_monitoring_command(name)) continue;
+      CallStats calls = command_total.delta_since((*previous_cumulative_stats_)[name]);
       if (calls.count <= own_call_counts_[name]) continue;
       const auto elapsed_ms = static_cast<std::uint64_t>(elapsed.count()) + 1;
       calls.count = ((calls.count - own_call_counts_[name]) * 1000 + elapsed_ms / 2) / elapsed_ms;
       sample.calls[name] = std::move(calls);
     }
-    previous_totals_ = std::move(totals);
+    previous_cumulative_stats_ = std::move(cumulative_stats);
     sampled_at_ = now;
     own_call_counts_.clear();
     return sample;
@@ -215,7 +220,8 @@ class NodePoller {
   Options options_;
   std::unique_ptr<Client> client_;  // null: not connected
   std::string last_error_;
-  std::optional<CallsByCommand> previous_totals_;  // the node's counters at the last sample
+  // The node's counters at the last sample.
+  std::optional<CallStatsByCommand> previous_cumulative_stats_;
   detail::SteadyClock::time_point sampled_at_;
   std::map<std::string, std::uint64_t> own_call_counts_;  // this tool's calls since the last sample
 };
@@ -228,22 +234,23 @@ class LargestKeyScanner {
   static constexpr std::size_t kKeysPerBatch = 1000;
   static constexpr std::size_t kMaxScanCallsPerBatch = 8;
 
-  void scan_next_batch(NodePoller& leader, const std::vector<detail::DatabaseSize>& databases) {
+  void scan_next_batch(NodePoller& leader_poller,
+                       const std::vector<detail::DatabaseSize>& databases) {
     total_key_count_ = 0;
     last_error_.clear();
     for (const detail::DatabaseSize& database_size : databases)
       total_key_count_ += database_size.key_count;
-    const std::uint64_t target_key_count = scanned_key_count_ + kKeysPerBatch;
+    const std::uint64_t scanned_count_goal = scanned_key_count_ + kKeysPerBatch;
     for (const detail::DatabaseSize& database_size : databases) {
       if (database_size.database < current_database_) continue;
       if (database_size.database > current_database_) cursor_ = "0";
       current_database_ = database_size.database;
-      if (scanned_key_count_ >= target_key_count) return;
+      if (scanned_key_count_ >= scanned_count_goal) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
       for (std::size_t page_count = 0; page_count < kMaxScanCallsPerBatch; ++page_count) {
-        if (!scan_next_page(leader)) last_error_ = leader.last_error();
+        if (!scan_next_page(leader_poller)) last_error_ = leader_poller.last_error();
         if (!last_error_.empty() || cursor_ == "0" ||
-            scanned_key_count_ + kKeysPerBatch / 2 >= target_key_count)
+            scanned_key_count_ + kKeysPerBatch / 2 >= scanned_count_goal)
           break;
       }
       if (!last_error_.empty() || cursor_ != "0") return;
@@ -284,10 +291,11 @@ class LargestKeyScanner {
   };
 
   // Scans the next page of keys and records the largest ones. Returns false on failure.
-  [[nodiscard]] bool scan_next_page(NodePoller& leader) {
-    if (!leader.send_command("select", {"SELECT", std::to_string(current_database_)})) return false;
-    const auto page =
-        leader.send_command("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
+  [[nodiscard]] bool scan_next_page(NodePoller& leader_poller) {
+    if (!leader_poller.send_command("select", {"SELECT", std::to_string(current_database_)}))
+      return false;
+    const auto page = leader_poller.send_command(
+        "scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
     if (!page || page->elements.size() != 2) {
       cursor_ = "0";  // an invalid cursor may have caused the failure
       return false;
@@ -296,7 +304,8 @@ class LargestKeyScanner {
     for (const resp::Value& key : page->elements[1].elements) {
       requests.push_back({"MEMORY", "USAGE", key.text});
     }
-    const std::vector<resp::Value> size_replies = leader.send_pipeline("memory|usage", requests);
+    const std::vector<resp::Value> size_replies =
+        leader_poller.send_pipeline("memory|usage", requests);
     if (size_replies.size() != requests.size()) return false;
     for (std::size_t i = 0; i < size_replies.size(); ++i) {
       if (size_replies[i].kind == resp::Kind::kError) return false;
@@ -306,7 +315,8 @@ class LargestKeyScanner {
     }
     for (ScannedKey& key : largest_so_far_) {
       if (!key.type.empty() || key.database != current_database_) continue;
-      key.type = leader.send_command("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
+      key.type =
+          leader_poller.send_command("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
     }
     scanned_key_count_ += size_replies.size();
     cursor_ = page->elements[0].text;
@@ -336,9 +346,10 @@ class LargestKeyScanner {
 
 // ---- The screen ---------------------------------------------------------------------------------
 
-inline std::string format_busiest_commands(const CallsByCommand& calls_by_command) {
+inline std::string format_busiest_commands(const CallStatsByCommand& calls_by_command) {
   if (calls_by_command.empty()) return "Clients have sent no commands in the last second.\n";
-  std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> commands_by_rate;
+  std::multimap<std::uint64_t, const CallStatsByCommand::value_type*, std::greater<>>
+      commands_by_rate;
   for (const auto& command : calls_by_command)
     commands_by_rate.emplace(command.second.count, &command);
   while (commands_by_rate.size() > kMaxTableRows)
@@ -347,9 +358,10 @@ inline std::string format_busiest_commands(const CallsByCommand& calls_by_comman
                {"OPS/S", Align::kRight},
                {"P50", Align::kRight},
                {"P99", Align::kRight}});
-  for (const auto& [count, command] : commands_by_rate) {
+  for (const auto& [calls_per_sec, command] : commands_by_rate) {
     const auto& [name, call_stats] = *command;
-    table.add_row({name, format_with_commas(count), call_stats.format_latency_percentile(50),
+    table.add_row({name, format_with_commas(calls_per_sec),
+                   call_stats.format_latency_percentile(50),
                    call_stats.format_latency_percentile(99)});
   }
   return table.text();
@@ -380,7 +392,7 @@ class ScreenBuilder {
                  {"MEMORY", Align::kRight}});
     calls_by_command_.clear();
     error_lines_.clear();
-    leader_ = {};
+    leader_sample_ = {};
     // Query the leader before the followers. Otherwise, writes committed between the queries would
     // make the followers appear to lag.
     std::map<std::uint64_t, std::vector<std::string>> cells_by_node;
@@ -397,11 +409,11 @@ class ScreenBuilder {
     std::string screen_text = table.text() + error_lines_ + fetch_sql_status_table(*status);
     if (!calls_by_command_.empty() || error_lines_.empty())
       screen_text += "\n" + format_busiest_commands(calls_by_command_);
-    if (leader_.poller == nullptr)
+    if (leader_sample_.poller == nullptr)
       return screen_text + "\nThe keys are unknown: no leader has answered.\n";
-    if (is_sharded) (void)leader_.poller->send_command("seshat.forward", {"SESHAT.FORWARD"});
-    largest_key_scanner_.scan_next_batch(*leader_.poller,
-                                         detail::parse_keyspace_info(leader_.info));
+    if (is_sharded) (void)leader_sample_.poller->send_command("seshat.forward", {"SESHAT.FORWARD"});
+    largest_key_scanner_.scan_next_batch(*leader_sample_.poller,
+                                         detail::parse_keyspace_info(leader_sample_.info));
     return screen_text + "\n" + largest_key_scanner_.format_table();
   }
 
@@ -453,7 +465,7 @@ class ScreenBuilder {
   [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) {
     HostPort address =
         split_host_port(detail::field_as_text(row, "address")).value_or(options_.address);
-    if (!options_.tls) return address;
+    if (!options_.tls_files) return address;
     const std::string cluster_nodes_text =
         last_status_responder_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
             .value_or(resp::Value{})
@@ -483,23 +495,24 @@ class ScreenBuilder {
       error_lines_ += "Node " + cells[0] + ": " + poller.last_error() + "\n";
       return cells;
     }
-    CallStats node_total;
+    CallStats node_call_stats;
     for (const auto& [name, calls] : sample->calls) {
-      node_total.add(calls);
+      node_call_stats.add(calls);
       calls_by_command_[name].add(calls);
     }
-    cells[3] = format_with_commas(node_total.count);
-    cells[4] = node_total.format_latency_percentile(50);
-    cells[5] = node_total.format_latency_percentile(99);
+    cells[3] = format_with_commas(node_call_stats.count);
+    cells[4] = node_call_stats.format_latency_percentile(50);
+    cells[5] = node_call_stats.format_latency_percentile(99);
     const std::uint64_t client_count = parse_info_number(sample->info, "connected_clients");
     // Do not count the connection of `seshat top` itself.
     cells[7] = format_with_commas(std::max<std::uint64_t>(client_count, 1) - 1);
     cells[8] = format_byte_size(parse_info_number(sample->info, "used_memory"));
-    if (cells[2] == "leader") leader_ = {&poller, sample->info};
+    if (cells[2] == "leader") leader_sample_ = {&poller, sample->info};
     const std::uint64_t applied_index =
         parse_info_number(sample->info, "raft_group_1_applied_index");
-    const std::uint64_t commit_index = parse_info_number(leader_.info, "raft_group_1_commit_index");
-    if (leader_.poller != nullptr)
+    const std::uint64_t commit_index =
+        parse_info_number(leader_sample_.info, "raft_group_1_commit_index");
+    if (leader_sample_.poller != nullptr)
       cells[6] = format_with_commas(commit_index - std::min(commit_index, applied_index));
     if (state != "active") cells[2] += "," + state;
     return cells;
@@ -510,13 +523,13 @@ class ScreenBuilder {
   NodePoller* last_status_responder_ = nullptr;  // the node that last answered SESHAT.STATUS
   LargestKeyScanner largest_key_scanner_;
   // Data collected during the current call of build_next_screen()
-  CallsByCommand calls_by_command_;
+  CallStatsByCommand calls_by_command_;
   // One line of output for each node that has a problem.
   std::string error_lines_;
   struct LeaderSample {
     NodePoller* poller = nullptr;  // null: no leader has answered
     std::string info;              // the leader's reply to INFO
-  } leader_;
+  } leader_sample_;
 };
 
 // ---- The terminal -------------------------------------------------------------------------------
@@ -543,11 +556,12 @@ class RawTerminal {
 
   // Draws `screen_text` over the old screen contents. Clearing the screen first would cause flicker.
   static void draw_screen(std::string_view screen_text, std::ostream& out) {
-    winsize size{};
-    const bool is_size_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
-    const std::size_t column_count = is_size_known ? size.ws_col : screen_text.size();
+    winsize window_size{};
+    const bool is_size_known =
+        ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &window_size) == 0 && window_size.ws_row != 0;
+    const std::size_t column_count = is_size_known ? window_size.ws_col : screen_text.size();
     std::string text = "\x1b[H";
-    for (std::size_t row = 1; !screen_text.empty() && (!is_size_known || row < size.ws_row);
+    for (std::size_t row = 1; !screen_text.empty() && (!is_size_known || row < window_size.ws_row);
          ++row) {
       const std::size_t line_end = std::min(screen_text.find('\n'), screen_text.size() - 1);
       text.append("\x1b[K").append(screen_text.substr(0, std::min(line_end, column_count))) += '\n';
@@ -563,9 +577,10 @@ class RawTerminal {
       return false;
     pollfd stdin_poll{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
     if (::poll(&stdin_poll, 1, static_cast<int>(kRefreshIntervalMs)) <= 0) return true;
-    char key = 0;
+    char pressed_key = 0;
     constexpr std::string_view kQuitKeys = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
-    return ::read(STDIN_FILENO, &key, 1) == 1 && kQuitKeys.find(key) == std::string_view::npos;
+    return ::read(STDIN_FILENO, &pressed_key, 1) == 1 &&
+           kQuitKeys.find(pressed_key) == std::string_view::npos;
   }
 
  private:

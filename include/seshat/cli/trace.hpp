@@ -51,11 +51,12 @@ struct TracedReply {
   const auto poll_deadline =
       std::min(deadline, std::chrono::steady_clock::now() + std::chrono::seconds(3));
   while (true) {
-    Result<resp::Value> traces = client.call(get_trace_command, deadline);
-    if (!traces) return traces.error();
-    if (!traces->elements.empty()) return TracedReply{*std::move(reply), traces->elements.front()};
-    const bool should_give_up =
-        traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= poll_deadline;
+    Result<resp::Value> traces_reply = client.call(get_trace_command, deadline);
+    if (!traces_reply) return traces_reply.error();
+    if (!traces_reply->elements.empty())
+      return TracedReply{*std::move(reply), traces_reply->elements.front()};
+    const bool should_give_up = traces_reply->kind == resp::Kind::kNull ||
+                                std::chrono::steady_clock::now() >= poll_deadline;
     if (should_give_up) return TracedReply{*std::move(reply), {}};
     std::this_thread::sleep_for(kPollInterval);
   }
@@ -103,12 +104,12 @@ inline std::string format_us_as_ms(std::uint64_t us) {
   return std::to_string(us / 1000) + "." + std::string(3 - fraction.size(), '0') + fraction;
 }
 
-// Returns the bar of '#' characters for `row`, on a time axis that ends at `end_us`. A bar has at
+// Returns the bar of '#' characters for `row`, on a time axis that ends at `trace_end_us`. A bar has at
 // least one character.
-inline std::string format_timeline_bar(const StepRow& row, std::uint64_t end_us) {
+inline std::string format_timeline_bar(const StepRow& row, std::uint64_t trace_end_us) {
   constexpr std::uint64_t kTimelineWidth = 40;
   const auto column_at = [&](std::uint64_t us) {
-    return us * kTimelineWidth / std::max<std::uint64_t>(end_us, 1);
+    return us * kTimelineWidth / std::max<std::uint64_t>(trace_end_us, 1);
   };
   const std::uint64_t begin_column = std::min(column_at(row.begin_us), kTimelineWidth - 1);
   const std::uint64_t end_column =
@@ -129,12 +130,12 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
   using trace_detail::pad_to_width;
   const std::vector<trace_detail::StepRow> rows = trace_detail::parse_step_rows(trace);
   std::size_t name_width = 4;
-  std::uint64_t end_us = 0;
+  std::uint64_t trace_end_us = 0;
   for (const trace_detail::StepRow& row : rows) {
     name_width = std::max(name_width, 2 * row.depth + row.name.size());
-    end_us = std::max(end_us, row.begin_us + row.duration_us);
+    trace_end_us = std::max(trace_end_us, row.begin_us + row.duration_us);
   }
-  const std::size_t time_width = std::max<std::size_t>(format_us_as_ms(end_us).size(), 8);
+  const std::size_t time_width = std::max<std::size_t>(format_us_as_ms(trace_end_us).size(), 8);
   std::string out = pad_to_width("STEP", name_width, Align::kLeft) + "  NODE  " +
                     pad_to_width("START-MS", time_width, Align::kRight) + "  " +
                     pad_to_width("TOOK-MS", time_width, Align::kRight) + "\n";
@@ -143,7 +144,7 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
            "  " + pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.begin_us), time_width, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.duration_us), time_width, Align::kRight) + "  " +
-           trace_detail::format_timeline_bar(row, end_us) + "\n";
+           trace_detail::format_timeline_bar(row, trace_end_us) + "\n";
   }
   return out;
 }

@@ -37,20 +37,23 @@
 namespace seshat {
 
 // Returns the FounderReport with which a cluster member answers join requests.
-[[nodiscard]] inline FounderReport make_founder_report(const NodeIdentity& node) {
-  return {
-      node.id, node.incarnation,         hash_founding_settings(node.origin.founders, node.shards),
-      false,   !node.cluster_id.empty(), node.origin.incarnations};
+[[nodiscard]] inline FounderReport make_founder_report(const NodeIdentity& identity) {
+  return {identity.id,
+          identity.incarnation,
+          hash_founding_settings(identity.origin.founders, identity.shard_count),
+          false,
+          !identity.cluster_id.empty(),
+          identity.origin.incarnations};
 }
 
 // Decides whether a node without data should found a new cluster with the other initial members.
 class FoundingDecider {
  public:
-  FoundingDecider(FoundingSettings settings, const NodeIdentity& node)
+  FoundingDecider(FoundingSettings settings, const NodeIdentity& identity)
       : settings_(std::move(settings)),
-        own_report_{node.id, node.incarnation,
+        own_report_{identity.id, identity.incarnation,
                     hash_founding_settings(settings_.initial_members, settings_.shards),
-                    node.cluster_id.empty(), !node.cluster_id.empty()} {}
+                    identity.cluster_id.empty(), !identity.cluster_id.empty()} {}
 
   // Returns this node's founding state, for the reply to a join request from `requester`.
   [[nodiscard]] FounderReport make_report_for(NodeId requester) {
@@ -65,18 +68,18 @@ class FoundingDecider {
   // Handles the reply to a join request. This node becomes a founder if the reply lists it among
   // the founders, unless `has_reported_no_cluster_` is set.
   void on_join_reply(const CallReply& reply) {
-    if (!reply.founder || reply.founder->knows_cluster) note_cluster_exists();
-    if (!reply.founder) return;
-    const FounderReport& peer_report = *reply.founder;
+    if (!reply.founder_report || reply.founder_report->knows_cluster) note_cluster_exists();
+    if (!reply.founder_report) return;
+    const FounderReport& peer_report = *reply.founder_report;
     if (peer_report.settings_hash != own_report_.settings_hash) {
       node_with_different_settings_ = peer_report.id;
       return;
     }
-    if (peer_report.is_undecided) nodes_without_cluster_[peer_report.id] = peer_report.incarnation;
+    if (peer_report.is_undecided) undecided_nodes_[peer_report.id] = peer_report.incarnation;
     const auto own_founder_entry = peer_report.incarnations.find(own_report_.id);
-    const bool is_listed = own_founder_entry != peer_report.incarnations.end() &&
-                           own_founder_entry->second == own_report_.incarnation;
-    if (is_listed && own_report_.is_undecided && !has_reported_no_cluster_)
+    const bool is_listed_as_founder = own_founder_entry != peer_report.incarnations.end() &&
+                                      own_founder_entry->second == own_report_.incarnation;
+    if (is_listed_as_founder && own_report_.is_undecided && !has_reported_no_cluster_)
       become_founder(peer_report.incarnations);
   }
   // Ends a round in which each initial member was sent a join request. Returns a description of
@@ -98,9 +101,9 @@ class FoundingDecider {
   [[nodiscard]] NodeId lowest_founder_id() const {
     return settings_.initial_members.begin()->first;
   }
-  // Records the decision to create a new cluster. `founders` has the incarnation of each member.
-  void become_founder(const Incarnations& founders) {
-    node_origin_ = {settings_.initial_members, {}, founders};
+  // Records the decision to create a new cluster. `founder_incarnations` has the incarnation of each member.
+  void become_founder(const Incarnations& founder_incarnations) {
+    node_origin_ = {settings_.initial_members, {}, founder_incarnations};
     own_report_.is_undecided = false;
   }
 
@@ -112,7 +115,7 @@ class FoundingDecider {
   // may then be outdated, and is ignored (invariant 2).
   bool has_reported_no_cluster_ = false;
   // The nodes that answered "I have no cluster" in the current round of join requests.
-  Incarnations nodes_without_cluster_;
+  Incarnations undecided_nodes_;
   // A node that reported different initial members or a different shard count.
   NodeId node_with_different_settings_;
   // The initial members that have answered "I have no cluster" in every round since
@@ -126,12 +129,12 @@ class FoundingDecider {
 // have no cluster" in at least two rounds. Only that proves that they all lacked a cluster at the
 // same moment (invariant 1 at the top of this file).
 inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
-  nodes_without_cluster_[own_report_.id] = own_report_.incarnation;
-  Incarnations founders;
+  undecided_nodes_[own_report_.id] = own_report_.incarnation;
+  Incarnations founder_incarnations;
   std::string missing_founders_text;
   for (const auto& [id, addr] : settings_.initial_members) {
-    if (nodes_without_cluster_.contains(id)) {
-      founders[id] = nodes_without_cluster_[id];
+    if (undecided_nodes_.contains(id)) {
+      founder_incarnations[id] = undecided_nodes_[id];
     } else {
       missing_founders_text += "; node " + std::to_string(id.value) + " at " + addr +
                                (id == node_with_different_settings_
@@ -139,14 +142,14 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
                                     : " is missing");
     }
   }
-  nodes_without_cluster_.clear();
+  undecided_nodes_.clear();
   node_with_different_settings_ = {};
-  if (std::exchange(founder_candidates_, founders) != founders)
+  if (std::exchange(founder_candidates_, founder_incarnations) != founder_incarnations)
     candidates_unchanged_since_ms_ = now_ms;
   if (own_report_.knows_cluster) return {};
   if (missing_founders_text.empty() && own_report_.id == lowest_founder_id() &&
       now_ms >= candidates_unchanged_since_ms_ + kFoundingDelayMs)
-    become_founder(founders);
+    become_founder(founder_incarnations);
   return "a cluster, or all founders" + missing_founders_text;
 }
 

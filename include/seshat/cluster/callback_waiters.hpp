@@ -21,7 +21,7 @@ class CallbackWaiters {
   using DoneCallback = std::function<void(const Outcome&)>;
   using FailureCallback = std::function<void(Refusal)>;
   // A single callback for success and failure. It receives null if the request was refused.
-  using Callback = std::function<void(const Outcome*)>;
+  using OutcomeOrNullCallback = std::function<void(const Outcome*)>;
 
   // Returns a new Waiter that calls `done_callback` or `failure_callback` and then deletes itself. On a follower, a
   // request with this Waiter is always forwarded to the leader.
@@ -32,7 +32,7 @@ class CallbackWaiters {
         .try_emplace(id, *this, id, std::move(done_callback), std::move(failure_callback))
         .first->second;
   }
-  [[nodiscard]] Waiter& create_waiter(const Callback& callback) {
+  [[nodiscard]] Waiter& create_waiter(const OutcomeOrNullCallback& callback) {
     return create_waiter([callback](const Outcome& outcome) { callback(&outcome); },
                          [callback](Refusal) { callback(nullptr); });
   }

@@ -68,16 +68,16 @@ class ClusterChangeCoordinator {
     std::uint64_t reply_timeout_ms = 30'000;
   };
 
-  // Manages the members of `groups`. `placement` may be null if all groups are on all nodes.
+  // Manages the members of `replicas`. `placement` may be null if all groups are on all nodes.
   ClusterChangeCoordinator(Options options, Membership& membership,
-                           const std::map<GroupId, Replica*>& groups, const Clock& clock,
+                           const std::map<GroupId, Replica*>& replicas, const Clock& clock,
                            OtherNodes& other_nodes, Placement* placement = nullptr)
       : options_(options),
         membership_(membership),
         placement_(placement),
         clock_(clock),
         other_nodes_(other_nodes) {
-    for (const auto& [id, replica] : groups) add_replica(*replica);
+    for (const auto& [id, replica] : replicas) add_replica(*replica);
   }
   // Registers this node's replica of a group.
   void add_replica(Replica& replica) {
@@ -111,10 +111,10 @@ class ClusterChangeCoordinator {
   // Returns the shard map changes that operators have asked this leader to make.
   [[nodiscard]] Placement::OperatorOverrides placement_overrides() const {
     Placement::OperatorOverrides overrides;
-    for (const auto& [shard, request] : requested_leaders_)
-      overrides.requested_leaders[shard] = request.first;
+    for (const auto& [shard, leader_and_epoch] : leader_requests_by_shard_)
+      overrides.requested_leaders[shard] = leader_and_epoch.first;
     for (const auto& [node, requested_change] : requested_member_states_) {
-      if (requested_change.state == MemberState::kLeaving) overrides.leaving.push_back(node);
+      if (requested_change.state == MemberState::kLeaving) overrides.leaving_nodes.push_back(node);
     }
     overrides.key_move_request = pending_key_move_request_;
     return overrides;
@@ -258,27 +258,28 @@ class ClusterChangeCoordinator {
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
-    SystemViewAtElection& view_at_election = system_views_at_election_[group];
-    if (view_at_election.term != raft.current_term()) {
-      view_at_election = {raft.current_term(), system_raft.current_term(),
-                          system_raft.round_received()};
+    SystemGroupStateAtElection& state_at_election = system_states_at_election_[group];
+    if (state_at_election.elected_in_term != raft.current_term()) {
+      state_at_election = {raft.current_term(), system_raft.current_term(),
+                           system_raft.round_received()};
     }
-    return system_raft.current_term() > view_at_election.system_term ||
-           system_raft.round_received() > view_at_election.system_round;
+    return system_raft.current_term() > state_at_election.system_term ||
+           system_raft.round_received() > state_at_election.system_round;
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_leadership_away(Replica& replica) {
     if (replica.has_leader_transfer_hooks()) return replica.request_leadership_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
-    const raft::PeerStatus* most_advanced = nullptr;
+    const raft::PeerStatus* most_up_to_date_peer = nullptr;
     for (const raft::PeerStatus& peer : peers) {
       const bool is_active_member = membership_.member_state(peer.id) == MemberState::kActive;
       if (!is_active_member || !peer.reachable || !replica.raft().configuration().is_voter(peer.id))
         continue;
-      if (most_advanced == nullptr || peer.match_index > most_advanced->match_index)
-        most_advanced = &peer;
+      if (most_up_to_date_peer == nullptr || peer.match_index > most_up_to_date_peer->match_index)
+        most_up_to_date_peer = &peer;
     }
-    if (most_advanced != nullptr) replica.request_leadership_transfer(most_advanced->id);
+    if (most_up_to_date_peer != nullptr)
+      replica.request_leadership_transfer(most_up_to_date_peer->id);
   }
   // Asks each leader that is leaving the cluster to transfer its leadership. That leader may not
   // know that it is leaving, because it may already have been removed from the system group. It
@@ -364,8 +365,8 @@ class ClusterChangeCoordinator {
                                  return group == kSystemGroup ? raft.commit_index() : Index{};
                                });
     };
-    const auto able_voter_count = std::count_if(voters.begin(), voters.end(), may_vote);
-    return static_cast<std::size_t>(able_voter_count) >= raft::majority_of(voters.size());
+    const auto eligible_voter_count = std::count_if(voters.begin(), voters.end(), may_vote);
+    return static_cast<std::size_t>(eligible_voter_count) >= raft::majority_of(voters.size());
   }
   // Returns whether each Raft group in `cluster_wide_replicas_` has committed a configuration
   // without `node`.
@@ -421,12 +422,12 @@ class ClusterChangeCoordinator {
   Placement* placement_;
   // The system group's term and heartbeat round, saved after this node wins an election in another
   // Raft group. has_heard_from_system_leader() checks whether they have advanced since.
-  struct SystemViewAtElection {
-    Term term;
+  struct SystemGroupStateAtElection {
+    Term elected_in_term;
     Term system_term;
     std::uint64_t system_round = 0;  // the last heartbeat round received in the system group
   };
-  std::map<GroupId, SystemViewAtElection> system_views_at_election_;
+  std::map<GroupId, SystemGroupStateAtElection> system_states_at_election_;
   const Clock& clock_;
   OtherNodes& other_nodes_;
 
@@ -435,7 +436,7 @@ class ClusterChangeCoordinator {
   std::map<NodeId, Hello> pending_joins_;
   std::map<NodeId, RequestedMemberState> requested_member_states_;
   // For each shard: the requested leader, and the shard map's epoch at the time of the request.
-  std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
+  std::map<GroupId, std::pair<NodeId, std::uint64_t>> leader_requests_by_shard_;
   // The pending request about moving keys between shards, if any.
   std::optional<AdminRequest> pending_key_move_request_;
   // A backup time that is not stored in the membership record yet.
@@ -519,7 +520,7 @@ inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& r
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
     return handle_key_move_request(request, std::move(on_reply));
   if (request.action == AdminAction::kRecordBackup)
-    return record_backup_time(request.backup_ms, std::move(on_reply));
+    return record_backup_time(request.backup_taken_at_ms, std::move(on_reply));
   const bool is_leave = request.action == AdminAction::kLeave;
   if (!is_leave && request.action != AdminAction::kPromote) {
     return on_reply({CallStatus::kRefused, "this action can't be sent to another node"});
@@ -593,16 +594,16 @@ inline void ClusterChangeCoordinator::handle_key_move_request(const AdminRequest
     return on_reply({CallStatus::kNotReady, "the leader is not ready for this request"});
   }
   pending_key_move_request_ = request;
-  const auto reply_if_ready = [this] {
+  const auto make_reply_if_ready = [this] {
     return move_plans::reply_for_move_request(*placement_->shard_map(), *pending_key_move_request_);
   };
   add_pending_request(
       {},
-      [reply_if_ready] {
-        return reply_if_ready() ? RequestStage::kDone : RequestStage::kRequested;
+      [make_reply_if_ready] {
+        return make_reply_if_ready() ? RequestStage::kDone : RequestStage::kRequested;
       },
-      [this, reply_if_ready, on_reply = std::move(on_reply)](const CallReply& fallback_reply) {
-        const CallReply reply = reply_if_ready().value_or(fallback_reply);
+      [this, make_reply_if_ready, on_reply = std::move(on_reply)](const CallReply& fallback_reply) {
+        const CallReply reply = make_reply_if_ready().value_or(fallback_reply);
         pending_key_move_request_.reset();
         on_reply(reply);
       });
@@ -642,7 +643,7 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
   }
   if (placement_->choose_leader_by_priority(*shard_replicas_.at(shard), node) != node)
     return on_reply({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
-  requested_leaders_[shard] = {node, placement_->shard_map()->epoch};
+  leader_requests_by_shard_[shard] = {node, placement_->shard_map()->epoch};
   const auto poll_stage = [this, node, shard] {
     if (placement_->shard_map_entry(shard)->preferred_leader != node)
       return RequestStage::kRequested;
@@ -735,7 +736,7 @@ inline void ClusterChangeCoordinator::tick() {
   if (leads_system_group()) ask_leaving_leaders_to_transfer();
   if (leads_system_group() && placement_ != nullptr && placement_->shard_map()) {
     // Resume the node removals that an earlier leader began.
-    for (const NodeId node : placement_->shard_map()->leaving) {
+    for (const NodeId node : placement_->shard_map()->leaving_nodes) {
       if (membership_.member_state(node) != MemberState::kActive) continue;
       requested_member_states_.try_emplace(node, RequestedMemberState{MemberState::kLeaving});
     }
@@ -746,11 +747,11 @@ inline void ClusterChangeCoordinator::tick() {
 inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membership_record(
     std::uint64_t time_ms) {
   if (!membership_.record()) return std::nullopt;
-  if (backup_time_to_record_ms_ == membership_.record()->last_backup_ms)
+  if (backup_time_to_record_ms_ == membership_.record()->last_backup_at_ms)
     backup_time_to_record_ms_.reset();
   if (backup_time_to_record_ms_) {
     ClusterMembership next_record = *membership_.record();
-    next_record.last_backup_ms = *backup_time_to_record_ms_;
+    next_record.last_backup_at_ms = *backup_time_to_record_ms_;
     ++next_record.membership_version;
     return next_record;
   }
@@ -776,13 +777,13 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
                                !(wanted_state == MemberState::kLeaving && is_last_voter);
     // If the change can't be made yet, the next tick tries again. Even with FORCE, a node is
     // promoted only after it has applied the current Raft configurations.
-    const bool is_ready =
+    const bool can_change_now =
         is_applicable &&
         (wanted_state != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
         (wanted_state != MemberState::kLeaving ||
          (would_any_voter_remain_without(node) && is_drained(node) &&
           (request->second.force || can_elect_leader_without(node))));
-    if (is_ready) return membership_.record_with_member_state(node, wanted_state, time_ms);
+    if (can_change_now) return membership_.record_with_member_state(node, wanted_state, time_ms);
     request = is_applicable ? std::next(request) : requested_member_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
@@ -805,8 +806,8 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
   if (raft.configuration_index() == Index{}) {
     // The log has no configuration yet. Append the initial members, so that the group's membership
     // no longer depends on the settings of each node.
-    const raft::Configuration& founders = raft.configuration();
-    (void)replica.change_members(founders.voters, founders.learners);
+    const raft::Configuration& initial_config = raft.configuration();
+    (void)replica.change_members(initial_config.voters, initial_config.learners);
     return;
   }
   // If this node is leaving, let another leader make the change. This node will stop receiving the
@@ -841,7 +842,8 @@ bool ClusterChangeCoordinator::has_applied_up_to(NodeId node,
         const std::optional<Index> required_index = required_index_of(id, replica->raft());
         return required_index && std::any_of(status->groups.begin(), status->groups.end(),
                                              [&, group_id = id](const GroupStatus& group) {
-                                               return group.group == group_id && !group.restoring &&
+                                               return group.group == group_id &&
+                                                      !group.is_restoring_snapshot &&
                                                       group.applied_index >= *required_index;
                                              });
       });
@@ -852,14 +854,15 @@ inline void ClusterChangeCoordinator::answer_pending_requests() {
   if (!leads_system_group()) {
     pending_joins_.clear();
     requested_member_states_.clear();
-    requested_leaders_.clear();
+    leader_requests_by_shard_.clear();
     backup_time_to_record_ms_.reset();
   }
-  std::erase_if(requested_leaders_, [this](const auto& leader_request) {
-    const GroupInfo& shard = *placement_->shard_map_entry(leader_request.first);
-    const auto [node, epoch] = leader_request.second;
-    return (shard.preferred_leader == node && shard.preferred_in > epoch) ||
-           std::ranges::count(shard.replicas, node) == 0;
+  std::erase_if(leader_requests_by_shard_, [this](const auto& leader_request) {
+    const GroupInfo& shard_info = *placement_->shard_map_entry(leader_request.first);
+    const auto [node, epoch_at_request] = leader_request.second;
+    return (shard_info.preferred_leader == node &&
+            shard_info.preferred_leader_epoch > epoch_at_request) ||
+           std::ranges::count(shard_info.replicas, node) == 0;
   });
   std::deque<PendingRequest> unanswered_requests;
   for (PendingRequest& pending_request : std::exchange(pending_requests_, {})) {

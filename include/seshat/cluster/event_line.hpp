@@ -29,12 +29,12 @@ namespace seshat {
 enum class EventKind : std::uint8_t {
   // Events about the Raft state of a node in one group
   kStart,
-  kState,
+  kFullState,
   kFollower,
   kPreCandidate,
   kCandidate,
   kLeader,
-  kTimer,
+  kElectionTimer,
   kVoteGiven,
   kVoteRefused,
   kAppended,
@@ -42,7 +42,7 @@ enum class EventKind : std::uint8_t {
   kDurable,
   kCommitted,
   kApplied,
-  kProgress,
+  kPeerProgress,
   kLease,
   kMembers,
   kSnapshot,
@@ -60,9 +60,9 @@ enum class EventKind : std::uint8_t {
   kRequest,
   kReply,
   // Events that only a real cluster emits, not the simulator
-  kCluster,       // the members' addresses and the shards
-  kRequestStats,  // request rates and latencies, once a second
-  kMissedEvents,  // the number of events that the reader has missed
+  kClusterTopology,  // the members' addresses and the shards
+  kRequestStats,     // request rates and latencies, once a second
+  kMissedEvents,     // the number of events that the reader has missed
   // A correctness check has failed
   kViolation,
 };

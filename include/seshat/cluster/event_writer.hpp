@@ -96,10 +96,10 @@ class EventWriter final : public RaftListener {
     std::uint64_t event_time_us = 0;  // the timestamp for events
     std::uint64_t raft_time_ms = 0;   // the time on the Raft core's clock
   };
-  using Clock = std::function<ClockReadings()>;
+  using ReadClocks = std::function<ClockReadings()>;
 
-  EventWriter(NodeId node, Clock clock, EventSink& sink)
-      : node_(node), clock_(std::move(clock)), sink_(sink) {
+  EventWriter(NodeId node, ReadClocks read_clocks, EventSink& sink)
+      : node_(node), read_clocks_(std::move(read_clocks)), sink_(sink) {
     is_listening = true;
   }
 
@@ -111,8 +111,8 @@ class EventWriter final : public RaftListener {
   // Writes the full state of a group, for readers that join the stream at this point. The writer
   // reports only groups that were passed to this function or to on_group_started().
   void start_reporting_group(GroupId group, const raft::Raft& raft,
-                             EventKind kind = EventKind::kState) {
-    reported_states_[group].id = group;
+                             EventKind kind = EventKind::kFullState) {
+    reported_states_[group].group = group;
     write_full_state(kind, reported_states_[group], raft);
   }
   // Sets the client request number that is included in later "appended" events. 0 means none.
@@ -123,7 +123,7 @@ class EventWriter final : public RaftListener {
   void on_message_received(GroupId group, const raft::Message& message) override;
   void before_message_sent(GroupId group, raft::Message& message) override {
     if (!reported_states_.contains(group) || !sink_.wants_event(EventKind::kSent)) return;
-    now_ = clock_();
+    now_ = read_clocks_();
     report_message(EventKind::kSent, group, message);
   }
 
@@ -152,7 +152,7 @@ class EventWriter final : public RaftListener {
   };
   // The state of a group as it was last reported in events.
   struct ReportedGroupState {
-    GroupId id;
+    GroupId group;
     const raft::Raft* raft = nullptr;
     raft::Role role = raft::Role::kFollower;
     Term term;
@@ -177,8 +177,8 @@ class EventWriter final : public RaftListener {
     // The followers' progress at the last on_step(), even if it was not reported.
     std::vector<PeerProgress> latest_peer_progress;
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
-    const raft::Message* message = nullptr;
-    std::optional<VoteDecision> vote;
+    const raft::Message* message_being_handled = nullptr;
+    std::optional<VoteDecision> pending_vote;
   };
 
   // The explanation of a role change, with the section of the Raft paper that covers it.
@@ -189,7 +189,7 @@ class EventWriter final : public RaftListener {
 
   // Starts an event line with the current time, this node, and the group's id and term.
   [[nodiscard]] EventLine begin_line(EventKind kind, const ReportedGroupState& reported) const {
-    return {now_.event_time_us, {node_, reported.id, reported.term}, kind};
+    return {now_.event_time_us, {node_, reported.group, reported.term}, kind};
   }
   void write_line(EventKind kind, EventLine& line, std::string_view paper_section = {}) {
     sink_.write(kind, line.finish(paper_section));
@@ -217,8 +217,8 @@ class EventWriter final : public RaftListener {
                                                      const raft::Raft& raft) const;
   // Writes the event for a granted or refused vote, if one is pending.
   void report_vote(ReportedGroupState& reported) {
-    if (!reported.vote) return;
-    const VoteDecision vote = *std::exchange(reported.vote, std::nullopt);
+    if (!reported.pending_vote) return;
+    const VoteDecision vote = *std::exchange(reported.pending_vote, std::nullopt);
     const EventKind kind = vote.refusal_reason ? EventKind::kVoteRefused : EventKind::kVoteGiven;
     EventLine line = this->begin_line(kind, reported);
     line.add("to", vote.candidate).add("pre", vote.is_pre_vote);
@@ -270,15 +270,16 @@ class EventWriter final : public RaftListener {
   }
   // Writes an event if the end time of the leader's lease has changed.
   void report_lease_change(ReportedGroupState& reported, const raft::Raft& raft) {
-    const std::uint64_t until_ms = raft.has_lease(now_.raft_time_ms) ? raft.lease_until_ms() : 0;
-    const bool has_ended = until_ms <= now_.raft_time_ms;
-    const bool had_ended = reported.lease_until_ms <= now_.raft_time_ms;
-    if (until_ms == reported.lease_until_ms || (has_ended && had_ended)) return;
+    const std::uint64_t lease_end_ms =
+        raft.has_lease(now_.raft_time_ms) ? raft.lease_until_ms() : 0;
+    const bool has_ended = lease_end_ms <= now_.raft_time_ms;
+    const bool has_reported_lease_ended = reported.lease_until_ms <= now_.raft_time_ms;
+    if (lease_end_ms == reported.lease_until_ms || (has_ended && has_reported_lease_ended)) return;
     if (!sink_.wants_event(EventKind::kLease)) return;
-    reported.lease_until_ms = until_ms;
+    reported.lease_until_ms = lease_end_ms;
     EventLine line = this->begin_line(EventKind::kLease, reported);
-    line.add_time_as_ms("until",
-                        has_ended ? 0 : now_.event_time_us + (until_ms - now_.raft_time_ms) * 1000);
+    line.add_time_as_ms(
+        "until", has_ended ? 0 : now_.event_time_us + (lease_end_ms - now_.raft_time_ms) * 1000);
     write_line(EventKind::kLease, line, "thesis 6.4");
   }
   // Writes an event if the election timer has restarted. While the timeout is unchanged, writes at
@@ -291,19 +292,21 @@ class EventWriter final : public RaftListener {
       reported.has_unreported_timer_restart = true;
     reported.election_timeout_ms = election_timeout_ms;
     reported.election_elapsed_ms = election_elapsed_ms;
-    const bool is_due = has_timeout_changed || now_.event_time_us >= reported.timer_reported_at_us +
-                                                                         kMinTimerEventIntervalUs;
-    if (!reported.has_unreported_timer_restart || !is_due || !sink_.wants_event(EventKind::kTimer))
+    const bool is_report_due =
+        has_timeout_changed ||
+        now_.event_time_us >= reported.timer_reported_at_us + kMinTimerEventIntervalUs;
+    if (!reported.has_unreported_timer_restart || !is_report_due ||
+        !sink_.wants_event(EventKind::kElectionTimer))
       return;
     reported.has_unreported_timer_restart = false;
     reported.timer_reported_at_us = now_.event_time_us;
-    EventLine line = this->begin_line(EventKind::kTimer, reported);
-    write_line(EventKind::kTimer,
+    EventLine line = this->begin_line(EventKind::kElectionTimer, reported);
+    write_line(EventKind::kElectionTimer,
                line.add("timeout", election_timeout_ms).add("elapsed", election_elapsed_ms), "5.2");
   }
 
   NodeId node_;
-  Clock clock_;
+  ReadClocks read_clocks_;
   EventSink& sink_;
   ClockReadings now_;  // the timestamp for the events that are being written
   std::map<GroupId, ReportedGroupState> reported_states_;
@@ -394,13 +397,14 @@ inline void EventWriter::on_message_received(GroupId group, const raft::Message&
   const auto found = reported_states_.find(group);
   if (found == reported_states_.end()) return;
   ReportedGroupState& reported = found->second;
-  now_ = clock_();
+  now_ = read_clocks_();
   if (sink_.wants_event(EventKind::kReceived)) report_message(EventKind::kReceived, group, message);
-  reported.message = &message;
+  reported.message_being_handled = &message;
   const auto* request = std::get_if<raft::RequestVote>(&message.body);
   if (request == nullptr) return;
-  reported.vote = {message.from, request->pre_vote,
-                   why_vote_is_refused(*reported.raft, now_.raft_time_ms, message, *request)};
+  reported.pending_vote = {
+      message.from, request->pre_vote,
+      why_vote_is_refused(*reported.raft, now_.raft_time_ms, message, *request)};
 }
 
 inline void EventWriter::report_message(EventKind kind, GroupId group,
@@ -453,14 +457,14 @@ inline std::string members_json(Index index, const raft::Configuration& configur
          node_ids_json(configuration.learners) + "}";
 }
 
-// Formats `list` as JSON such as [[1,2],[3,4]]. `numbers_of` returns the row for each element.
-template <class List, class NumbersOf>
-std::string number_rows_json(const List& list, NumbersOf numbers_of) {
+// Formats `list` as JSON such as [[1,2],[3,4]]. `row_of` returns the row for each element.
+template <class List, class RowOf>
+std::string number_rows_json(const List& list, RowOf row_of) {
   std::string json = "[";
   for (const auto& element : list) {
     if (json.size() > 1) json += ',';
     char separator = '[';
-    for (const std::uint64_t number : numbers_of(element)) {
+    for (const std::uint64_t number : row_of(element)) {
       json += separator;
       json += std::to_string(number);
       separator = ',';
@@ -501,7 +505,7 @@ inline std::string_view entry_type_name(raft::EntryType type) {
 
 inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& reported,
                                           const raft::Raft& raft) {
-  now_ = clock_();
+  now_ = read_clocks_();
   copy_raft_state(reported, raft);
   EventLine line = this->begin_line(kind, reported);
   line.add("role", event_name(event_detail::event_kind_of(reported.role)))
@@ -550,15 +554,15 @@ inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
   const auto found = reported_states_.find(group);
   if (found == reported_states_.end()) return;
   ReportedGroupState& reported = found->second;
-  now_ = clock_();
+  now_ = read_clocks_();
   reported.raft = &raft;
   if (std::exchange(reported.is_installing_snapshot, raft.is_installing()) &&
       !raft.is_installing()) {
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);
     write_line(EventKind::kSnapshot, line.add("what", "installed").add("last", raft.last_applied()),
                "7");
-    write_full_state(EventKind::kState, reported, raft);
-    reported.message = nullptr;
+    write_full_state(EventKind::kFullState, reported, raft);
+    reported.message_being_handled = nullptr;
     return;
   }
   report_role_change(reported, raft);
@@ -571,7 +575,7 @@ inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
   report_peer_progress(reported, raft);
   report_lease_change(reported, raft);
   report_election_timer(reported, raft);
-  reported.message = nullptr;
+  reported.message_being_handled = nullptr;
 }
 
 // ---- Roles and votes
@@ -596,8 +600,9 @@ inline EventWriter::RoleChangeReason EventWriter::why_role_changed(
   const raft::Configuration& configuration = raft.configuration();
   const bool is_only_voter =
       !configuration.is_joint() && configuration.voters == std::vector{raft.id()};
-  const bool got_timeout_now = reported.message != nullptr &&
-                               std::holds_alternative<raft::TimeoutNow>(reported.message->body);
+  const bool got_timeout_now =
+      reported.message_being_handled != nullptr &&
+      std::holds_alternative<raft::TimeoutNow>(reported.message_being_handled->body);
   switch (raft.role()) {
     case raft::Role::kFollower:
       return why_became_follower(reported, raft);
@@ -620,8 +625,10 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
   const std::string leader = "node " + std::to_string(raft.leader().value);
   if (raft.current_term() > reported.term) {
     if (raft.leader() != NodeId{}) return {leader + " leads a higher term", "5.1"};
-    if (reported.message == nullptr) return {"there is a higher term", "5.1"};
-    return {"node " + std::to_string(reported.message->from.value) + " has a higher term", "5.1"};
+    if (reported.message_being_handled == nullptr) return {"there is a higher term", "5.1"};
+    return {
+        "node " + std::to_string(reported.message_being_handled->from.value) + " has a higher term",
+        "5.1"};
   }
   if (reported.role == raft::Role::kLeader) {
     if (raft.lost_quorum()) return {"no majority has answered it in time", "thesis 6.2"};
@@ -629,7 +636,8 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
     return {"its disk does not answer", ""};
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
-  if (reported.vote && !reported.vote->refusal_reason) return {"it votes for another node", "5.2"};
+  if (reported.pending_vote && !reported.pending_vote->refusal_reason)
+    return {"it votes for another node", "5.2"};
   // Distinguish an election timeout from a broken connection: only a timeout restarts the timer.
   const bool has_timer_expired =
       raft.election_timeout_ms() != reported.election_timeout_ms ||
@@ -656,7 +664,7 @@ inline void EventWriter::report_log_changes(ReportedGroupState& reported, const 
   }
   // If unreported entries are no longer in memory, report the full state instead.
   if (reported.last_index < log.base_index())
-    return write_full_state(EventKind::kState, reported, raft);
+    return write_full_state(EventKind::kFullState, reported, raft);
   Index last_matching_index = std::min(reported.last_index, log.last_index());
   for (auto run = reported.log_term_runs.rbegin();
        run != reported.log_term_runs.rend() && last_matching_index > log.base_index();) {
@@ -723,12 +731,12 @@ inline void EventWriter::report_peer_progress(ReportedGroupState& reported,
   reported.latest_peer_progress = std::move(peers);
   if (!raft.is_leader()) return reported.reported_peer_progress.clear();
   if (reported.latest_peer_progress == reported.reported_peer_progress ||
-      !sink_.wants_event(EventKind::kProgress))
+      !sink_.wants_event(EventKind::kPeerProgress))
     return;
   reported.reported_peer_progress = reported.latest_peer_progress;
-  EventLine line = this->begin_line(EventKind::kProgress, reported);
+  EventLine line = this->begin_line(EventKind::kPeerProgress, reported);
   line.add_json("peers", event_detail::peer_progress_json(reported.reported_peer_progress));
-  write_line(EventKind::kProgress, line, "5.3");
+  write_line(EventKind::kPeerProgress, line, "5.3");
 }
 
 }  // namespace seshat

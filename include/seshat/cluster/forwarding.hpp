@@ -6,7 +6,7 @@
 //   forward_write() ──────────── ForwardedRequest{id, operation} ─> adds a timestamp, then proposes
 //   waiter.on_done() <────────── ForwardedReply{id, outcome} ────── applies the write and replies
 //
-//   request_read_index() ─────── ForwardedRequest{id, after_id} ──> confirms leadership (ReadIndex)
+//   request_read_index() ─ ForwardedRequest{id, after_write_id} ──> confirms leadership (ReadIndex)
 //   waiter.on_read_allowed() <── ForwardedReply{id, index, time} ── replies with its applied index
 //   once `index` is applied
 //
@@ -123,15 +123,16 @@ class RequestForwarder {
   // Forwards a write to the leader. Returns a request id, for reads that must see this write. If
   // the write is refused, calls waiter.on_failed() and returns 0.
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
-                              OperationType type = OperationType::kCommand);
+                              OperationType operation_type = OperationType::kCommand);
   // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable
   // read. If the read must see an earlier write, pass the result of forward_write() as `after_write_id`.
   // Otherwise pass 0.
   void request_read_index(GroupId group, std::uint64_t after_write_id, Waiter& waiter) {
-    const bool follows_write = has_write_in_flight(after_write_id);
-    ReadBatch& batch = unsent_read_batches_[{group, follows_write}];
-    if (follows_write) batch.after_write_id = std::max(batch.after_write_id, after_write_id);
-    batch.readers.push_back(&waiter);
+    const bool follows_in_flight_write = has_write_in_flight(after_write_id);
+    ReadBatch& batch = unsent_read_batches_[{group, follows_in_flight_write}];
+    if (follows_in_flight_write)
+      batch.after_write_id = std::max(batch.after_write_id, after_write_id);
+    batch.read_waiters.push_back(&waiter);
   }
   // Sends a read to the leader for execution. If the write `after_write_id` is still unanswered, holds
   // the read back until the answer arrives. Otherwise the read could overtake the write, because
@@ -199,10 +200,11 @@ class RequestForwarder {
     const auto found = sent_requests_.find(reply.id);
     if (found == sent_requests_.end() || found->second.to != from)
       return;  // the request has timed out
-    auto request = take_sent_request(found);
-    complete_sent_request(request.mapped(), reply);
-    for (auto& [body, reader] : request.mapped().dependent_reads) {
-      forward_read_to_leader(request.mapped().group, reply.id, std::move(body), *reader);
+    auto extracted_request = take_sent_request(found);
+    complete_sent_request(extracted_request.mapped(), reply);
+    for (auto& [body, read_waiter] : extracted_request.mapped().dependent_reads) {
+      forward_read_to_leader(extracted_request.mapped().group, reply.id, std::move(body),
+                             *read_waiter);
     }
   }
   // Handles a request or reply of an RPC.
@@ -227,7 +229,7 @@ class RequestForwarder {
   void fail_all_requests(Refusal unsent_read_refusal = Refusal::kDiskFailed) {
     fail_requests_if([](const SentRequest&) { return true; }, Refusal::kOutcomeUnknown);
     for (auto& [key, batch] : std::exchange(unsent_read_batches_, {})) {
-      for (Waiter* reader : batch.readers) reader->on_failed(unsent_read_refusal);
+      for (Waiter* read_waiter : batch.read_waiters) read_waiter->on_failed(unsent_read_refusal);
     }
   }
 
@@ -241,9 +243,9 @@ class RequestForwarder {
     std::size_t size_bytes = 0;
     bool is_leader_replaced = false;  // there is a new leader, so the deadline is shorter
     bool is_rpc = false;              // the request is a remote read or a backup request
-    OperationType type = OperationType::kCommand;  // set only for a write
-    Waiter* waiter = nullptr;                      // the waiter of a write or an RPC
-    std::vector<Waiter*> readers{};                // the waiters of a batch of reads
+    OperationType operation_type = OperationType::kCommand;  // set only for a write
+    Waiter* waiter = nullptr;                                // the waiter of a write or an RPC
+    std::vector<Waiter*> read_waiters{};                     // the waiters of a batch of reads
     // Remote reads that are held back until the leader has answered this write.
     std::vector<std::pair<std::string, Waiter*>> dependent_reads{};
   };
@@ -252,7 +254,7 @@ class RequestForwarder {
   // write get a separate batch, because the leader must wait for that write first.
   struct ReadBatch {
     std::uint64_t after_write_id = 0;  // the id of the last forwarded write that the reads must see
-    std::vector<Waiter*> readers;
+    std::vector<Waiter*> read_waiters;
   };
   // A request that another node has forwarded to this node. It is deleted once it is answered.
   struct IncomingRequest final : Waiter {
@@ -261,7 +263,7 @@ class RequestForwarder {
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
     void on_done(const Outcome& outcome) override { owner.reply_to_request(*this, outcome); }
     void on_read_allowed() override {
-      rpc_kind ? owner.remote_read_queues_[{from, group}].queue.push_back(this)
+      rpc_kind ? owner.remote_read_queues_[{from, group}].waiting_reads.push_back(this)
                : owner.reply_with_read_index(*this);
     }
     void on_failed(Refusal refusal) override { owner.reply_to_request(*this, refusal); }
@@ -287,7 +289,7 @@ class RequestForwarder {
   };
   // The queued and running reads that one other node has forwarded for one group.
   struct RemoteReadQueue {
-    std::deque<IncomingRequest*> queue;
+    std::deque<IncomingRequest*> waiting_reads;
     std::vector<const IncomingRequest*> running_reads;
 
     // Returns whether `read` has to wait for a running read of the same connection.
@@ -334,20 +336,20 @@ class RequestForwarder {
   [[nodiscard]] bool has_active_listener() const {
     return raft_listener_ != nullptr && raft_listener_->is_listening;
   }
-  // Reports a request event to the listener. `steps` are the trace steps that the leader sent, if
+  // Reports a request event to the listener. `trace_steps` are the trace steps that the leader sent, if
   // any. Call it only if has_active_listener().
   void report_request_event(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
-                            const std::vector<TraceStep>* steps = nullptr) const {
-    raft_listener_->on_request_event({kind, waiter.trace_handle().id, group, 0, steps});
+                            const std::vector<TraceStep>* trace_steps = nullptr) const {
+    raft_listener_->on_request_event({kind, waiter.trace_handle().id, group, 0, trace_steps});
   }
   // Records the leader's reply in the traces of the requests that waited for it.
   void trace_leader_reply(const SentRequest& request, const ForwardedReply& reply) const {
     using Kind = RequestEvent::Kind;
-    for (const Waiter* reader : request.readers) {
-      report_request_event(Kind::kAnswered, request.group, *reader, &reply.steps);
+    for (const Waiter* read_waiter : request.read_waiters) {
+      report_request_event(Kind::kLeaderAnswered, request.group, *read_waiter, &reply.steps);
     }
     if (request.waiter == nullptr) return;
-    report_request_event(Kind::kAnswered, request.group, *request.waiter, &reply.steps);
+    report_request_event(Kind::kLeaderAnswered, request.group, *request.waiter, &reply.steps);
     report_request_event(Kind::kReply, request.group, *request.waiter);
   }
   // Returns the lowest trace threshold among `waiters`, or 0 if no waiter is traced. The leader
@@ -391,7 +393,7 @@ class RequestForwarder {
         write_refusal != Refusal::kRetry)
       write_refusal = read_refusal;
     if (request.waiter != nullptr) return request.waiter->on_failed(write_refusal);
-    for (Waiter* reader : request.readers) reader->on_failed(read_refusal);
+    for (Waiter* read_waiter : request.read_waiters) read_waiter->on_failed(read_refusal);
   }
   // Returns why a request is refused while `group` has no known leader.
   [[nodiscard]] Refusal refusal_for_unknown_leader(GroupId group) const {
@@ -400,7 +402,7 @@ class RequestForwarder {
     return leadership_of(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   template <class Predicate>
-  void fail_requests_if(Predicate matches, Refusal write_refusal);
+  void fail_requests_if(Predicate should_fail, Refusal write_refusal);
   [[nodiscard]] SentRequestMap::node_type take_sent_request(SentRequestMap::iterator position) {
     InFlightTotals& in_flight = in_flight_totals_[position->second.group];
     in_flight = {in_flight.count - 1, in_flight.size_bytes - position->second.size_bytes};
@@ -408,13 +410,13 @@ class RequestForwarder {
     return sent_requests_.extract(position);
   }
 
-  // Returns the log index of the last unanswered write that node `upper_id.from` has forwarded for
-  // `upper_id.group`. Ignores writes with ids above `upper_id.id`. Returns 0 if there is no such write.
-  [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& upper_id) const {
-    for (auto position = incoming_writes_.upper_bound(upper_id);
+  // Returns the log index of the last unanswered write that node `up_to_id.from` has forwarded for
+  // `up_to_id.group`. Ignores writes with ids above `up_to_id.id`. Returns 0 if there is no such write.
+  [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& up_to_id) const {
+    for (auto position = incoming_writes_.upper_bound(up_to_id);
          position != incoming_writes_.begin();) {
       const auto& [key, incoming] = *--position;
-      if (key.from != upper_id.from || key.group != upper_id.group) break;
+      if (key.from != up_to_id.from || key.group != up_to_id.group) break;
       // Skip writes that wait for key locks: they have no log index yet.
       if (incoming->index != Index{}) return incoming->index;
     }
@@ -440,7 +442,7 @@ class RequestForwarder {
     reply.integer = encode_integer_or_detail(outcome);
     reply.reply = outcome.reply;
     reply.was_slow = outcome.was_slow;
-    reply.called = outcome.called_commands;
+    reply.called_commands = outcome.called_commands;
     finish_incoming_request(incoming, std::move(reply));
   }
   void reply_to_request(IncomingRequest& incoming, Refusal refusal) {
@@ -510,7 +512,7 @@ class RequestForwarder {
 // ---- The follower -------------------------------------------------------------------------------
 
 inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string operation,
-                                                     Waiter& waiter, OperationType type) {
+                                                     Waiter& waiter, OperationType operation_type) {
   const auto [leader, term, lacks_quorum] = leadership_of(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
@@ -523,7 +525,7 @@ inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string 
     return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
-  if (has_active_listener()) request.steps_from_us = lowest_trace_threshold_us({&waiter});
+  if (has_active_listener()) request.trace_threshold_us = lowest_trace_threshold_us({&waiter});
   switch (host_.send_forwarding_message(leader, std::move(request))) {
     case SendResult::kNotSent:
       return refuse(Refusal::kNotLeader);
@@ -536,16 +538,17 @@ inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string 
   in_flight_write_ids_.insert(id);
   SentRequest& sent_request = track_sent_request(id, group, leader, term, size_bytes);
   sent_request.waiter = &waiter;
-  sent_request.type = type;
+  sent_request.operation_type = operation_type;
   return id;
 }
 
 inline void RequestForwarder::send_read_batch(GroupId group, ReadBatch batch) {
   const auto refuse = [&](Refusal refusal) {
-    for (Waiter* reader : batch.readers) reader->on_failed(refusal);
+    for (Waiter* read_waiter : batch.read_waiters) read_waiter->on_failed(refusal);
   };
   if (raft_of(group).is_leader()) {  // this node became the leader after the reads were queued
-    for (Waiter* reader : batch.readers) replicas_.at(group)->start_linearizable_read({}, *reader);
+    for (Waiter* read_waiter : batch.read_waiters)
+      replicas_.at(group)->start_linearizable_read({}, *read_waiter);
     return;
   }
   // This node's replica may have moved away after the reads were queued.
@@ -555,17 +558,18 @@ inline void RequestForwarder::send_read_batch(GroupId group, ReadBatch batch) {
   if (in_flight_totals_[group].count >= kMaxPendingRequests) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, {}, batch.after_write_id, raft_of(group).current_term()};
-  if (has_active_listener()) request.steps_from_us = lowest_trace_threshold_us(batch.readers);
+  if (has_active_listener())
+    request.trace_threshold_us = lowest_trace_threshold_us(batch.read_waiters);
   if (host_.send_forwarding_message(leader, std::move(request)) != SendResult::kQueued) {
     return refuse(Refusal::kNotLeader);
   }
   if (has_active_listener()) {
-    for (const Waiter* reader : batch.readers) {
-      report_request_event(RequestEvent::Kind::kRequestReadIndex, group, *reader);
+    for (const Waiter* read_waiter : batch.read_waiters) {
+      report_request_event(RequestEvent::Kind::kRequestReadIndex, group, *read_waiter);
     }
   }
-  track_sent_request(id, group, leader, raft_of(group).current_term()).readers =
-      std::move(batch.readers);
+  track_sent_request(id, group, leader, raft_of(group).current_term()).read_waiters =
+      std::move(batch.read_waiters);
 }
 
 inline void RequestForwarder::start_rpc(NodeId to, EncodedMessageKind kind, RpcRequest request,
@@ -589,8 +593,8 @@ inline void RequestForwarder::receive(NodeId from, const EncodedMessage& message
     RpcRequest rpc;
     if (!protobuf::decode<proto::RpcRequest>(message.bytes, rpc)) return;
     return serve_incoming_request(
-        from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term}, message.kind,
-        rpc.connection_id);
+        from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_write_id, rpc.term},
+        message.kind, rpc.connection_id);
   }
   RpcReply rpc;
   if (!protobuf::decode<proto::RpcReply>(message.bytes, rpc)) return;
@@ -615,36 +619,37 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     Index& answered_index = last_answered_write_index_[request.group];
     answered_index = std::max(answered_index, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
-    Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow, std::move(reply.called)};
-    decode_integer_or_detail(outcome, reply.integer, request.type);
+    Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow,
+                    std::move(reply.called_commands)};
+    decode_integer_or_detail(outcome, reply.integer, request.operation_type);
     return request.waiter->on_done(outcome);
   }
   if (host_.leader_if_no_local_replica(request.group))
     return fail_waiters(request, Refusal::kOutcomeUnknown, Refusal::kNotLeader);
   if (request.term == raft_of(request.group).current_term()) {
-    std::uint64_t& latest_ms = last_seen_leader_clock_ms_[request.group];
-    latest_ms = std::max(latest_ms, reply.time_ms);
+    std::uint64_t& latest_clock_ms = last_seen_leader_clock_ms_[request.group];
+    latest_clock_ms = std::max(latest_clock_ms, reply.time_ms);
   }
-  for (Waiter* reader : request.readers)
-    replicas_.at(request.group)->notify_reader_when_applied(reply.index, *reader);
+  for (Waiter* read_waiter : request.read_waiters)
+    replicas_.at(request.group)->notify_reader_when_applied(reply.index, *read_waiter);
 }
 
-// Fails the requests in flight for which `matches` is true. Writes fail with `write_refusal`; reads
+// Fails the requests in flight for which `should_fail` is true. Writes fail with `write_refusal`; reads
 // fail with a timeout or a no-leader error. A waiter may send new requests from its on_failed()
 // callback. Those requests are not affected.
 template <class Predicate>
-void RequestForwarder::fail_requests_if(Predicate matches, Refusal write_refusal) {
+void RequestForwarder::fail_requests_if(Predicate should_fail, Refusal write_refusal) {
   const std::uint64_t last_existing_id = last_request_id_;
   for (auto position = sent_requests_.begin();
        position != sent_requests_.end() && position->first <= last_existing_id;) {
     const std::uint64_t id = position->first;
-    if (matches(position->second)) {
-      auto request = take_sent_request(position);
+    if (should_fail(position->second)) {
+      auto extracted_request = take_sent_request(position);
       const bool is_timeout = write_refusal == Refusal::kTimeout;
-      fail_waiters(
-          request.mapped(), write_refusal,
-          is_timeout ? Refusal::kTimeout : refusal_for_unknown_leader(request.mapped().group));
-      for (const auto& read : request.mapped().dependent_reads)
+      fail_waiters(extracted_request.mapped(), write_refusal,
+                   is_timeout ? Refusal::kTimeout
+                              : refusal_for_unknown_leader(extracted_request.mapped().group));
+      for (const auto& read : extracted_request.mapped().dependent_reads)
         read.second->on_failed(Refusal::kNotLeader);
     }
     position = sent_requests_.upper_bound(id);
@@ -684,7 +689,7 @@ inline void RequestForwarder::tick() {
 // Serves a forwarded request, or queues it while the log is full. A read that must see an earlier
 // write uses the same queue, so that the read can't overtake the write.
 inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& request) {
-  const bool must_keep_order = !request.operation.empty() || request.after_id != 0;
+  const bool must_keep_order = !request.operation.empty() || request.after_write_id != 0;
   const bool is_log_full =
       replicas_.contains(request.group) && raft_of(request.group).log_is_full();
   if (!must_keep_order || (!is_log_full && !delayed_requests_.contains(request.group)))
@@ -727,8 +732,8 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   ++request_count;
   IncomingRequest& incoming = *(incoming_requests[key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
-  if (request.steps_from_us != 0 && raft_listener_ != nullptr) {
-    incoming.trace = raft_listener_->begin_forwarded_trace(request.steps_from_us);
+  if (request.trace_threshold_us != 0 && raft_listener_ != nullptr) {
+    incoming.trace = raft_listener_->begin_forwarded_trace(request.trace_threshold_us);
   }
   if (!is_read) {
     const Index index = host_.propose_forwarded_write(request.group, request.operation, incoming);
@@ -744,8 +749,9 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
   const Index after_index =
-      request.after_id == 0 ? Index{}
-                            : last_incoming_write_index({from, request.group, request.after_id});
+      request.after_write_id == 0
+          ? Index{}
+          : last_incoming_write_index({from, request.group, request.after_write_id});
   if (replica.can_read_now(after_index)) return incoming.on_read_allowed();
   replica.start_linearizable_read(after_index, incoming);
 }
@@ -756,8 +762,8 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
 inline void RequestForwarder::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
   for (auto& [key, read_queue] : remote_read_queues_) {
-    for (std::size_t queue_index = 0; queue_index < read_queue.queue.size();) {
-      IncomingRequest& incoming = *read_queue.queue[queue_index];
+    for (std::size_t queue_index = 0; queue_index < read_queue.waiting_reads.size();) {
+      IncomingRequest& incoming = *read_queue.waiting_reads[queue_index];
       if (read_queue.must_wait_for_running_read(incoming)) {
         ++queue_index;
         continue;
@@ -765,7 +771,8 @@ inline void RequestForwarder::run_remote_reads() {
       if (read_queue.running_reads.size() == kMaxRunningReads ||
           !host_.has_room_for_reply(key.first))
         break;
-      read_queue.queue.erase(read_queue.queue.begin() + static_cast<std::ptrdiff_t>(queue_index));
+      read_queue.waiting_reads.erase(read_queue.waiting_reads.begin() +
+                                     static_cast<std::ptrdiff_t>(queue_index));
       incoming.is_running = true;
       read_queue.running_reads.push_back(&incoming);
       clock_.now_ms() > incoming.deadline_ms
@@ -775,7 +782,7 @@ inline void RequestForwarder::run_remote_reads() {
     }
   }
   std::erase_if(remote_read_queues_, [](const auto& entry) {
-    return entry.second.queue.empty() && entry.second.running_reads.empty();
+    return entry.second.waiting_reads.empty() && entry.second.running_reads.empty();
   });
 }
 

@@ -63,7 +63,7 @@ struct StoredFoundingState {
   std::string cluster_id;                              // empty: not in a cluster yet
   std::optional<ClusterMembership> membership_record;  // the system group's membership record
   bool is_empty = true;                                // the node has no log and no vote
-  std::size_t shards = 1;  // the cluster's initial shard count; 0: unknown
+  std::size_t founding_shard_count = 1;  // the cluster's initial shard count; 0: unknown
 
   [[nodiscard]] bool belongs_to_cluster() const { return !cluster_id.empty() || membership_record; }
 };
@@ -101,10 +101,10 @@ struct ReconciledOrigin {
 
 namespace founding_detail {
 
-using Founders = std::map<NodeId, std::string>;
+using FounderAddrs = std::map<NodeId, std::string>;
 
 // Formats the founders as on the command line: "1=a:7379,2=b:7379".
-inline std::string to_text(const Founders& founders) {
+inline std::string to_text(const FounderAddrs& founders) {
   std::string text;
   for (const auto& [id, addr] : founders) {
     text += (text.empty() ? "" : ",") + std::to_string(id.value) + "=" + addr;
@@ -160,13 +160,13 @@ inline std::string ignored_setting_warning(const NodeOrigin& origin,
 
 inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
                                              const FoundingSettings& settings) {
-  const std::string setting = "cluster.shards = " + std::to_string(settings.shards);
+  const std::string setting_text = "cluster.shards = " + std::to_string(settings.shards);
   if (stored.belongs_to_cluster()) {
-    return setting + " is ignored, because this cluster was founded with " +
-           format_shard_count(stored.shards) + ". To change that, use seshat reshard";
+    return setting_text + " is ignored, because this cluster was founded with " +
+           format_shard_count(stored.founding_shard_count) + ". To change that, use seshat reshard";
   }
-  return setting + " contradicts how this node was first started: with " +
-         format_shard_count(stored.shards) +
+  return setting_text + " contradicts how this node was first started: with " +
+         format_shard_count(stored.founding_shard_count) +
          ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
 }
 
@@ -176,7 +176,8 @@ inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredFound
                                                                const FoundingSettings& settings) {
   if (!stored.origin.has_founded_or_joined()) return Error{std::string(kDataTooOldError)};
   ReconciledOrigin reconciled{stored.origin, {}};
-  if (settings.shards != 1 && stored.shards != 0 && settings.shards != stored.shards) {
+  if (settings.shards != 1 && stored.founding_shard_count != 0 &&
+      settings.shards != stored.founding_shard_count) {
     const std::string problem = founding_detail::shard_count_mismatch_text(stored, settings);
     if (!stored.belongs_to_cluster()) return Error{problem};
     reconciled.warning = problem;

@@ -43,9 +43,9 @@ class ClusterJoiner {
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     own_hello_ = hello;
-    const bool has_ended =
+    const bool has_joining_ended =
         membership_ || fatal_error_ || (founding_decider_ && founding_decider_->node_origin());
-    if (is_request_in_flight_ || has_ended || now_ms < next_attempt_at_ms_) return;
+    if (is_request_in_flight_ || has_joining_ended || now_ms < next_attempt_at_ms_) return;
     tried_addr_count_ = redirect_count_ = 0;
     ++attempt_count_;
     try_next_address();
@@ -104,7 +104,7 @@ class ClusterJoiner {
     if (founding_decider_) founding_decider_->on_join_reply(*reply);
     if (founding_decider_ && founding_decider_->node_origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
-    if (reply->founder && reply->founder->is_undecided) return try_next_address();
+    if (reply->founder_report && reply->founder_report->is_undecided) return try_next_address();
     switch (reply->status) {
       case CallStatus::kAccepted:
         if (reply->membership) membership_ = *reply->membership;

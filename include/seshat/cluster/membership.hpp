@@ -48,18 +48,19 @@ class Membership {
     bool started_empty = false;
   };
 
-  // Creates the membership state of the node `self`. `addresses` is cluster.initial_members,
+  // Creates the membership state of the node `self`. `founder_addrs` is cluster.initial_members,
   // including this node. The map is empty on a joining node.
-  Membership(LocalNodeInfo self, std::map<NodeId, std::string> addresses) : self_(std::move(self)) {
-    set_founders(std::move(addresses));
+  Membership(LocalNodeInfo self, std::map<NodeId, std::string> founder_addrs)
+      : self_(std::move(self)) {
+    set_founders(std::move(founder_addrs));
   }
 
   // Sets the founders' addresses and data directory ids, which come from the node's NodeOrigin.
-  void set_founders(std::map<NodeId, std::string> addresses,
+  void set_founders(std::map<NodeId, std::string> founder_addrs,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     founder_incarnations_ = std::move(incarnations);
-    joins_existing_cluster_ = !addresses.contains(self_.node_id);
-    set_initial_members(std::move(addresses));
+    joins_existing_cluster_ = !founder_addrs.contains(self_.node_id);
+    set_initial_members(std::move(founder_addrs));
   }
 
   // Keeps using this node's recorded address ("a.example.com") if its current address is only the
@@ -93,20 +94,20 @@ class Membership {
     return std::ranges::count(fenced_incarnations_, incarnation) != 0;
   }
   void update_from_shard_map(const ShardMap& map) {
-    fenced_incarnations_ = map.fenced;
-    self_.shards = initial_shard_count(map);
+    fenced_incarnations_ = map.fenced_incarnations;
+    self_.shard_count = initial_shard_count(map);
     set_initial_members(initial_members_);
   }
-  // Returns whether `peer` has joined so recently that this node does not list it yet. The peer's
+  // Returns whether `hello` has joined so recently that this node does not list it yet. The peer's
   // cluster id proves the join: only a member could have given it that id.
-  [[nodiscard]] bool is_from_unlisted_new_member(const Hello& peer) const {
-    return is_from_this_cluster(peer) && !is_from_removed_member(peer) &&
-           !member_addrs().contains(peer.node_id);
+  [[nodiscard]] bool is_from_unlisted_new_member(const Hello& hello) const {
+    return is_from_this_cluster(hello) && !is_from_removed_member(hello) &&
+           !member_addrs().contains(hello.node_id);
   }
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
   // join at the same time refuse each other until they have received the newer record.
-  [[nodiscard]] bool peer_record_predates_our_join(const Hello& peer) const {
-    return is_from_this_cluster(peer) && peer.membership_version < membership_version_at_join_;
+  [[nodiscard]] bool peer_record_predates_our_join(const Hello& hello) const {
+    return is_from_this_cluster(hello) && hello.membership_version < membership_version_at_join_;
   }
   // Records that this node has accepted the peer that sent `hello`.
   void on_peer_accepted(const Hello& hello) {
@@ -240,12 +241,13 @@ class Membership {
 
  private:
   [[nodiscard]] bool peer_shard_count_differs(const Hello& hello) const {
-    return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
+    return hello.shard_count != 0 && self_.shard_count != 0 &&
+           hello.shard_count != self_.shard_count;
   }
   // Sets the initial members and their addresses, and updates their hash for the handshake.
   void set_initial_members(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
-    self_.members_hash = hash_founding_settings(initial_members_, self_.shards);
+    self_.members_hash = hash_founding_settings(initial_members_, self_.shard_count);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
@@ -295,14 +297,14 @@ class Membership {
   }
   // Returns whether the peer has data of the old cluster that `seshat recover` has replaced.
   [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
-    return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
+    return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->previous_cluster_id;
   }
   // Returns whether the peer has a newer membership record of this cluster. Such a peer is accepted
   // without the membership checks, because a leader has already admitted it. Refusing the peer
   // could keep this node from ever receiving the newer record.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
-    const std::uint64_t own_version = record_ ? record_->membership_version : 0;
-    return hello.membership_version > own_version && !describe_cluster_mismatch(hello);
+    const std::uint64_t own_membership_version = record_ ? record_->membership_version : 0;
+    return hello.membership_version > own_membership_version && !describe_cluster_mismatch(hello);
   }
   // Restarts the timer after which forget_silent_peers() forgets the peer. A peer is never
   // forgotten if it already belongs to a cluster with our initial members. Otherwise this node
@@ -342,7 +344,7 @@ inline Hello Membership::make_hello(bool log_is_empty, bool voted_for_another) c
   Hello hello = self_;
   // A node's vote for itself does not count as data. If it did, one failed election could block all
   // later ones: the candidate would have data, and empty nodes may not vote while a peer has data.
-  hello.empty = log_is_empty && !voted_for_another;
+  hello.has_no_log_or_vote = log_is_empty && !voted_for_another;
   hello.log_is_empty = log_is_empty;
   hello.membership_version = record_ ? record_->membership_version : 0;
   return hello;
@@ -362,8 +364,8 @@ inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& h
     return node_name + " has the same node.id as this node: give each node its own node.id";
   }
   if (peer_shard_count_differs(hello)) {
-    return node_name + " has " + format_shard_count(hello.shards) + ", this node " +
-           format_shard_count(self_.shards) +
+    return node_name + " has " + format_shard_count(hello.shard_count) + ", this node " +
+           format_shard_count(self_.shard_count) +
            ": give all founders the same cluster.shards, and an empty data directory to those "
            "that had another number";
   }
@@ -417,8 +419,8 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
 // Records that a peer has refused this node, which usually means that this node has lost its data.
 // Ignores the refusal if the peer has no data and merely has a different list of founders.
 inline void Membership::on_refused_by_peer(const Hello& hello) {
-  const bool is_founding_other_cluster =
-      hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
+  const bool is_founding_other_cluster = hello.has_no_log_or_vote && hello.cluster_id.empty() &&
+                                         hello.members_hash != self_.members_hash;
   if (is_founding_other_cluster) return on_accepted_by_peer(hello.node_id);
   peers_that_refused_us_.insert(hello.node_id);
   reset_peer_silence_timer(hello);
@@ -560,8 +562,8 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
     return {CallStatus::kRefused, *std::move(problem)};
   if (peer_shard_count_differs(hello)) {
     return {.status = CallStatus::kRefused,
-            .reason = "the cluster has " + format_shard_count(self_.shards) + ", but " + node_name +
-                      " has " + format_shard_count(hello.shards) +
+            .reason = "the cluster has " + format_shard_count(self_.shard_count) + ", but " +
+                      node_name + " has " + format_shard_count(hello.shard_count) +
                       ": start it with the same version of seshat, and "
                       "with an empty node.data_dir"};
   }
@@ -666,7 +668,7 @@ inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
       });
   if (never_had_leader) return std::nullopt;
   for (const auto& [id, hello] : peer_hellos_) {
-    if (!hello.empty) return id;
+    if (!hello.has_no_log_or_vote) return id;
   }
   return std::nullopt;
 }

@@ -42,7 +42,7 @@ class MessageReorderBuffer {
   static constexpr std::size_t kMaxQueuedBytes = 16 << 20;
 
   using DeliverCallback =
-      std::function<void(bool is_sharded, std::string_view channel, std::string_view text)>;
+      std::function<void(bool is_sharded, std::string_view channel, std::string_view payload)>;
 
   MessageReorderBuffer(const Clock& clock, DeliverCallback deliver)
       : clock_(clock), deliver_(std::move(deliver)) {}
@@ -51,15 +51,15 @@ class MessageReorderBuffer {
   // caller must deliver the message now. Otherwise queues the message for deliver_ready_messages().
   [[nodiscard]] bool pass_through_or_queue(PubSubMessageId id, PubSubMessageId predecessor,
                                            bool is_sharded, std::string_view channel,
-                                           std::string_view text) {
+                                           std::string_view payload) {
     SourceQueue& source = source_queues_[id.source];
-    if (source.queue.empty() && is_handled_or_lost(predecessor)) {
+    if (source.waiting_messages.empty() && is_handled_or_lost(predecessor)) {
       mark_handled(id);
       return true;
     }
-    source.queue.push_back({id.number, predecessor, clock_.now_ms() + kMaxWaitMs, is_sharded,
-                            std::string(channel), std::string(text)});
-    queued_bytes_ += source.queue.back().size_bytes();
+    source.waiting_messages.push_back({id.number, predecessor, clock_.now_ms() + kMaxWaitMs,
+                                       is_sharded, std::string(channel), std::string(payload)});
+    queued_bytes_ += source.waiting_messages.back().size_bytes();
     may_have_ready_messages_ = may_have_ready_messages_ || queued_bytes_ > kMaxQueuedBytes;
     return false;
   }
@@ -85,7 +85,7 @@ class MessageReorderBuffer {
   // it numbers its messages from 1 again.
   void flush_and_forget_node(NodeId node) {
     SourceQueue& source = source_queues_[node];
-    while (!source.queue.empty()) deliver_queue_head(node, source);
+    while (!source.waiting_messages.empty()) deliver_queue_head(node, source);
     source_queues_.erase(node);
   }
 
@@ -96,15 +96,15 @@ class MessageReorderBuffer {
     std::uint64_t deadline_ms;
     bool is_sharded;
     std::string channel;
-    std::string text;
+    std::string payload;
 
     [[nodiscard]] std::size_t size_bytes() const {
-      return sizeof(WaitingMessage) + channel.size() + text.size();
+      return sizeof(WaitingMessage) + channel.size() + payload.size();
     }
   };
   // The ordering state for one source of messages: a node, or the log of a group.
   struct SourceQueue {
-    std::deque<WaitingMessage> queue;
+    std::deque<WaitingMessage> waiting_messages;
     std::uint64_t last_handled_number = 0;
     // The sequence number of the last message that was given up as lost. Only this exact number
     // counts as lost. Lower numbers do not, because a restarted publisher uses them again.
@@ -121,17 +121,18 @@ class MessageReorderBuffer {
   }
   // Dequeues and delivers the first waiting message of `source`.
   void deliver_queue_head(NodeId node, SourceQueue& source) {
-    const WaitingMessage message = std::move(source.queue.front());
-    source.queue.pop_front();
+    const WaitingMessage message = std::move(source.waiting_messages.front());
+    source.waiting_messages.pop_front();
     queued_bytes_ -= message.size_bytes();
     mark_handled({node, message.number});
-    deliver_(message.is_sharded, message.channel, message.text);
+    deliver_(message.is_sharded, message.channel, message.payload);
   }
   // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
   bool deliver_unblocked_messages() {
     const std::size_t queued_bytes_before = queued_bytes_;
     for (auto& [node, source] : source_queues_) {
-      while (!source.queue.empty() && is_handled_or_lost(source.queue.front().predecessor)) {
+      while (!source.waiting_messages.empty() &&
+             is_handled_or_lost(source.waiting_messages.front().predecessor)) {
         deliver_queue_head(node, source);
       }
     }
@@ -142,8 +143,8 @@ class MessageReorderBuffer {
   bool unblock_oldest_if_over_limit() {
     const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : source_queues_) {
-      if (source.queue.empty()) continue;
-      const WaitingMessage& queue_head = source.queue.front();
+      if (source.waiting_messages.empty()) continue;
+      const WaitingMessage& queue_head = source.waiting_messages.front();
       if (oldest == nullptr || queue_head.deadline_ms < oldest->deadline_ms) oldest = &queue_head;
     }
     if (oldest == nullptr) return false;

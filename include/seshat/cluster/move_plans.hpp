@@ -31,7 +31,7 @@ inline constexpr std::string_view kSeparatesDatabasesErrorPrefix =
 // Returns the lowest group id that is neither in the map nor in `used_ids`.
 [[nodiscard]] inline GroupId unused_group_id(const ShardMap& map, std::set<GroupId> used_ids = {}) {
   used_ids.merge(key_owning_groups(map));
-  used_ids.insert(map.retired.begin(), map.retired.end());
+  used_ids.insert(map.retired_groups.begin(), map.retired_groups.end());
   for (const GroupInfo& group : all_groups_of(map)) used_ids.insert(group.id);
   GroupId id;
   while (used_ids.contains(id)) ++id.value;
@@ -44,13 +44,13 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
   if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
-  shard->changed_in = epoch;
+  shard->keys_changed_epoch = epoch;
   // Disaster recovery may assign keys to an abandoned shard, which puts the shard back into use.
   shard->is_abandoned = false;
 
   shard->slots = keys.slots;
   shard->databases = keys.databases;
-  if (shard->is_placed || !keys.empty()) return;
+  if (shard->is_on_selected_nodes || !keys.empty()) return;
   map.shards.erase(shard);
   map.other_groups.push_back({id});
 }
@@ -71,27 +71,28 @@ namespace detail {
   return unused_group_id(map, used_ids);
 }
 
-// Divides `unit_count` key units (slots or databases), starting at `first_unit`, evenly among `shards`. Each
+// Divides `unit_count` key units (slots or databases), starting at `first_unit`, evenly among `target_shards`. Each
 // shard keeps as many of its current units as possible. Units that change their shard are added to
 // `incoming_keys`, under the new shard's id.
 inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit,
-                                 KeyUnit unit_count, const std::set<GroupId>& shards,
+                                 KeyUnit unit_count, const std::set<GroupId>& target_shards,
                                  std::map<GroupId, KeySet>& incoming_keys) {
   // How many more slots or databases each shard may own.
-  std::map<GroupId, std::size_t> quotas;
-  const auto first_unit_of = [&](std::size_t i) {
-    return (i * unit_count + shards.size() - 1) / shards.size();
+  std::map<GroupId, std::size_t> remaining_quotas;
+  const auto share_start_of = [&](std::size_t i) {
+    return (i * unit_count + target_shards.size() - 1) / target_shards.size();
   };
-  for (std::size_t i = 0; const GroupId id : shards) {
-    quotas[id] = unit_count < shards.size() ? 1 : first_unit_of(i + 1) - first_unit_of(i);
+  for (std::size_t i = 0; const GroupId id : target_shards) {
+    remaining_quotas[id] =
+        unit_count < target_shards.size() ? 1 : share_start_of(i + 1) - share_start_of(i);
     ++i;
   }
   std::vector<KeyUnit> surplus_units;
   for (KeyUnit unit = first_unit; unit < first_unit + unit_count; ++unit) {
-    std::size_t& quota = quotas[routing.shard_of(unit)];
+    std::size_t& quota = remaining_quotas[routing.shard_of(unit)];
     quota == 0 ? surplus_units.push_back(unit) : void(--quota);
   }
-  auto next_quota = quotas.begin();
+  auto next_quota = remaining_quotas.begin();
   for (const KeyUnit unit : surplus_units) {
     while (next_quota->second == 0) ++next_quota;
     --next_quota->second;
@@ -105,17 +106,18 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
 [[nodiscard]] inline std::map<GroupId, KeySet> incoming_keys_for_reshard(
     const ShardMap& map, const AdminRequest& request) {
   const RoutingTable routing(map);
-  const auto slot_count = [](const GroupInfo& shard) {
+  const auto slot_count_of = [](const GroupInfo& shard) {
     return KeySet{shard.slots}.to_bitset().count();
   };
   std::set<GroupId> shards;
-  if (request.keeps_database_0) shards = {std::ranges::max_element(map.shards, {}, slot_count)->id};
-  if (request.shards == 1) shards = {kFirstDataGroup};
+  if (request.keeps_database_0)
+    shards = {std::ranges::max_element(map.shards, {}, slot_count_of)->id};
+  if (request.shard_count == 1) shards = {kFirstDataGroup};
   const std::set<GroupId> database_0_shards = shards;
   for (const GroupId id : routing.shards()) {
-    if (id != kFirstDataGroup && shards.size() < request.shards) shards.insert(id);
+    if (id != kFirstDataGroup && shards.size() < request.shard_count) shards.insert(id);
   }
-  while (shards.size() < request.shards) shards.insert(pick_empty_or_new_shard(map, shards));
+  while (shards.size() < request.shard_count) shards.insert(pick_empty_or_new_shard(map, shards));
   std::map<GroupId, KeySet> incoming_keys;
   distribute_key_units(routing, 0, kSlotCount,
                        database_0_shards.empty() ? shards : database_0_shards, incoming_keys);
@@ -135,7 +137,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
   const Error shard_count_error{"a cluster can have 1 to " + std::to_string(kMaxShards) +
                                 " shards"};
   if (request.action == AdminAction::kReshard) {
-    if (request.shards == 0 || request.shards > kMaxShards) return shard_count_error;
+    if (request.shard_count == 0 || request.shard_count > kMaxShards) return shard_count_error;
     return incoming_keys_for_reshard(map, request);
   }
   const KeySet& keys = *request.keys;
@@ -156,7 +158,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
 // Describes a reshard or move request in words, such as "reshard to 4 shards".
 [[nodiscard]] inline std::string describe_move_request(const AdminRequest& request) {
   if (request.action == AdminAction::kReshard)
-    return "reshard to " + format_shard_count(request.shards) +
+    return "reshard to " + format_shard_count(request.shard_count) +
            (request.keeps_database_0 ? ", with database 0 in one of them" : "");
   return "move " + request.keys->to_string() +
          (request.shard == GroupId{} ? " to a new shard"
@@ -167,7 +169,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
 // caller must set the map's epoch and the plan's number.
 [[nodiscard]] inline Result<ShardMap> map_with_move_plan(ShardMap map,
                                                          const AdminRequest& request) {
-  map.founding_shards = initial_shard_count(map);
+  map.founding_shard_count = initial_shard_count(map);
   for (std::uint32_t i = RoutingTable(map).database_count(); i < kMaxDatabases; ++i)
     map.shards.front().databases.push_back(i);
   const auto incoming_keys = incoming_keys_by_shard(map, request);
@@ -205,13 +207,15 @@ inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shard
 
 // Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
 inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
-  // The limit of `plan.failures`. Each failure halves the size of the next move, if its keys can be
+  // The limit of `plan.recent_failure_count`. Each failure halves the size of the next move, if its keys can be
   // split.
   constexpr std::uint32_t kMaxMoveSizeHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;
   move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
-  plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMaxMoveSizeHalvings);
+  plan.recent_failure_count = has_moved
+                                  ? plan.recent_failure_count / 2
+                                  : std::min(plan.recent_failure_count + 1, kMaxMoveSizeHalvings);
   if (!has_moved) return;
   set_shard_keys(map, move.to, keys_owned_by_shard(map, move.to) + move.keys, epoch);
   set_shard_keys(map, move.from, keys_owned_by_shard(map, move.from) - move.keys, epoch);
@@ -265,15 +269,15 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   const KeyUnitBitset candidate_units =
       (wanted_keys.slots.empty() ? wanted_keys : KeySet{wanted_keys.slots}).to_bitset();
   for (const GroupInfo& shard : map.shards) {
-    const KeyUnitBitset units = candidate_units & shard.owned_keys().to_bitset();
-    if (units.none()) continue;
-    const bool is_divisible =
+    const KeyUnitBitset movable_units = candidate_units & shard.owned_keys().to_bitset();
+    if (movable_units.none()) continue;
+    const bool can_split_move =
         wanted_keys.slots.empty() || script_key_scope_of(map) == KeyScope::Kind::kSlot;
-    std::size_t remaining_unit_count =
-        std::max<std::size_t>(units.count() >> (is_divisible ? map.plan->failures : 0), 1);
+    std::size_t remaining_unit_count = std::max<std::size_t>(
+        movable_units.count() >> (can_split_move ? map.plan->recent_failure_count : 0), 1);
     Move move{.from = shard.id, .to = to};
     for (KeyUnit unit = 0; remaining_unit_count != 0; ++unit) {
-      if (!units[unit]) continue;
+      if (!movable_units[unit]) continue;
       move.keys.append(unit);
       --remaining_unit_count;
     }
@@ -309,15 +313,16 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
     using State = MoveReport::State;
     const Move& move = *map.move;
-    const bool is_reported = inputs.report.move == move.number;
-    const State state = is_reported ? inputs.report.state : State::kCopying;
+    const bool has_report_for_move = inputs.report.move_number == move.number;
+    const State state = has_report_for_move ? inputs.report.state : State::kCopying;
     const bool is_move_wanted =
         !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
     // Check that the node that sends the keys is still working on this move. The sender must be
     // reachable. It must also have reported on the move, or still lead the source shard, because a
     // reachable node with a stalled disk may never learn of the move.
-    const bool is_sender_active = inputs.can_reach(move.sender) &&
-                                  (is_reported || inputs.leader_of(move.from) == move.sender);
+    const bool is_sender_active =
+        inputs.can_reach(move.sender) &&
+        (has_report_for_move || inputs.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_move_wanted || !is_sender_active)
       detail::commit_or_cancel_move(map, state == State::kComplete && is_move_wanted, inputs.epoch);
   } else if (map.move) {
@@ -330,14 +335,15 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
     move.number = inputs.epoch;
     move.sender = inputs.leader_of(move.from);
     if (std::ranges::count(all_groups_of(map), move.to, &GroupInfo::id) == 0) {
-      map.shards.push_back({.id = move.to, .is_placed = true});
+      map.shards.push_back({.id = move.to, .is_on_selected_nodes = true});
       std::ranges::sort(map.shards, {}, &GroupInfo::id);
     } else if (move.sender != NodeId{} && inputs.can_reach(move.sender) &&
                inputs.leader_of(move.to) != NodeId{}) {
       map.move = move;
     }
   }
-  if (script_key_scope_of(map) != old_key_scope) map.routing_epoch = map.rules_since = inputs.epoch;
+  if (script_key_scope_of(map) != old_key_scope)
+    map.routing_epoch = map.key_scope_epoch = inputs.epoch;
 }
 
 }  // namespace seshat::move_plans

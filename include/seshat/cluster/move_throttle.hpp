@@ -27,7 +27,7 @@ struct ClientActivity {
   // nodes' clients.
   std::uint64_t request_count = 0;
   std::uint64_t reply_count = 0;       // replies sent to this node's clients
-  std::uint64_t total_latency_us = 0;  // the total latency of `reply_count`
+  std::uint64_t total_latency_us = 0;  // the total latency of these replies
 };
 
 // Throttles a key migration between shards, by client latency or to a fixed rate.
@@ -40,7 +40,7 @@ class MoveThrottle {
   void count_migration_log_entry() { ++migration_log_entry_count_; }
 
   // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
-  // rate limit, or 0 to adapt to client load. activity() must return the current ClientActivity.
+  // rate limit, or 0 to adapt to client load. `get_activity` returns the current ClientActivity.
   template <class GetActivity>
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec,
                                 GetActivity get_activity) {
@@ -69,7 +69,7 @@ class MoveThrottle {
     double total_latency_us = 0;
 
     // Adds the period `next_period`, after halving the weight of the earlier periods.
-    void add(const PeriodTraffic& next_period) {
+    void decay_and_add(const PeriodTraffic& next_period) {
       *this = {duration_ms / 2 + next_period.duration_ms,
                request_count / 2 + next_period.request_count,
                reply_count / 2 + next_period.reply_count,
@@ -80,7 +80,7 @@ class MoveThrottle {
     }
     [[nodiscard]] bool has_clients() const { return requests_per_second() >= 10; }
     // Returns the mean latency, plus 1 ms as an estimate for the network and the client itself.
-    [[nodiscard]] double round_trip_us() const {
+    [[nodiscard]] double estimated_round_trip_us() const {
       return 1000 + total_latency_us / std::max(reply_count, 1.0);
     }
   };
@@ -108,7 +108,7 @@ class MoveThrottle {
   void begin_measurement_period(std::uint64_t now_ms, const PeriodTraffic& last_period) {
     std::uint64_t pause_ms = 0;
     if (pause_ends_at_ms_ == period_ends_at_ms_) {  // a baseline period has just ended
-      baseline_traffic_.add(last_period);
+      baseline_traffic_.decay_and_add(last_period);
       periods_since_baseline_ = 0;
     } else if (last_period.has_clients() || baseline_traffic_.has_clients()) {
       const bool needs_baseline = !baseline_traffic_.has_clients() ||
@@ -127,7 +127,7 @@ class MoveThrottle {
     // This value is added to both request rates to damp noise. A period is too short to measure
     // lower rates reliably.
     constexpr double kNoiseRequestsPerSec = 50;
-    return std::min(baseline_traffic_.round_trip_us() / period.round_trip_us(),
+    return std::min(baseline_traffic_.estimated_round_trip_us() / period.estimated_round_trip_us(),
                     (period.requests_per_second() + kNoiseRequestsPerSec) /
                         (baseline_traffic_.requests_per_second() + kNoiseRequestsPerSec));
   }
@@ -136,11 +136,11 @@ class MoveThrottle {
   // For example, if copying has delayed the clients by 75 ms, copying plus pause must last 500 ms.
   // The delay is then 15% of the total.
   [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& last_period,
-                                                     std::uint64_t worked_ms) const {
+                                                     std::uint64_t work_duration_ms) const {
     const double client_delay_ms =
         last_period.duration_ms * (1 - relative_client_speed(last_period));
     const double pause_ms =
-        client_delay_ms / (1 - kTargetClientSpeedRatio) - static_cast<double>(worked_ms);
+        client_delay_ms / (1 - kTargetClientSpeedRatio) - static_cast<double>(work_duration_ms);
     return static_cast<std::uint64_t>(std::clamp<double>(pause_ms, 0, kBaselinePauseMs));
   }
 

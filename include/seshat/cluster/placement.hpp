@@ -67,12 +67,12 @@ class Placement {
     PreferredLeaderEnforcer::NodeStatusLookup status_of;
     std::uint32_t replication_factor = 0;  // used only when a cluster is founded
     // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
-    std::uint64_t replace_after_ms = 0;
+    std::uint64_t replace_unreachable_after_ms = 0;
   };
   // Changes to the shard map that operators have requested.
   struct OperatorOverrides {
     std::map<GroupId, NodeId> requested_leaders = {};  // the requested leader of each shard
-    std::vector<NodeId> leaving = {};                  // nodes that were asked to leave the cluster
+    std::vector<NodeId> leaving_nodes = {};            // nodes that were asked to leave the cluster
     bool wants_sql = false;
     // A request to reshard, to move keys, or to cancel the moves.
     std::optional<AdminRequest> key_move_request = {};
@@ -102,7 +102,7 @@ class Placement {
     return shard_map_ ? &*std::ranges::find(shard_map_->shards, shard, &GroupInfo::id) : nullptr;
   }
   [[nodiscard]] bool is_node_leaving(NodeId node) const {
-    return shard_map_ && contains_node(shard_map_->leaving, node);
+    return shard_map_ && contains_node(shard_map_->leaving_nodes, node);
   }
   // Returns the shards that still have `node` as a member, or whose leader may still add `node`.
   // Call this function on the leader of the system group.
@@ -143,9 +143,9 @@ class Placement {
     }
     const bool must_transfer = is_self_partially_partitioned() && replica.raft().is_leader();
     if (must_transfer) preferred_node = pick_fully_connected_voter(replica);
-    preferred_leader_enforcer_.tick(replica, preferred_node, has_no_writes,
-                                    dependencies_.clock.now_ms(),
-                                    info != nullptr ? info->preferred_in : 0, must_transfer);
+    preferred_leader_enforcer_.tick(
+        replica, preferred_node, has_no_writes, dependencies_.clock.now_ms(),
+        info != nullptr ? info->preferred_leader_epoch : 0, must_transfer);
   }
 
   // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
@@ -164,7 +164,7 @@ class Placement {
 
   // ---- moves of keys (node/moves.hpp)
   void on_move_report(const MoveReport& report) {
-    if (report.move < latest_move_report_.move) return;
+    if (report.move_number < latest_move_report_.move_number) return;
     latest_move_report_ = report;
     if (report.state != MoveReport::State::kCopying) last_ended_move_report_ = report;
   }
@@ -260,10 +260,10 @@ class Placement {
     Replica* replica = nullptr;
     // State taken from the status reports of the shard's leaders
     NodeId last_leader;
-    Term term;
+    Term last_leader_term;
     bool last_leader_still_leads = false;
-    raft::Configuration members;      // the committed configuration
-    raft::Position members_position;  // the term and commit index reported with `members`
+    raft::Configuration members;               // the committed configuration
+    raft::Position members_reported_position;  // the term and commit index reported with `members`
     // The system group's applied index on the node that leads this shard. The index shows which
     // shard map that leader knows. It is 0 while the shard changes its members.
     Index leader_system_applied_index;
@@ -339,7 +339,7 @@ class Placement {
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId shard_id,
-                                                          Index required_index) const;
+                                                          Index catch_up_index) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   // Returns the shard's leader, term and quorum state according to other nodes' status reports.
   [[nodiscard]] Leadership reported_leadership(const ShardState& shard) const;
@@ -357,7 +357,7 @@ class Placement {
   MoveReport latest_move_report_;
   MoveReport last_ended_move_report_;
   std::uint64_t last_finished_move_number_ = 0;
-  std::map<NodeId, std::uint64_t> last_reachable_at_ms_;
+  std::map<NodeId, std::uint64_t> reachable_at_ms_by_node_;
   std::vector<std::uint64_t> last_status_fingerprint_;  // as of the last poll_own_status_changed()
 };
 
@@ -387,10 +387,11 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
               last_finished_move_number_, dependencies_.can_reach,
               [this](GroupId id) { return leader(id); }, unusable_empty_shards()});
   }
-  if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && dependencies_.membership.record())
+  if (std::ranges::any_of(map.shards, &GroupInfo::is_on_selected_nodes) &&
+      dependencies_.membership.record())
     update_placement(map, overrides);
   for (GroupInfo& shard : map.shards) {
-    if (!shard.is_placed) shard.replicas = cluster_voters();
+    if (!shard.is_on_selected_nodes) shard.replicas = cluster_voters();
   }
   if (overrides.wants_sql &&
       std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
@@ -406,7 +407,8 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
 inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
-    const bool blocks_change = !map.leaving.empty() || key_owning_groups(map).contains(info.id) ||
+    const bool blocks_change = !map.leaving_nodes.empty() ||
+                               key_owning_groups(map).contains(info.id) ||
                                (map.move && map.move->from == info.id);
     if (blocks_change && dependencies_.clock.now_ms() >=
                              shard_state(info.id).had_leader_at_ms + kAbandonEmptyShardAfterMs)
@@ -430,10 +432,11 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
     if (info.state == MemberState::kActive)
       hosts[node] = {info.zone, dependencies_.can_reach(node), has_disk_space(node)};
   }
-  std::vector<NodeId> leaving = std::exchange(map.leaving, {});
-  leaving.insert(leaving.end(), overrides.leaving.begin(), overrides.leaving.end());
-  for (const NodeId node : leaving) {
-    if (hosts.size() > 1 && hosts.erase(node) != 0) map.leaving.push_back(node);
+  std::vector<NodeId> leaving_nodes = std::exchange(map.leaving_nodes, {});
+  leaving_nodes.insert(leaving_nodes.end(), overrides.leaving_nodes.begin(),
+                       overrides.leaving_nodes.end());
+  for (const NodeId node : leaving_nodes) {
+    if (hosts.size() > 1 && hosts.erase(node) != 0) map.leaving_nodes.push_back(node);
   }
   place_replicas(map, without_dead_hosts(hosts, map.replication_factor));
   for (GroupInfo& shard : map.shards) {
@@ -442,7 +445,7 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
         !contains_node(shard.replicas, requested_leader->second))
       continue;
     shard.preferred_leader = requested_leader->second;
-    shard.preferred_in = next_shard_map_epoch();
+    shard.preferred_leader_epoch = next_shard_map_epoch();
   }
   choose_recovery_nodes(map, hosts);
 }
@@ -454,7 +457,7 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   ShardMap map_with_keys{{}, map.replication_factor};
   ShardMap map_without_keys = map_with_keys;
   for (const GroupInfo& shard : map.shards) {
-    if (shard.is_placed)
+    if (shard.is_on_selected_nodes)
       (shards_with_keys.contains(shard.id) ? map_with_keys : map_without_keys)
           .shards.push_back(shard);
   }
@@ -486,7 +489,7 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   copy_shards_into_map(map_with_keys);
 }
 
-// Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`. Those nodes
+// Returns `hosts` without the nodes that have been unreachable for `replace_unreachable_after_ms`. Those nodes
 // stay cluster members, and get new replicas when they return. Returns all hosts if a shard with
 // keys has no leader, or if fewer than `min_host_count` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
@@ -497,14 +500,14 @@ inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
   const auto can_take_replica = [](const auto& host) {
     return host.second.is_reachable && host.second.has_disk_space;
   };
-  if (last_reachable_at_ms_.empty() ||
+  if (reachable_at_ms_by_node_.empty() ||
       !std::ranges::all_of(shard_states_, has_leader_or_is_empty) ||
       static_cast<std::size_t>(std::ranges::count_if(hosts, can_take_replica)) < min_host_count)
     return hosts;
   ReplicaHosts live_hosts = hosts;
-  for (const auto& [node, reachable_at_ms] : last_reachable_at_ms_) {
-    if (!dependencies_.can_reach(node) &&
-        dependencies_.clock.now_ms() - reachable_at_ms >= dependencies_.replace_after_ms)
+  for (const auto& [node, reachable_at_ms] : reachable_at_ms_by_node_) {
+    if (!dependencies_.can_reach(node) && dependencies_.clock.now_ms() - reachable_at_ms >=
+                                              dependencies_.replace_unreachable_after_ms)
       live_hosts.erase(node);
   }
   return live_hosts;
@@ -530,7 +533,7 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
                 shard_name(move.to)
           : "deleting the copy of " + move.keys.to_string() + " in " +
                 shard_name(move.decision == Move::Decision::kMoved ? move.from : move.to);
-  if (latest_move_report_.move == move.number) {
+  if (latest_move_report_.move_number == move.number) {
     status.sent_bytes = latest_move_report_.sent_bytes;
     status.problem = latest_move_report_.problem;
     const std::size_t moving_unit_count =
@@ -538,7 +541,7 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
     status.percent_done += static_cast<std::uint32_t>(
         moving_unit_count * latest_move_report_.percent / plan.total_units);
   }
-  if (status.problem.empty() && last_ended_move_report_.move > plan.number)
+  if (status.problem.empty() && last_ended_move_report_.move_number > plan.number)
     status.problem = last_ended_move_report_.problem;
   status.percent_done = std::min(status.percent_done, 99U);
   for (const GroupId id : {move.to, move.from, kSystemGroup}) {
@@ -557,8 +560,9 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
   for (GroupInfo& info : map.shards) {
     if (!is_on_selected_nodes(info.id)) continue;
     const ShardState& shard = shard_state(info.id);
-    if (!hosts.contains(info.survivor) || members_match_shard_map(shard)) info.survivor = {};
-    if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
+    if (!hosts.contains(info.sole_voter_candidate) || members_match_shard_map(shard))
+      info.sole_voter_candidate = {};
+    if (map.leaving_nodes.empty() || leader(info.id) != NodeId{}) continue;
     std::tuple<Index, bool, NodeId> newest_replica;
     for (const auto& [node, host] : hosts) {
       if (node != self_id() && !dependencies_.status_of(node)) return;
@@ -568,12 +572,14 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
                                                  replica_report->second.wants_recovery, node});
     }
     if (!std::get<bool>(newest_replica)) continue;
-    if (info.survivor == NodeId{}) info.survivor = std::get<NodeId>(newest_replica);
-    for (const NodeId node : map.leaving) {
+    if (info.sole_voter_candidate == NodeId{})
+      info.sole_voter_candidate = std::get<NodeId>(newest_replica);
+    for (const NodeId node : map.leaving_nodes) {
       const std::uint64_t incarnation =
           dependencies_.membership.record()->members.at(node).incarnation;
-      if (!dependencies_.can_reach(node) && std::ranges::count(map.fenced, incarnation) == 0)
-        map.fenced.push_back(incarnation);
+      if (!dependencies_.can_reach(node) &&
+          std::ranges::count(map.fenced_incarnations, incarnation) == 0)
+        map.fenced_incarnations.push_back(incarnation);
     }
   }
 }
@@ -583,19 +589,22 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
 // cluster or report no replica, because the local Raft configuration may be stale.
 inline bool Placement::try_recover_as_sole_voter(GroupId shard_id) {
   ShardState& shard = *shard_states_by_id_.at(shard_id.value);
-  const raft::Configuration& members = shard.replica->raft().configuration();
+  const raft::Configuration& configuration = shard.replica->raft().configuration();
   const Membership& membership = dependencies_.membership;
   shard.wants_recovery = false;
-  if (!shard_map_ || !shard.has_replica || members == raft::Configuration{{self_id()}, {}, {}})
+  if (!shard_map_ || !shard.has_replica ||
+      configuration == raft::Configuration{{self_id()}, {}, {}})
     return false;
   bool are_others_fenced = true;
   for (const auto& [node, info] : membership.record()->members) {
-    if (node == self_id() || !members.has(node) || info.state != MemberState::kActive) continue;
+    if (node == self_id() || !configuration.has(node) || info.state != MemberState::kActive)
+      continue;
     if (dependencies_.status_of(node) && !shard.replica_reports.contains(node)) continue;
     if (!is_node_leaving(node) || dependencies_.can_reach(node)) return false;
     are_others_fenced = are_others_fenced && membership.is_incarnation_fenced(info.incarnation);
   }
-  shard.wants_recovery = !are_others_fenced || shard_map_entry(shard_id)->survivor != self_id();
+  shard.wants_recovery =
+      !are_others_fenced || shard_map_entry(shard_id)->sole_voter_candidate != self_id();
   if (!shard.wants_recovery) shard.replica->recover_as_sole_voter();
   return !shard.wants_recovery;
 }
@@ -611,7 +620,7 @@ inline void Placement::reconcile_members(Replica& replica) {
   if (!shard_map_ || !is_leader_with_committed_config(raft) || now_ms < shard.next_reconcile_at_ms)
     return;
   shard.next_reconcile_at_ms = now_ms + kReconcileIntervalMs;
-  const Index required_index =
+  const Index catch_up_index =
       std::exchange(shard.commit_index_at_last_reconcile, raft.commit_index());
   const std::vector<NodeId>& wanted_replicas = shard_map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
@@ -620,7 +629,7 @@ inline void Placement::reconcile_members(Replica& replica) {
   if (raft.configuration().learners != joining_nodes)
     return (void)replica.change_members(voters, joining_nodes);
   if (voters == wanted_replicas) return;
-  std::vector<NodeId> ready_members = members_ready_to_vote(raft, shard.id(), required_index);
+  std::vector<NodeId> ready_members = members_ready_to_vote(raft, shard.id(), catch_up_index);
   std::erase_if(ready_members, [&](NodeId node) { return !contains_node(wanted_replicas, node); });
   if (!std::ranges::includes(ready_members, joining_nodes) ||
       ready_members.size() < raft::majority_of(wanted_replicas.size()))
@@ -673,7 +682,9 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
         !contains_node(shard_map_entry(replica.group())->replicas, voter))
       continue;
     const std::optional<NodeStatus> status = dependencies_.status_of(voter);
-    if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
+    if (!status || status->reachable_voters.empty() || status->is_partially_partitioned ||
+        status->disk_low)
+      continue;
     if (!status->disk_has_stalled) healthy_voters.push_back(voter);
     fallback_voter = voter;
   }
@@ -683,19 +694,19 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
 }
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
-// the index `required_index`. The member must also have applied the shard's configuration and the system
+// the index `catch_up_index`. The member must also have applied the shard's configuration and the system
 // group's log.
 inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft,
                                                             GroupId shard_id,
-                                                            Index required_index) const {
+                                                            Index catch_up_index) const {
   std::vector<NodeId> ready_members = {self_id()};
   for (const raft::PeerStatus& peer : raft.peers()) {
     const std::optional<NodeStatus> status = dependencies_.status_of(peer.id);
-    if (!status || !peer.reachable || peer.match_index < required_index) continue;
+    if (!status || !peer.reachable || peer.match_index < catch_up_index) continue;
     const auto has_applied = [&](GroupId group, Index index) {
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       return found != status->groups.end() && found->applied_index >= index &&
-             !found->lacks_replica && !found->has_forgotten;
+             !found->lacks_replica && !found->has_forgotten_entries;
     };
     if (has_applied(shard_id, raft.configuration_index()) &&
         has_applied(kSystemGroup, system_group_applied_index())) {
@@ -709,22 +720,22 @@ inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& ra
 // ---- Reports ------------------------------------------------------------------------------------
 
 inline void Placement::add_shard_state_to(NodeStatus& own_status) const {
-  std::ranges::copy_if(cluster_voters(), std::back_inserter(own_status.reached),
+  std::ranges::copy_if(cluster_voters(), std::back_inserter(own_status.reachable_voters),
                        dependencies_.can_reach);
-  own_status.has_cut_link = is_self_partially_partitioned();
+  own_status.is_partially_partitioned = is_self_partially_partitioned();
   for (GroupStatus& status : own_status.groups) {
     if (!is_on_selected_nodes(status.group)) continue;
     const raft::Raft& raft = shard_state(status.group).replica->raft();
     status.lacks_replica = !has_local_replica(status.group);
     status.wants_recovery = shard_state(status.group).wants_recovery;
-    if (is_leader_with_committed_config(raft)) status.members = raft.configuration();
+    if (is_leader_with_committed_config(raft)) status.configuration = raft.configuration();
   }
 }
 
 inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disk_nodes_.insert(from)) : void(low_disk_nodes_.erase(from));
   if (status.move) on_move_report(*status.move);
-  reachable_nodes_by_peer_[from] = status.reached;
+  reachable_nodes_by_peer_[from] = status.reachable_voters;
   leader_priorities_.on_peer_status(from, status);
   const auto system_group_status =
       std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
@@ -735,23 +746,23 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
     shard.replica_reports.erase(from);
     if (!group->lacks_replica)
       shard.replica_reports[from] = {group->commit_index, group->wants_recovery};
-    if (group->term < shard.term) continue;
+    if (group->term < shard.last_leader_term) continue;
     if (group->role != raft::Role::kLeader) {
       if (from == shard.last_leader) shard.last_leader_still_leads = false;
       continue;
     }
     shard.last_leader = from;
-    shard.term = group->term;
+    shard.last_leader_term = group->term;
     shard.last_leader_still_leads = true;
     shard.wants_recovery = false;
     shard.usage = group->usage.value_or(shard.usage);
-    const raft::Position position{group->term, group->commit_index};
-    if (position < shard.members_position) continue;
+    const raft::Position commit_position{group->term, group->commit_index};
+    if (commit_position < shard.members_reported_position) continue;
     shard.leader_system_applied_index =
-        group->members ? system_group_status->applied_index : Index{};
-    if (!group->members) continue;
-    shard.members = *group->members;
-    shard.members_position = position;
+        group->configuration ? system_group_status->applied_index : Index{};
+    if (!group->configuration) continue;
+    shard.members = *group->configuration;
+    shard.members_reported_position = commit_position;
   }
 }
 
@@ -787,10 +798,10 @@ inline void Placement::detect_partial_partition() {
 }
 
 inline std::vector<GroupId> Placement::refresh_shard_states() {
-  if (dependencies_.replace_after_ms != 0) {
+  if (dependencies_.replace_unreachable_after_ms != 0) {
     for (const auto& [node, addr] : dependencies_.membership.member_addrs()) {
-      if (dependencies_.can_reach(node) || !last_reachable_at_ms_.contains(node))
-        last_reachable_at_ms_[node] = dependencies_.clock.now_ms();
+      if (dependencies_.can_reach(node) || !reachable_at_ms_by_node_.contains(node))
+        reachable_at_ms_by_node_[node] = dependencies_.clock.now_ms();
     }
   }
   detect_partial_partition();
@@ -802,7 +813,7 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
       shard.had_leader_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
     shard.is_self_removed = !shard.members.voters.empty() && !shard.members.has(self_id()) &&
-                            log_end <= shard.members_position && !raft.is_leader();
+                            log_end <= shard.members_reported_position && !raft.is_leader();
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_self_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
@@ -823,7 +834,7 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
 inline Leadership Placement::reported_leadership(const ShardState& shard) const {
   const bool has_remote_leader = shard.last_leader_still_leads && shard.last_leader != self_id();
   if (has_remote_leader && dependencies_.can_reach(shard.last_leader))
-    return {shard.last_leader, shard.term};
+    return {shard.last_leader, shard.last_leader_term};
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reachable_count =
       static_cast<std::size_t>(std::ranges::count_if(voters, dependencies_.can_reach));
@@ -833,7 +844,7 @@ inline Leadership Placement::reported_leadership(const ShardState& shard) const 
       !is_node_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
   return {
       {},
-      shard.term,
+      shard.last_leader_term,
       is_remaining_voter && !voters.empty() && reachable_count < raft::majority_of(voters.size())};
 }
 
@@ -846,8 +857,8 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
                      info.id,
                      info.preferred_leader,
                      info.replicas,
-                     info.is_placed};
-  if (info.is_placed) shard.replicas = replica.raft().configuration().voters;
+                     info.is_on_selected_nodes};
+  if (info.is_on_selected_nodes) shard.replicas = replica.raft().configuration().voters;
   if (has_local_replica(info.id)) return shard;
   shard.leader = shard_state(info.id).last_leader;
   shard.replicas = shard_state(info.id).members.voters;
@@ -863,13 +874,14 @@ inline void Placement::add_shard_state_to(Topology& topology, bool has_gateway) 
     if (!info.owns_keys()) continue;
     topology.shards.push_back(describe_shard(info));
     const Term term = has_local_replica(info.id) ? replicas_.at(info.id)->raft().current_term()
-                                                 : shard_state(info.id).term;
+                                                 : shard_state(info.id).last_leader_term;
     topology.epoch.value += term.value;
     topology.has_any_leader = topology.has_any_leader || topology.shards.back().has_leader;
   }
-  topology.moves = key_move_status(map);
+  topology.move_status = key_move_status(map);
   if (has_gateway)
-    topology.gateway = describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
+    topology.gateway_shard =
+        describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
 }
 
 }  // namespace seshat

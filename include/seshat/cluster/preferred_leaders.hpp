@@ -43,13 +43,14 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
-// Takes one shard away from the node `path.back()`, by giving the shard another preferred leader.
+// Takes one shard away from the node `visited_nodes.back()`, by giving the shard another preferred leader.
 // The node that gains a shard must have had at most `max_shard_count` shards. A chain of moves may be
-// needed: A passes one shard to B, and B passes another to C (an augmenting path). `path` lists the
+// needed: A passes one shard to B, and B passes another to C (an augmenting path). `visited_nodes` lists the
 // nodes that were already tried. Returns true on success.
-inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
+inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards,
+                                          std::vector<NodeId>& visited_nodes,
                                           std::ptrdiff_t max_shard_count) {
-  const NodeId old_leader = path.back();
+  const NodeId old_leader = visited_nodes.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != old_leader) continue;
     const NodeId new_leader = node_preferred_by_fewest_shards(shards, shard.replicas);
@@ -59,10 +60,11 @@ inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::v
   }
   for (GroupInfo& shard : shards) {
     for (const NodeId new_leader : shard.replicas) {
-      if (shard.preferred_leader != old_leader || std::ranges::count(path, new_leader) != 0)
+      if (shard.preferred_leader != old_leader ||
+          std::ranges::count(visited_nodes, new_leader) != 0)
         continue;
-      path.push_back(new_leader);  // never popped, so that each node is tried only once
-      if (!try_reassign_preferred_leader(shards, path, max_shard_count)) continue;
+      visited_nodes.push_back(new_leader);  // never popped, so that each node is tried only once
+      if (!try_reassign_preferred_leader(shards, visited_nodes, max_shard_count)) continue;
       shard.preferred_leader = new_leader;
       return true;
     }
@@ -85,9 +87,9 @@ inline void balance_preferred_leaders(std::vector<GroupInfo>& shards) {
   }
   std::vector<NodeId> preferred_leaders(shards.size());
   const auto try_offload_one_shard = [&](NodeId node) {
-    std::vector<NodeId> path = {node};
+    std::vector<NodeId> visited_nodes = {node};
     return leaders_detail::try_reassign_preferred_leader(
-        shards, path, leaders_detail::count_shards_preferring(shards, node) - 2);
+        shards, visited_nodes, leaders_detail::count_shards_preferring(shards, node) - 2);
   };
   do {
     std::ranges::transform(shards, preferred_leaders.begin(), &GroupInfo::preferred_leader);
@@ -102,8 +104,8 @@ class LeaderPriorities {
  public:
   // Records the priority and health that `node` has reported.
   void on_peer_status(NodeId node, const NodeStatus& status) {
-    const bool can_lead =
-        !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
+    const bool can_lead = !status.is_stopping && !status.disk_low &&
+                          !status.is_partially_partitioned && !status.disk_has_stalled;
     priorities_by_node_[node] = {
         status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority, can_lead};
     has_unequal_priorities_ =
@@ -213,9 +215,9 @@ class PreferredLeaderEnforcer {
     bool has_preference_changed = false;
     bool is_urgent_or_requested = false;  // the transfer is urgent, or an operator has requested it
     // The preferred node counts as caught up when it has applied this log index. The value trails
-    // the commit index: it advances to `next_required_index` every kMaxLagMs.
-    std::optional<Index> required_index = {};
-    Index next_required_index = {};
+    // the commit index: it advances to `next_catch_up_index` every kMaxLagMs.
+    std::optional<Index> catch_up_index = {};
+    Index next_catch_up_index = {};
     std::uint64_t next_index_update_at_ms = 0;
   };
 
@@ -225,20 +227,21 @@ class PreferredLeaderEnforcer {
                                              std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();
     if (now_ms >= transfer.next_index_update_at_ms) {
-      transfer.required_index =
-          transfer.required_index ? transfer.next_required_index : raft.commit_index();
-      transfer.next_required_index = raft.commit_index();
+      transfer.catch_up_index =
+          transfer.catch_up_index ? transfer.next_catch_up_index : raft.commit_index();
+      transfer.next_catch_up_index = raft.commit_index();
       transfer.next_index_update_at_ms = now_ms + kMaxLagMs;
     }
     const std::vector<raft::PeerStatus> peers = raft.peers();
     const auto peer = std::ranges::find(peers, transfer.preferred_node, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
     const std::optional<NodeStatus> status = lookup_node_status_(transfer.preferred_node);
-    if (!status || status->is_stopping || status->disk_low || status->has_cut_link) return false;
+    if (!status || status->is_stopping || status->disk_low || status->is_partially_partitioned)
+      return false;
     if (status->disk_has_stalled && !transfer.is_urgent_or_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
-    return group != status->groups.end() && !group->has_forgotten && !group->restoring &&
-           group->applied_index >= *transfer.required_index &&
+    return group != status->groups.end() && !group->has_forgotten_entries &&
+           !group->is_restoring_snapshot && group->applied_index >= *transfer.catch_up_index &&
            raft.configuration().is_voter(peer->id);
   }
 

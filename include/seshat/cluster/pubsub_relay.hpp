@@ -82,13 +82,13 @@ class PubSubRelay {
   // without waiting for the next deliver_received_messages() call.
   static constexpr std::size_t kMaxQueuedMessages = 4096;
 
-  using Answers = std::vector<std::string>;
+  using SubscriberCountReplies = std::vector<std::string>;
 
   // The services that PubSubRelay needs from the node that owns it.
   class Host {
    public:
     // Queues a message for node `to`. The message may be lost.
-    virtual void send_pubsub_message(NodeId to, Published published) = 0;
+    virtual void send_pubsub_message(NodeId to, PubSubMessage published) = 0;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the other nodes and their addresses.
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
@@ -144,7 +144,7 @@ class PubSubRelay {
   // Sends `request` to all connected nodes. Calls `done` with the answers that arrive within
   // kQueryTimeoutMs. `done` may run before this function returns.
   void query_peer_subscriber_counts(const std::string& request,
-                                    std::function<void(const Answers&)> done);
+                                    std::function<void(const SubscriberCountReplies&)> done);
 
   // Asks paused peers to resume sending Pub/Sub messages. Returns true if no connected peer is
   // still paused. Call it before a client subscribes. If the result is false, retry when
@@ -174,7 +174,7 @@ class PubSubRelay {
   }
 
   // ---- events
-  void receive(NodeId from, Published message) {
+  void receive(NodeId from, PubSubMessage message) {
     undelivered_messages_.emplace_back(from, std::move(message));
     if (undelivered_messages_.size() > kMaxQueuedMessages) deliver_received_messages();
   }
@@ -201,35 +201,37 @@ class PubSubRelay {
   // A request in flight to all peers. It ends when all have answered, or at `deadline_ms`.
   struct PeerQuery {
     std::set<NodeId> awaited_peers;
-    Answers answers;
+    SubscriberCountReplies answers;
     std::uint64_t deadline_ms = 0;
-    std::function<void(const Answers&)> done;
+    std::function<void(const SubscriberCountReplies&)> done;
   };
 
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
-  // Returns the id of `sent` if it was sent recently, or else an empty id. A new message must not
+  // Returns the id of `message` if it was sent recently, or else an empty id. A new message must not
   // name an old one as its predecessor. A recently started node has never received the old message,
   // and would wait for it in vain.
-  [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
-    return clock_.now_ms() < sent.sent_at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
-                                                                                : PubSubMessageId{};
+  [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& message) const {
+    return clock_.now_ms() < message.sent_at_ms + MessageReorderBuffer::kMaxWaitMs
+               ? message.id
+               : PubSubMessageId{};
   }
   // Returns whether this node must still wait for `node` to resume sending Pub/Sub messages.
-  [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused) const {
+  [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused_peer) const {
     if (!host_.is_connected(node)) return false;
-    return paused.resume_request_number == 0 ||
-           clock_.now_ms() < paused.resume_requested_at_ms + kResumeTimeoutMs;
+    return paused_peer.resume_request_number == 0 ||
+           clock_.now_ms() < paused_peer.resume_requested_at_ms + kResumeTimeoutMs;
   }
   // Asks `node` to send its Pub/Sub messages to this node again.
-  void send_resume_request(NodeId node, PausedPeer& paused) {
-    paused.last_request_at_ms = clock_.now_ms();
-    if (paused.resume_request_number == 0) {
-      paused.resume_request_number = ++last_request_number_;
-      paused.resume_requested_at_ms = paused.last_request_at_ms;
+  void send_resume_request(NodeId node, PausedPeer& paused_peer) {
+    paused_peer.last_request_at_ms = clock_.now_ms();
+    if (paused_peer.resume_request_number == 0) {
+      paused_peer.resume_request_number = ++last_request_number_;
+      paused_peer.resume_requested_at_ms = paused_peer.last_request_at_ms;
     }
-    host_.send_pubsub_message(node, {PubSubMessageKind::kResume, paused.resume_request_number});
+    host_.send_pubsub_message(node,
+                              {PubSubMessageKind::kResume, paused_peer.resume_request_number});
   }
   // Asks `node` to stop sending Pub/Sub messages here, if too many have arrived while this node had
   // no subscribers.
@@ -255,7 +257,7 @@ class PubSubRelay {
             now_ms >= *had_subscribers_at_ms_ + kLingerAfterLastSubscriberMs);
   }
   // Handles a peer's Pub/Sub message, or a control message such as a pause or a subscriber count.
-  void handle_message(NodeId from, Published& message);
+  void handle_message(NodeId from, PubSubMessage& message);
   void handle_query_reply(NodeId node, std::uint64_t query_number, std::string answer) {
     const auto query = pending_queries_.find(query_number);
     if (query == pending_queries_.end() || query->second.awaited_peers.erase(node) == 0) return;
@@ -286,7 +288,7 @@ class PubSubRelay {
   // The last Pub/Sub message that a script has published in each shard.
   std::map<GroupId, SentMessage> last_script_messages_;
   GroupId last_script_message_group_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, Published>> undelivered_messages_;
+  std::vector<std::pair<NodeId, PubSubMessage>> undelivered_messages_;
   std::set<NodeId> peers_that_requested_pause_;  // peers that want no messages from this node
   // The peers that this node has asked to stop sending Pub/Sub messages.
   std::map<NodeId, PausedPeer> peers_asked_to_pause_;
@@ -328,8 +330,8 @@ inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view chan
 
 // ---- Queries ------------------------------------------------------------------------------------
 
-inline void PubSubRelay::query_peer_subscriber_counts(const std::string& request,
-                                                      std::function<void(const Answers&)> done) {
+inline void PubSubRelay::query_peer_subscriber_counts(
+    const std::string& request, std::function<void(const SubscriberCountReplies&)> done) {
   const std::uint64_t query_number = ++last_request_number_;
   PeerQuery& query = pending_queries_[query_number];
   query.deadline_ms = clock_.now_ms() + kQueryTimeoutMs;
@@ -344,7 +346,7 @@ inline void PubSubRelay::query_peer_subscriber_counts(const std::string& request
 
 // ---- Receiving ----------------------------------------------------------------------------------
 
-inline void PubSubRelay::handle_message(NodeId from, Published& message) {
+inline void PubSubRelay::handle_message(NodeId from, PubSubMessage& message) {
   switch (message.kind) {
     case PubSubMessageKind::kPause:
       peers_that_requested_pause_.insert(from);
@@ -353,10 +355,10 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
       peers_that_requested_pause_.erase(from);
       return host_.send_pubsub_message(from, {PubSubMessageKind::kResumed, message.number});
     case PubSubMessageKind::kResumed: {
-      const auto paused = peers_asked_to_pause_.find(from);
-      if (paused != peers_asked_to_pause_.end() &&
-          paused->second.resume_request_number == message.number)
-        peers_asked_to_pause_.erase(paused);
+      const auto paused_peer = peers_asked_to_pause_.find(from);
+      if (paused_peer != peers_asked_to_pause_.end() &&
+          paused_peer->second.resume_request_number == message.number)
+        peers_asked_to_pause_.erase(paused_peer);
       return;
     }
     case PubSubMessageKind::kCountRequest:
@@ -378,8 +380,8 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
   const bool is_sharded = message.kind == PubSubMessageKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
   const std::string_view text = std::string_view(message.body).substr(channel.size());
-  const PubSubMessageId predecessor{script_publisher_id(message.after_group),
-                                    message.after_entry.value};
+  const PubSubMessageId predecessor{script_publisher_id(message.preceding_entry_group),
+                                    message.preceding_entry_index.value};
   if (reorder_buffer_.pass_through_or_queue({from, message.number}, predecessor, is_sharded,
                                             channel, text))
     subscribers_->deliver(is_sharded, channel, text);
@@ -390,9 +392,9 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
 inline bool PubSubRelay::try_resume_all_peers() {
   had_subscribers_at_ms_ = clock_.now_ms();
   bool is_any_resume_pending = false;
-  for (auto& [node, paused] : peers_asked_to_pause_) {
-    if (paused.resume_request_number == 0) send_resume_request(node, paused);
-    is_any_resume_pending = is_any_resume_pending || is_resume_pending(node, paused);
+  for (auto& [node, paused_peer] : peers_asked_to_pause_) {
+    if (paused_peer.resume_request_number == 0) send_resume_request(node, paused_peer);
+    is_any_resume_pending = is_any_resume_pending || is_resume_pending(node, paused_peer);
   }
   is_waiting_for_peers_to_resume_ = is_waiting_for_peers_to_resume_ || is_any_resume_pending;
   return !is_any_resume_pending;
@@ -404,10 +406,11 @@ inline void PubSubRelay::tick() {
   finish_answered_or_late_queries();
   reorder_buffer_.deliver_ready_messages();
   if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
-  for (auto& [node, paused] : peers_asked_to_pause_) {
-    const bool is_retry_due = paused.resume_request_number != 0 &&
-                              now_ms >= paused.last_request_at_ms + kPauseResumeRetryIntervalMs;
-    if (is_retry_due && host_.is_connected(node)) send_resume_request(node, paused);
+  for (auto& [node, paused_peer] : peers_asked_to_pause_) {
+    const bool is_retry_due =
+        paused_peer.resume_request_number != 0 &&
+        now_ms >= paused_peer.last_request_at_ms + kPauseResumeRetryIntervalMs;
+    if (is_retry_due && host_.is_connected(node)) send_resume_request(node, paused_peer);
   }
 }
 

@@ -26,12 +26,12 @@ namespace seshat {
 // An event in a Raft group, such as a commit, that a Replica reports to its RaftListener.
 struct RaftEvent {
   enum class Kind : std::uint8_t {
-    kProposed,  // the leader appended entry `last` to its log in memory
-    // Entries `first` to `last` are being written to disk; `write_id` identifies the write.
+    kProposed,  // the leader appended entry `last_index` to its log in memory
+    // Entries `first_index` to `last_index` are being written to disk; `write_id` identifies the write.
     kWriting,
     kSynced,         // the write `write_id` and all earlier ones are on disk
-    kCommitted,      // entries `first` to `last` are committed
-    kApplied,        // all entries up to `last` are applied
+    kCommitted,      // entries `first_index` to `last_index` are committed
+    kApplied,        // all entries up to `last_index` are applied
     kLeaderChanged,  // this node has learned of a change of leader or term
     // A message was sent to a follower, or its reply arrived. Only RaftRecorder uses these kinds.
     kSent,
@@ -39,9 +39,9 @@ struct RaftEvent {
   };
   Kind kind = Kind::kProposed;
   GroupId group = {};
-  // `first` and `last` are the range of log entries that the event is about; see Kind.
-  Index first = {};
-  Index last = {};
+  // `first_index` and `last_index` are the range of log entries that the event is about; see Kind.
+  Index first_index = {};
+  Index last_index = {};
   std::uint64_t write_id = 0;
 };
 
@@ -62,21 +62,21 @@ struct RequestEvent {
     kRequestReadIndex,   // a read asks the leader which entry this node must have applied
     kConfirmLeadership,  // a read waits for a majority to confirm that this node still leads
     kCatchUp,            // a read waits until this node has applied earlier writes
-    kExpire,  // a read has found an expired key, and waits for the log entry that removes the key
+    kAwaitExpiry,  // a read has found an expired key, and waits for the log entry that removes the key
     kReadMemory,
     kReadDisk,
     kReply,
     // The following kinds add details to the current step of the trace.
-    kConfirmed,  // a majority has answered heartbeat `round`
-    kAnswered,   // the leader has answered, perhaps with its own trace steps
+    kLeadershipConfirmed,  // a majority has answered heartbeat `heartbeat_round`
+    kLeaderAnswered,       // the leader has answered, perhaps with its own trace steps
   };
   Kind kind = Kind::kReply;
   std::uint64_t trace_id = 0;  // the request's TraceHandle::id; 0: the request is not traced
   GroupId group = {};
-  std::uint64_t round = 0;  // the heartbeat round, if `kind` is kConfirmed
+  std::uint64_t heartbeat_round = 0;  // the heartbeat round, if `kind` is kLeadershipConfirmed
   // The trace steps in the leader's reply, or null. The pointer is valid only during
   // on_request_event().
-  const std::vector<TraceStep>* steps = nullptr;
+  const std::vector<TraceStep>* leader_steps = nullptr;
 };
 
 // An observer of the events, messages and requests in this node's Raft groups.
@@ -102,7 +102,7 @@ class RaftListener {
     return {};
   }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
-  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*request*/,
+  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*trace*/,
                                                                    GroupId /*group*/,
                                                                    Index /*index*/) {
     return {};

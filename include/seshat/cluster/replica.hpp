@@ -199,8 +199,8 @@ class Replica {
   }
 
   // Passes Raft's pending output to the disk, the network and the state machine. With
-  // `hold_proposals`, new proposals are held back, so that more of them share one disk write.
-  void process_ready(bool hold_proposals = false);
+  // `should_hold_proposals`, new proposals are held back, so that more of them share one disk write.
+  void process_ready(bool should_hold_proposals = false);
   // Refuses all waiting and future requests. Call it when the disk has failed. process_ready() must
   // not be called afterwards.
   void on_disk_failed() {
@@ -243,7 +243,7 @@ class Replica {
   // A proposal's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
   static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
 
-  struct Proposal {
+  struct PendingProposal {
     Index index;
     Term term;
     std::uint64_t deadline_ms;
@@ -266,8 +266,10 @@ class Replica {
                     std::uint64_t write_id = 0) const {
     dependencies_.listener->on_raft_event({kind, group_, first_index, last_index, write_id});
   }
-  void report_event(RequestEvent::Kind kind, const Waiter& waiter, std::uint64_t round = 0) const {
-    dependencies_.listener->on_request_event({kind, waiter.trace_handle().id, group_, round});
+  void report_event(RequestEvent::Kind kind, const Waiter& waiter,
+                    std::uint64_t heartbeat_round = 0) const {
+    dependencies_.listener->on_request_event(
+        {kind, waiter.trace_handle().id, group_, heartbeat_round});
   }
   // Tells the listener about the messages, the log write and the committed entries in `ready`.
   void report_raft_output(raft::Ready& ready) const {
@@ -304,23 +306,23 @@ class Replica {
   }
   // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
-    AwaitedEntries awaited = awaited_entries_in(entries);
-    if (const auto outcomes = dependencies_.applier.apply_now(group_, entries, awaited)) {
+    AwaitedEntries awaited_entries = awaited_entries_in(entries);
+    if (const auto outcomes = dependencies_.applier.apply_now(group_, entries, awaited_entries)) {
       return on_applied(entries.back().index, *outcomes);
     }
-    dependencies_.applier.apply(group_, std::move(entries), std::move(awaited));
+    dependencies_.applier.apply(group_, std::move(entries), std::move(awaited_entries));
   }
   // Returns those log entries for which a client is still awaiting a reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
-    AwaitedEntries awaited;
-    awaited.first_index =
+    AwaitedEntries awaited_entries;
+    awaited_entries.first_index =
         pending_proposals_.empty() ? entries.back().index + 1 : pending_proposals_.front().index;
-    for (const Proposal& proposal : pending_proposals_) {
+    for (const PendingProposal& proposal : pending_proposals_) {
       if (proposal.index > entries.back().index) break;
       const bool is_awaited = proposal.waiter != nullptr && proposal.waiter->wants_reply();
-      if (!is_awaited) awaited.skipped_indexes.push_back(proposal.index);
+      if (!is_awaited) awaited_entries.skipped_indexes.push_back(proposal.index);
     }
-    return awaited;
+    return awaited_entries;
   }
   // Continues a linearizable read after Raft has checked whether this node still leads. If so, the
   // read waits until the log is applied up to the read index. Otherwise the read fails.
@@ -347,14 +349,14 @@ class Replica {
   // Fails all waiting requests at once, for example when leadership is lost.
   void fail_all_waiting_requests() { fail_all_waiting_requests(current_refusal_reason()); }
   void fail_all_waiting_requests(Refusal read_refusal) {
-    for (const Proposal& proposal : std::exchange(pending_proposals_, {})) {
+    for (const PendingProposal& proposal : std::exchange(pending_proposals_, {})) {
       if (proposal.waiter != nullptr) fail_proposal(*proposal.waiter, Refusal::kOutcomeUnknown);
     }
     reads_awaiting_apply_.clear();
     for (const auto& [id, read] : std::exchange(pending_reads_, {}))
       read.waiter->on_failed(read_refusal);
   }
-  void handle_any_leadership_change();
+  void check_for_leadership_change();
   // Returns whether this node has lost leadership since the last process_ready(). Also returns true
   // if the node was elected, accepted a proposal and was deposed, all since that call. Another
   // leader's entry may then have replaced the proposal.
@@ -372,7 +374,7 @@ class Replica {
   raft::Raft raft_;
   LeaderTransferHooks leader_transfer_hooks_;
 
-  std::deque<Proposal> pending_proposals_;              // proposals not yet applied, in index order
+  std::deque<PendingProposal> pending_proposals_;       // proposals not yet applied, in index order
   std::map<std::uint64_t, PendingRead> pending_reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>> reads_awaiting_apply_;  // (awaited index, read id)
   std::uint64_t next_read_id_ = 1;
@@ -462,7 +464,7 @@ inline void Replica::on_applied(Index last_applied_index, const std::vector<Outc
   report_raft_state();
   const Index first_applied_index = last_applied_index + 1 - outcomes.size();
   while (!pending_proposals_.empty() && pending_proposals_.front().index <= last_applied_index) {
-    const Proposal proposal = pending_proposals_.front();
+    const PendingProposal proposal = pending_proposals_.front();
     pending_proposals_.pop_front();
     // No other leader can have replaced this entry. If this node had lost leadership, the proposal
     // would already have failed.
@@ -474,8 +476,8 @@ inline void Replica::on_applied(Index last_applied_index, const std::vector<Outc
   release_unblocked_reads();
 }
 
-inline void Replica::process_ready(bool hold_proposals) {
-  raft_.hold_proposals(hold_proposals);
+inline void Replica::process_ready(bool should_hold_proposals) {
+  raft_.hold_proposals(should_hold_proposals);
   while (raft_.has_ready()) {
     raft::Ready ready = raft_.take_ready(dependencies_.clock.now_ms());
     report_raft_state();
@@ -493,7 +495,7 @@ inline void Replica::process_ready(bool hold_proposals) {
   // Delay new proposals until the next process_ready(), so that they form one batch. Otherwise Raft
   // would send a small batch whenever it responds to a peer.
   raft_.hold_proposals(true);
-  handle_any_leadership_change();
+  check_for_leadership_change();
   release_unblocked_reads();
 }
 
@@ -504,7 +506,7 @@ inline void Replica::on_read_index_result(const raft::ReadResult& result) {
   if (result.ok) {
     const Index index = std::max(result.index, found->second.last_write_index);
     if (has_active_listener()) {
-      report_event(RequestEvent::Kind::kConfirmed, *waiter, result.round);
+      report_event(RequestEvent::Kind::kLeadershipConfirmed, *waiter, result.round);
       if (raft_.last_applied() < index) report_event(RequestEvent::Kind::kCatchUp, *waiter);
     }
     return defer_read_until_applied(result.id, index);
@@ -532,7 +534,7 @@ inline void Replica::fail_timed_out_requests() {
   }
 }
 
-inline void Replica::handle_any_leadership_change() {
+inline void Replica::check_for_leadership_change() {
   const bool was_leadership_lost = has_lost_leadership();
   const bool is_leader = raft_.is_leader();
   const bool has_leadership_changed = is_leader != was_leader_at_last_check_ ||

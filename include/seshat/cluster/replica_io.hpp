@@ -163,12 +163,13 @@ class Applier {
   // Starts to apply `entries` in order. May stop before the last one. Replica::on_applied() then
   // receives an Outcome for each applied entry. The replica passes the remaining entries in a later
   // call.
-  virtual void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) = 0;
+  virtual void apply(GroupId group, std::vector<raft::Entry> entries,
+                     AwaitedEntries awaited_entries) = 0;
   // Applies all `entries` synchronously and returns their outcomes. If that would be slow or need
   // the disk, does nothing and returns nullopt.
   [[nodiscard]] virtual std::optional<std::vector<Outcome>> apply_now(
       GroupId /*group*/, const std::vector<raft::Entry>& /*entries*/,
-      const AwaitedEntries& /*awaited*/) {
+      const AwaitedEntries& /*awaited_entries*/) {
     return std::nullopt;
   }
 };

@@ -73,7 +73,7 @@ class SnapshotExchange final : public SnapshotSender {
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post_to_loop;
     // Returns the address at which this node connects to a member.
-    std::function<std::string(NodeId)> dial_addr;
+    std::function<std::string(NodeId)> dial_addr_of;
   };
 
   SnapshotExchange(Options options, Dependencies dependencies, const Logger& logger)
@@ -95,7 +95,7 @@ class SnapshotExchange final : public SnapshotSender {
   void snapshot_all_groups(const std::function<void(CallReply)>& done);
   // Removes all snapshots that no member needs, to free the disk space of deleted data.
   void release_unused_snapshots() {
-    pinned_snapshots_.clear();
+    pinned_snapshot_indexes_.clear();
     for (const auto& [group, replica] : replicas_) remove_snapshot_if_unused(group);
   }
 
@@ -151,7 +151,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Lets the log exceed its size limit for a member that was sent a snapshot. That member also
   // needs all entries after the snapshot.
   struct LogRetention {
-    std::uint64_t size_bytes = 0;  // size of the snapshot
+    std::uint64_t snapshot_size_bytes = 0;  // size of the snapshot
     std::uint64_t last_reachable_at_ms = 0;
   };
   struct IncomingTransfer {
@@ -206,9 +206,9 @@ class SnapshotExchange final : public SnapshotSender {
   // deleted before RocksDB flushes them.
   [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log_stats,
                                             Index compactable_index) const {
-    const auto compacted_at = last_compaction_at_ms_.find(group);
-    return compacted_at != last_compaction_at_ms_.end() &&
-           dependencies_.clock.now_ms() < compacted_at->second + 1000 &&
+    const auto last_compaction = compacted_at_ms_by_group_.find(group);
+    return last_compaction != compacted_at_ms_by_group_.end() &&
+           dependencies_.clock.now_ms() < last_compaction->second + 1000 &&
            log_stats.last_index < log_stats.first_index + options_.snapshot_interval_entries &&
            dependencies_.store.log_bytes_up_to(group, compactable_index) >
                early_compaction_threshold_bytes();
@@ -233,7 +233,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t retained_bytes = 0;
     for (const auto& [group_and_peer, retention] : log_retentions_) {
       if (group_and_peer.first == group)
-        retained_bytes = std::max(retained_bytes, retention.size_bytes);
+        retained_bytes = std::max(retained_bytes, retention.snapshot_size_bytes);
     }
     return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : retained_bytes);
   }
@@ -289,9 +289,9 @@ class SnapshotExchange final : public SnapshotSender {
         });
   }
   void on_snapshot_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
-  void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& snapshot);
+  void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& metadata);
   void on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt_id,
-                          const SnapshotMetadata& snapshot,
+                          const SnapshotMetadata& metadata,
                           Result<std::shared_ptr<SnapshotReader>> reader);
   void on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt_id,
                          const Result<Index>& installed_index);
@@ -311,14 +311,14 @@ class SnapshotExchange final : public SnapshotSender {
   // Removes a snapshot that can't be read. A new one can be built from the database.
   void remove_damaged_snapshot(GroupId group, Index index) {
     logger_.warn("removed a snapshot that can't be read", {{"group", group}, {"index", index}});
-    if (is_snapshot_pinned(group, index)) pinned_snapshots_.erase(group);
+    if (is_snapshot_pinned(group, index)) pinned_snapshot_indexes_.erase(group);
     dependencies_.store.remove_snapshot(group, index);
   }
   // Returns whether an administrator has requested the snapshot at `index`. Such a snapshot is kept
   // even if it is unused.
   [[nodiscard]] bool is_snapshot_pinned(GroupId group, Index index) const {
-    const auto pinned = pinned_snapshots_.find(group);
-    return pinned != pinned_snapshots_.end() && pinned->second == index;
+    const auto pinned = pinned_snapshot_indexes_.find(group);
+    return pinned != pinned_snapshot_indexes_.end() && pinned->second == index;
   }
   // Removes the group's snapshot, unless it is pinned or a snapshot is being sent or built. A
   // snapshot keeps old database files alive, so it takes more disk space the longer it exists.
@@ -379,7 +379,7 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupId, Replica*> replicas_;
   // For each group, the index up to which compaction was last requested.
   std::map<GroupId, Index> requested_compaction_indexes_;
-  std::map<GroupId, std::uint64_t> last_compaction_at_ms_;
+  std::map<GroupId, std::uint64_t> compacted_at_ms_by_group_;
 
   std::uint64_t next_transfer_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
@@ -388,8 +388,9 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupAndPeer, std::uint64_t> transfer_failure_counts_;  // reset by a success
   std::map<GroupId, std::set<NodeId>> peers_awaiting_snapshot_;
   std::multiset<GroupId> groups_building_snapshot_;
-  std::map<GroupId, Index> pinned_snapshots_;  // snapshots that an administrator requested
-  std::map<GroupId, std::uint64_t> snapshot_used_at_ms_;  // when the newest snapshot was last used
+  std::map<GroupId, Index> pinned_snapshot_indexes_;  // snapshots that an administrator requested
+  // When the newest snapshot was last used.
+  std::map<GroupId, std::uint64_t> snapshot_used_at_ms_by_group_;
 
   std::map<GroupId, IncomingTransfer> incoming_transfers_;
   // A pending deletion of this node's replica of a group.
@@ -466,7 +467,7 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
       return;
   }
   requested_compaction_indexes_[group] = target_index;
-  last_compaction_at_ms_[group] = dependencies_.clock.now_ms();
+  compacted_at_ms_by_group_[group] = dependencies_.clock.now_ms();
   dependencies_.store.compact_log(group, target_index);
 }
 
@@ -505,7 +506,7 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
   groups_building_snapshot_.erase(groups_building_snapshot_.find(group));
   const std::set<NodeId> waiting_peers = std::exchange(peers_awaiting_snapshot_[group], {});
   if (snapshot) {
-    snapshot_used_at_ms_[group] = dependencies_.clock.now_ms();
+    snapshot_used_at_ms_by_group_[group] = dependencies_.clock.now_ms();
     logger_.info("took a snapshot", {{"group", group},
                                      {"index", snapshot->snapshot.last_included_index},
                                      {"rows", snapshot->row_count},
@@ -521,31 +522,31 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
 }
 
 inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
-                                             const SnapshotMetadata& snapshot) {
+                                             const SnapshotMetadata& metadata) {
   const GroupAndPeer group_and_peer{group, peer};
   const std::optional<Index> min_index = min_snapshot_index_for(group_and_peer);
-  if (!min_index || snapshot.snapshot.last_included_index < *min_index)
+  if (!min_index || metadata.snapshot.last_included_index < *min_index)
     return schedule_transfer_retry(group_and_peer);
   OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer];
   outgoing = {};
   outgoing.attempt_id = next_transfer_attempt_id_++;
-  outgoing.snapshot_index = snapshot.snapshot.last_included_index;
-  log_retentions_[group_and_peer] = {snapshot.size_bytes, dependencies_.clock.now_ms()};
+  outgoing.snapshot_index = metadata.snapshot.last_included_index;
+  log_retentions_[group_and_peer] = {metadata.size_bytes, dependencies_.clock.now_ms()};
   find_replica(group)->on_snapshot_transfer_started(peer, outgoing.snapshot_index);
   dependencies_.store.open_snapshot(
       group, outgoing.snapshot_index,
       [this, group_and_peer, attempt_id = outgoing.attempt_id,
-       snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
+       metadata](Result<std::shared_ptr<SnapshotReader>> reader) {
         dependencies_.post_to_loop(
-            [this, group_and_peer, attempt_id, snapshot, reader = std::move(reader)] {
-              on_snapshot_opened(group_and_peer, attempt_id, snapshot, reader);
+            [this, group_and_peer, attempt_id, metadata, reader = std::move(reader)] {
+              on_snapshot_opened(group_and_peer, attempt_id, metadata, reader);
             });
       });
 }
 
 inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer,
                                                  std::uint64_t attempt_id,
-                                                 const SnapshotMetadata& snapshot,
+                                                 const SnapshotMetadata& metadata,
                                                  Result<std::shared_ptr<SnapshotReader>> reader) {
   const auto found = outgoing_transfers_.find(group_and_peer);
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt_id) return;
@@ -557,14 +558,14 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer,
     remove_damaged_snapshot(group, found->second.snapshot_index);
     return warn_and_retry_transfer_later(group_and_peer, reader.error().text);
   }
-  const std::string addr = dependencies_.dial_addr(peer);
+  const std::string addr = dependencies_.dial_addr_of(peer);
   if (addr.empty()) return warn_and_retry_transfer_later(group_and_peer, "it has no address");
   const raft::Raft& raft = find_replica(group)->raft();
   SnapshotOffer offer;
   offer.message = {group, raft::Message{raft.id(), peer, raft.current_term(),
-                                        raft::InstallSnapshot{snapshot.snapshot}}};
+                                        raft::InstallSnapshot{metadata.snapshot}}};
   offer.cluster_id = dependencies_.membership.cluster_id();
-  offer.metadata = snapshot;
+  offer.metadata = metadata;
   SnapshotTransferOptions options;
   options.max_bytes_per_second = options_.max_bytes_per_second;
   logger_.info("sending a snapshot",
@@ -618,10 +619,11 @@ inline void SnapshotExchange::remove_idle_snapshots() {
                     [group_id = group](const auto& outgoing) {
                       return outgoing.first.first == group_id && !outgoing.second.retry_at_ms;
                     });
-    const std::uint64_t used_at_ms = snapshot_used_at_ms_.try_emplace(group, now_ms).first->second;
-    if (is_in_use) snapshot_used_at_ms_[group] = now_ms;
+    const std::uint64_t used_at_ms =
+        snapshot_used_at_ms_by_group_.try_emplace(group, now_ms).first->second;
+    if (is_in_use) snapshot_used_at_ms_by_group_[group] = now_ms;
     if (is_in_use || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
-    snapshot_used_at_ms_[group] = now_ms;
+    snapshot_used_at_ms_by_group_[group] = now_ms;
     remove_snapshot_unless_pinned(group);
   }
 }
@@ -646,7 +648,7 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
     start_snapshot_build(group, [this, totals, done,
                                  group = group](const Result<SnapshotMetadata>& snapshot) {
       if (snapshot) {
-        pinned_snapshots_[group] = snapshot->snapshot.last_included_index;
+        pinned_snapshot_indexes_[group] = snapshot->snapshot.last_included_index;
         totals->row_count += snapshot->row_count;
         totals->size_bytes += snapshot->size_bytes;
       } else if (totals->first_error.empty()) {
@@ -808,7 +810,7 @@ inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
   const std::optional<raft::Snapshot> empty_snapshot =
       find_replica(group)->begin_replica_deletion();
   if (!empty_snapshot) return;
-  pinned_snapshots_.erase(group);
+  pinned_snapshot_indexes_.erase(group);
   remove_snapshot_unless_pinned(group);
   pending_replica_deletions_[group] = {*empty_snapshot};
   install_empty_snapshot(group, *empty_snapshot);

@@ -48,7 +48,7 @@ class StateMachine {
   }
   // Loads and returns the MachineState stored in `map`, or a zeroed state if `map` is empty. Call
   // on_batch_visible() after readers have switched to `map`.
-  [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
+  [[nodiscard]] virtual Result<MachineState> load_state(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
   virtual void on_batch_visible() {}
   // Returns the keys of the rows that apply() will probably read for `entries`. This function may
@@ -68,8 +68,8 @@ inline constexpr std::string_view kShardMapKey = "shardmap";
 namespace detail {
 
 // Builds the error for a stored record that can't be read.
-inline Error unreadable_record_error(std::string_view key, const std::string& why) {
-  return Error{"record '" + std::string(key) + "' can't be read: " + why};
+inline Error unreadable_record_error(std::string_view key, const std::string& reason) {
+  return Error{"record '" + std::string(key) + "' can't be read: " + reason};
 }
 
 inline Result<MachineState> read_machine_state(const OrderedMap& map, std::string_view key) {

@@ -58,7 +58,7 @@ struct RecoveryLosses {
     std::vector<GroupId> lost_shards;  // shards that have lost the command's changes
   };
 
-  KeySet keys;  // the lost slots and databases: no shard has a complete copy of them
+  KeySet lost_keys;  // the lost slots and databases: no shard has a complete copy of them
   // The shards that own lost keys and have no replica on this node.
   std::vector<GroupId> missing_shards;
   // Keys that have moved to another shard. This node has only their values from before the move.
@@ -67,7 +67,7 @@ struct RecoveryLosses {
   SqlLossExtent sql_loss = SqlLossExtent::kNothing;
 
   [[nodiscard]] bool loses_more_than_recent_writes() const {
-    return !keys.empty() || !outdated_keys.empty() || sql_loss != SqlLossExtent::kNothing;
+    return !lost_keys.empty() || !outdated_keys.empty() || sql_loss != SqlLossExtent::kNothing;
   }
 };
 
@@ -105,7 +105,7 @@ struct RecoveryPlan {
     if (const auto newer_map = codec::decode_shard_map(operation->arguments.at(0)))
       *map = *newer_map;
   }
-  return upgrade_legacy_shard_map(map->value_or(initial_shard_map(survivor.identity.shards)));
+  return upgrade_legacy_shard_map(map->value_or(initial_shard_map(survivor.identity.shard_count)));
 }
 
 // Plans how to form a new cluster from the surviving node's data, without changing that data.

@@ -76,9 +76,9 @@ struct Topology {
   std::vector<ClusterShard> shards;
   // The only shard that Redis Cluster clients see when request forwarding is on. It is the first
   // data shard, presented as the owner of all slots.
-  std::optional<ClusterShard> gateway = {};
+  std::optional<ClusterShard> gateway_shard = {};
   // The progress of moving keys between shards.
-  MoveStatus moves = {};
+  MoveStatus move_status = {};
 
   // Returns the first shard that `node` leads, or null if there is none.
   [[nodiscard]] const ClusterShard* first_shard_led_by(NodeId node) const {
@@ -104,7 +104,7 @@ struct Topology {
 // redirects the shard's requests. Without this stand-in, many clients would give up, because a slot
 // would have no reachable master.
 [[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
-  if (topology.gateway) topology.shards = {*topology.gateway};
+  if (topology.gateway_shard) topology.shards = {*topology.gateway_shard};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
   for (ClusterShard& shard : topology.shards)
     shard.is_on_selected_nodes = shard.is_on_selected_nodes || topology.shards.size() > 1;

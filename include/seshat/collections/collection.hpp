@@ -88,7 +88,7 @@ inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
   const std::optional<TreeHeader> header = decode_tree_header(data);
   if (!header) return std::string(data);
   std::string result(data.substr(0, 1 + varint_size_bytes(header->id.slot)));
-  data.remove_prefix(result.size() + varint_size_bytes(header->id.database));
+  data.remove_prefix(result.size() + varint_size_bytes(header->id.database_number));
   append_varint(result, database_number);
   return result.append(data);
 }
@@ -125,10 +125,10 @@ class Collection {
     return is_damaged_ ? Lookup::kFailed : page_rows_ ? page_rows_->read_status() : Lookup::kFound;
   }
 
-  // Charges `bytes` of work to the request's budget. If the budget is exceeded, marks the
+  // Charges `work_bytes` of work to the request's budget. If the budget is exceeded, marks the
   // collection as failed and returns false.
-  bool try_charge_work(std::uint64_t bytes) {
-    is_over_work_budget_ = is_over_work_budget_ || !map_.try_charge_work(bytes);
+  bool try_charge_work(std::uint64_t work_bytes) {
+    is_over_work_budget_ = is_over_work_budget_ || !map_.try_charge_work(work_bytes);
     return !is_over_work_budget_;
   }
   [[nodiscard]] std::uint64_t bytes_read() const {
@@ -287,14 +287,14 @@ inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
   TreeHeader header;
   header.metadata = encoded_metadata;
   header.id.slot = static_cast<std::uint16_t>(in.read_varint());
-  header.id.database = in.read_varint32();
+  header.id.database_number = in.read_varint32();
   header.id.number = in.read_varint();
-  header.page_allocator.next_unused_page = in.read_varint();
-  const std::uint64_t free_pages = in.read_varint();
-  if (free_pages > PageAllocator::kMaxFreePages) return std::nullopt;
-  header.page_allocator.free_pages.reserve(free_pages);
-  for (std::uint64_t i = 0; i < free_pages; ++i)
-    header.page_allocator.free_pages.push_back(in.read_varint());
+  header.page_allocator.next_unused_page_number = in.read_varint();
+  const std::uint64_t free_page_count = in.read_varint();
+  if (free_page_count > PageAllocator::kMaxFreePages) return std::nullopt;
+  header.page_allocator.free_page_numbers.reserve(free_page_count);
+  for (std::uint64_t i = 0; i < free_page_count; ++i)
+    header.page_allocator.free_page_numbers.push_back(in.read_varint());
   header.root = {in.read_varint(), in.read_varint()};
   if (!in.at_end()) header.member_to_score_root = {in.read_varint(), in.read_varint()};
   if (in.failed()) return std::nullopt;
@@ -306,15 +306,16 @@ inline std::string encode_tree_header(const TreeHeader& header, ElementOrder ord
   collection_detail::append_metadata(data, header.metadata);
   data += kTreeTag;
   append_varint(data, header.id.slot);
-  append_varint(data, header.id.database);
+  append_varint(data, header.id.database_number);
   append_varint(data, header.id.number);
-  append_varint(data, header.page_allocator.next_unused_page);
-  append_varint(data, header.page_allocator.free_pages.size());
-  for (const std::uint64_t page : header.page_allocator.free_pages) append_varint(data, page);
-  append_varint(data, header.root.page);
+  append_varint(data, header.page_allocator.next_unused_page_number);
+  append_varint(data, header.page_allocator.free_page_numbers.size());
+  for (const std::uint64_t page_number : header.page_allocator.free_page_numbers)
+    append_varint(data, page_number);
+  append_varint(data, header.root.page_number);
   append_varint(data, header.root.count);
   if (order == ElementOrder::kScore) {
-    append_varint(data, header.member_to_score_root.page);
+    append_varint(data, header.member_to_score_root.page_number);
     append_varint(data, header.member_to_score_root.count);
   }
   return data;
@@ -426,16 +427,16 @@ inline Tree::SearchResult Collection::find(std::string_view key) {
   if (tree_) return tree_->find(to_tree_key(key));
   const auto begin = packed_page_.entries.begin();
   const auto end = packed_page_.entries.end();
-  auto position = end;
+  auto entry_it = end;
   if (order_ == ElementOrder::kHash) {
-    position = std::find_if(begin, end, [&](const Entry& entry) { return entry.key == key; });
+    entry_it = std::find_if(begin, end, [&](const Entry& entry) { return entry.key == key; });
   } else {
-    position =
+    entry_it =
         std::partition_point(begin, end, [&](const Entry& entry) { return entry.key < key; });
   }
-  const bool is_found = position != end && position->key == key;
-  last_found_value_ = is_found ? position->value : std::string_view();
-  const auto rank = static_cast<std::uint64_t>(position - begin);
+  const bool is_found = entry_it != end && entry_it->key == key;
+  last_found_value_ = is_found ? entry_it->value : std::string_view();
+  const auto rank = static_cast<std::uint64_t>(entry_it - begin);
   try_charge_work(kWorkPerPackedSearch + (order_ == ElementOrder::kHash ? 4 * rank : 0));
   return {rank, is_found};
 }
@@ -613,7 +614,7 @@ inline void Collection::insert_all_at(std::uint64_t rank,
   PageRows target_rows(batch, copy_id, allocator);
   std::vector<std::uint64_t> pages_to_copy;
   for (const TreeRoot& root : {header.root, header.member_to_score_root}) {
-    if (root.page != 0) pages_to_copy.push_back(root.page);
+    if (root.page_number != 0) pages_to_copy.push_back(root.page_number);
   }
   std::string bytes;
   std::string overflow_bytes;
@@ -626,10 +627,10 @@ inline void Collection::insert_all_at(std::uint64_t rank,
     target_rows.write(page_number, bytes);
     for (const Entry& entry : page.entries) {
       if (!page.is_leaf()) {
-        pages_to_copy.push_back(entry.row);
-      } else if (entry.row != 0) {
-        if (!source_rows.read(entry.row, overflow_bytes)) return source_rows.read_status();
-        target_rows.write(entry.row, overflow_bytes);
+        pages_to_copy.push_back(entry.page_number);
+      } else if (entry.page_number != 0) {
+        if (!source_rows.read(entry.page_number, overflow_bytes)) return source_rows.read_status();
+        target_rows.write(entry.page_number, overflow_bytes);
       }
     }
   }

@@ -55,7 +55,7 @@ struct Consumer {
 // A stream entry that was delivered to a consumer and is not acknowledged yet.
 struct PendingEntry {
   // The id (Consumer::number) of the consumer that owns the entry.
-  std::uint32_t consumer = 0;
+  std::uint32_t consumer_number = 0;
   std::uint64_t delivered_at_ms = 0;
   std::uint64_t delivery_count = 0;
 
@@ -66,7 +66,7 @@ struct PendingEntry {
   // Returns the pending entry in its storage format.
   [[nodiscard]] std::string encoded() const {
     std::string value;
-    append_varint(value, consumer);
+    append_varint(value, consumer_number);
     append_varint(value, delivered_at_ms);
     append_varint(value, delivery_count);
     return value;
@@ -127,12 +127,12 @@ class ConsumerGroup {
     if (!stream_collection_.find(record_key(id)).found) return std::nullopt;
     return PendingEntry::decode(stream_collection_.last_found_value());
   }
-  [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
+  [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer_filter = {});
   // Calls visit(id, entry) for the pending entries with ids from `first_id` to `last_id`, until the
   // callback returns false. visit() may read the stream, but must not change it.
   template <class Visit>
   void visit_pending_entries(const StreamId& first_id, const StreamId& last_id,
-                             ConsumerFilter consumer, Visit visit,
+                             ConsumerFilter consumer_filter, Visit visit,
                              Direction direction = Direction::kForward);
 
   // Records the entries `ids` as pending for `consumer_number`, and removes them from any other consumer.
@@ -144,16 +144,16 @@ class ConsumerGroup {
   void put_pending_entry(const StreamId& id, const PendingEntry& entry,
                          const std::optional<PendingEntry>& old_entry) {
     stream_collection_.put(record_key(id), entry.encoded());
-    if (old_entry && old_entry->consumer == entry.consumer) return;
-    if (old_entry) stream_collection_.erase(record_key(id, old_entry->consumer));
-    stream_collection_.put(record_key(id, entry.consumer), {});
+    if (old_entry && old_entry->consumer_number == entry.consumer_number) return;
+    if (old_entry) stream_collection_.erase(record_key(id, old_entry->consumer_number));
+    stream_collection_.put(record_key(id, entry.consumer_number), {});
   }
   // Removes an entry from the pending entries. Returns whether it was pending.
   bool acknowledge(const StreamId& id) {
     const std::optional<PendingEntry> entry = find_pending_entry(id);
     if (!entry) return false;
     stream_collection_.erase(record_key(id));
-    stream_collection_.erase(record_key(id, entry->consumer));
+    stream_collection_.erase(record_key(id, entry->consumer_number));
     return true;
   }
 
@@ -177,17 +177,18 @@ class ConsumerGroup {
   [[nodiscard]] std::string record_key(RecordKind kind, std::string_view key_suffix) const {
     return key_prefix(kind, {}).append(key_suffix);
   }
-  [[nodiscard]] std::string record_key(const StreamId& id, ConsumerFilter consumer = {}) const {
-    std::string key = key_prefix(consumer ? kPendingByConsumer : kPending, consumer);
+  [[nodiscard]] std::string record_key(const StreamId& id,
+                                       ConsumerFilter consumer_filter = {}) const {
+    std::string key = key_prefix(consumer_filter ? kPendingByConsumer : kPending, consumer_filter);
     Stream::append_id_to_key(key, id);
     return key;
   }
   // Returns the key prefix of this group's records of `kind`, optionally for only one consumer.
-  [[nodiscard]] std::string key_prefix(RecordKind kind, ConsumerFilter consumer) const {
+  [[nodiscard]] std::string key_prefix(RecordKind kind, ConsumerFilter consumer_filter) const {
     std::string key(1, Stream::kConsumerStateKeyPrefix);
     append_big_endian(key, group_number_, 4);
     key += static_cast<char>(kind);
-    if (consumer) append_big_endian(key, *consumer, 4);
+    if (consumer_filter) append_big_endian(key, *consumer_filter, 4);
     return key;
   }
   // Removes the entries `ids` from the pending lists of their current consumers.
@@ -206,7 +207,7 @@ class ConsumerGroup {
 template <class Visit>
 void visit_consumer_group_names(Stream& stream, Visit visit) {
   const Stream::Range group_range = stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix});
-  stream.collection().visit(group_range.first, group_range.count, Direction::kForward,
+  stream.collection().visit(group_range.first_position, group_range.count, Direction::kForward,
                             [&](const Element& element) { return visit(element.key.substr(1)); });
 }
 [[nodiscard]] inline std::uint64_t consumer_group_count(Stream& stream) {
@@ -223,8 +224,8 @@ inline ConsumerGroup::ConsumerGroup(Stream& stream, std::string_view name)
   ByteReader in(stream_collection_.last_found_value());
   group_number_ = in.read_varint32();
   last_delivered_id_ = {in.read_varint(), in.read_varint()};
-  const std::uint64_t entries_read = in.read_varint();
-  if (entries_read != 0) entries_read_ = entries_read - 1;
+  const std::uint64_t entries_read_plus_one = in.read_varint();
+  if (entries_read_plus_one != 0) entries_read_ = entries_read_plus_one - 1;
 }
 
 inline void ConsumerGroup::create_or_update(const StreamId& last_id,
@@ -244,7 +245,7 @@ inline void ConsumerGroup::erase() {
   std::string group_prefix = record_key(kConsumer);
   group_prefix.pop_back();
   const Stream::Range range = stream_.range_with_prefix(std::move(group_prefix));
-  stream_collection_.erase_range(range.first, range.count);
+  stream_collection_.erase_range(range.first_position, range.count);
   stream_collection_.erase(Stream::kConsumerGroupKeyPrefix + name_);
   stream_.request_reader_wakeup();  // wakes clients that are blocked in XREADGROUP on this group
   group_number_ = 0;
@@ -279,13 +280,14 @@ inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
       stream_.range_with_prefix(key_prefix(kPendingByConsumer, existing_consumer->number));
   std::vector<std::string> pending_keys;
   stream_collection_.visit(
-      consumer_range.first, consumer_range.count, Direction::kForward, [&](const Element& element) {
+      consumer_range.first_position, consumer_range.count, Direction::kForward,
+      [&](const Element& element) {
         const std::size_t id_offset =
             element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
         pending_keys.push_back(record_key(kPending, element.key.substr(id_offset)));
         return true;
       });
-  stream_collection_.erase_range(consumer_range.first, consumer_range.count);
+  stream_collection_.erase_range(consumer_range.first_position, consumer_range.count);
   stream_collection_.erase_all(
       std::vector<std::string_view>(pending_keys.begin(), pending_keys.end()));
   stream_collection_.erase(key_prefix(kConsumerName, existing_consumer->number));
@@ -298,7 +300,7 @@ void ConsumerGroup::visit_consumers(Visit visit) {
   const std::string prefix = record_key(kConsumer);
   const Stream::Range range = stream_.range_with_prefix(prefix);
   stream_collection_.visit(
-      range.first, range.count, Direction::kForward, [&](const Element& element) {
+      range.first_position, range.count, Direction::kForward, [&](const Element& element) {
         return visit(element.key.substr(prefix.size()), Consumer::decode(element.value));
       });
 }
@@ -319,18 +321,22 @@ void ConsumerGroup::decode_consumer_or_pending(const Element& element, OnConsume
 
 // ---- Pending entries ----------------------------------------------------------------------------
 
-inline std::uint64_t ConsumerGroup::pending_count(ConsumerFilter consumer) {
-  return stream_.range_with_prefix(key_prefix(consumer ? kPendingByConsumer : kPending, consumer))
+inline std::uint64_t ConsumerGroup::pending_count(ConsumerFilter consumer_filter) {
+  return stream_
+      .range_with_prefix(
+          key_prefix(consumer_filter ? kPendingByConsumer : kPending, consumer_filter))
       .count;
 }
 
 template <class Visit>
 void ConsumerGroup::visit_pending_entries(const StreamId& first_id, const StreamId& last_id,
-                                          ConsumerFilter consumer, Visit visit,
+                                          ConsumerFilter consumer_filter, Visit visit,
                                           Direction direction) {
   if (first_id > last_id) return;
-  const std::uint64_t first_rank = stream_collection_.find(record_key(first_id, consumer)).rank;
-  const Tree::SearchResult last_id_search = stream_collection_.find(record_key(last_id, consumer));
+  const std::uint64_t first_rank =
+      stream_collection_.find(record_key(first_id, consumer_filter)).rank;
+  const Tree::SearchResult last_id_search =
+      stream_collection_.find(record_key(last_id, consumer_filter));
   const std::uint64_t end_rank = last_id_search.rank + (last_id_search.found ? 1 : 0);
   stream_collection_.visit(first_rank, end_rank - std::min(first_rank, end_rank), direction,
                            [&](const Element& element) {
@@ -338,7 +344,8 @@ void ConsumerGroup::visit_pending_entries(const StreamId& first_id, const Stream
                                  element.key.size() -
                                  std::min(element.key.size(), Stream::kIdBytes);
                              const StreamId id = Stream::decode_id(element.key.substr(id_offset));
-                             if (!consumer) return visit(id, PendingEntry::decode(element.value));
+                             if (!consumer_filter)
+                               return visit(id, PendingEntry::decode(element.value));
                              const std::optional<PendingEntry> entry = find_pending_entry(id);
                              return entry && visit(id, *entry);
                            });
@@ -365,7 +372,7 @@ inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids,
 inline void ConsumerGroup::unassign_pending_entries(std::span<const StreamId> ids) {
   std::vector<std::string> keys;
   const auto collect_key = [&](const StreamId& id, const PendingEntry& entry) {
-    if (std::ranges::binary_search(ids, id)) keys.push_back(record_key(id, entry.consumer));
+    if (std::ranges::binary_search(ids, id)) keys.push_back(record_key(id, entry.consumer_number));
     return true;
   };
   if (ids.size() > 1) {

@@ -38,7 +38,8 @@ inline constexpr std::uint64_t kLatestFieldExpiryTimeMs = (1ULL << 46) - 1;
 struct FieldExpiryTimes {
   std::uint64_t first_expiry_ms = 0;  // when the first field expires
   std::uint64_t last_expiry_ms = 0;   // when the last field expires; 0: some field never expires
-  std::string_view sorted_set = {};   // encoded sorted set of the fields, scored by expiry time
+  // Encoded sorted set of the fields, scored by expiry time.
+  std::string_view encoded_sorted_set = {};
 
   // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
   [[nodiscard]] static std::optional<FieldExpiryTimes> from_stored_hash(std::string_view data) {
@@ -47,16 +48,17 @@ struct FieldExpiryTimes {
     ByteReader in(metadata);
     FieldExpiryTimes expiry_times{in.read_varint(), in.read_varint()};
     if (!in.failed())
-      expiry_times.sorted_set = metadata.substr(varint_size_bytes(expiry_times.first_expiry_ms) +
-                                                varint_size_bytes(expiry_times.last_expiry_ms));
+      expiry_times.encoded_sorted_set =
+          metadata.substr(varint_size_bytes(expiry_times.first_expiry_ms) +
+                          varint_size_bytes(expiry_times.last_expiry_ms));
     return expiry_times;
   }
-  // Encodes the earliest and latest expiry time and `sorted_set`, as the hash's metadata.
+  // Encodes the earliest and latest expiry time and `encoded_sorted_set`, as the hash's metadata.
   [[nodiscard]] std::string encoded() const {
     std::string metadata;
     append_varint(metadata, first_expiry_ms);
     append_varint(metadata, last_expiry_ms);
-    return metadata.append(sorted_set);
+    return metadata.append(encoded_sorted_set);
   }
 };
 
@@ -69,7 +71,7 @@ class Hash {
       : fields_(map, data, ElementOrder::kHash), now_ms_(now_ms) {
     const auto stored_expiries = FieldExpiryTimes::from_stored_hash(data);
     if (!stored_expiries) return;
-    expiry_times_ = std::make_unique<SortedSet>(map, stored_expiries->sorted_set);
+    fields_by_expiry_ = std::make_unique<SortedSet>(map, stored_expiries->encoded_sorted_set);
     if (stored_expiries->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
   }
   Hash(Batch& batch, std::string_view data, std::uint64_t now_ms,
@@ -80,22 +82,23 @@ class Hash {
         allocate_id_(std::move(allocate_id)) {
     const auto stored_expiries = FieldExpiryTimes::from_stored_hash(data);
     if (!stored_expiries) return;
-    expiry_times_ = std::make_unique<SortedSet>(batch, stored_expiries->sorted_set, allocate_id_);
+    fields_by_expiry_ =
+        std::make_unique<SortedSet>(batch, stored_expiries->encoded_sorted_set, allocate_id_);
     if (stored_expiries->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
   }
 
   // Enables an optimization: if nearly all fields have expired, visit() searches for the unexpired
   // ones instead of scanning all fields. The hash must not change after this call.
-  void allow_jumping_to_live_fields() { may_jump_to_live_fields_ = true; }
+  void enable_live_field_search() { is_live_field_search_enabled_ = true; }
 
   // Returns the stored fields, including expired ones.
   [[nodiscard]] Collection& collection() { return fields_; }
   // Returns the sorted set of expiry times, or null if no field expires.
   [[nodiscard]] Collection* expiry_collection() {
-    return expiry_times_ ? &expiry_times_->collection() : nullptr;
+    return fields_by_expiry_ ? &fields_by_expiry_->collection() : nullptr;
   }
   [[nodiscard]] bool failed() const {
-    return fields_.failed() || (expiry_times_ && expiry_times_->failed());
+    return fields_.failed() || (fields_by_expiry_ && fields_by_expiry_->failed());
   }
   [[nodiscard]] std::uint64_t size() const {
     return fields_.size() - std::min(expired_field_count_, fields_.size());
@@ -103,9 +106,9 @@ class Hash {
   [[nodiscard]] bool empty() const { return size() == 0; }
   // Returns the bytes to store as the key's value, including the expiry times of the fields.
   [[nodiscard]] std::string encoded() {
-    if (!expiry_times_) return fields_.encoded();
-    const std::string encoded_expiries = expiry_times_->collection().encoded();
-    const std::uint64_t expiring_field_count = expiry_times_->size();
+    if (!fields_by_expiry_) return fields_.encoded();
+    const std::string encoded_expiries = fields_by_expiry_->collection().encoded();
+    const std::uint64_t expiring_field_count = fields_by_expiry_->size();
     fields_.set_metadata(expiring_field_count == 0
                              ? ""
                              : FieldExpiryTimes{expiry_ms_at_rank(0),
@@ -162,7 +165,7 @@ class Hash {
   // Sets many fields and clears their expiry times. Returns how many fields are new.
   std::uint64_t put_all(std::span<const Element> fields) {
     const std::uint64_t old_size = size();
-    for (std::size_t i = 0; expiry_times_ && i < fields.size(); ++i)
+    for (std::size_t i = 0; fields_by_expiry_ && i < fields.size(); ++i)
       set_field_expiry(fields[i].key, std::nullopt);
     fields_.put_all(fields);
     return size() - old_size;
@@ -171,17 +174,18 @@ class Hash {
   // erasing them would be a change that the result does not count. Callers save the hash only if
   // the result is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
-    if (!expiry_times_) return fields_.erase_all(fields);
+    if (!fields_by_expiry_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
     std::erase_if(live_fields, [this](std::string_view field) { return is_field_expired(field); });
-    for (const std::string_view field : live_fields) expiry_times_->erase(field);
+    for (const std::string_view field : live_fields) fields_by_expiry_->erase(field);
     return fields_.erase_all(live_fields);
   }
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
 
   [[nodiscard]] std::optional<std::uint64_t> field_expires_at_ms(std::string_view field) {
-    const std::optional<double> score = expiry_times_ ? expiry_times_->score(field) : std::nullopt;
+    const std::optional<double> score =
+        fields_by_expiry_ ? fields_by_expiry_->score(field) : std::nullopt;
     return score ? std::optional(static_cast<std::uint64_t>(*score)) : std::nullopt;
   }
   // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
@@ -189,22 +193,25 @@ class Hash {
   void set_field_expiry(std::string_view field, std::optional<std::uint64_t> expiry_ms) {
     if (is_field_expired(field)) --expired_field_count_;
     if (!expiry_ms) {
-      if (expiry_times_) expiry_times_->erase(field);
+      if (fields_by_expiry_) fields_by_expiry_->erase(field);
       return;
     }
-    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
-    expiry_times_->put(field, static_cast<double>(std::min(*expiry_ms, kLatestFieldExpiryTimeMs)),
-                       expiry_times_->score(field));
+    if (!fields_by_expiry_)
+      fields_by_expiry_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
+    fields_by_expiry_->put(field,
+                           static_cast<double>(std::min(*expiry_ms, kLatestFieldExpiryTimeMs)),
+                           fields_by_expiry_->score(field));
   }
   // Sets many expiry times, much faster than set_field_expiry(). The fields must be distinct, and
   // must have no expiry time yet.
   void add_field_expiries(std::span<const SortedSet::ScoredMember> expiries) {
-    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
-    expiry_times_->add_all(expiries);
+    if (!fields_by_expiry_)
+      fields_by_expiry_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
+    fields_by_expiry_->add_all(expiries);
   }
   // Returns whether any field expires between now and the time `time_ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t time_ms) {
-    return expiry_times_ && count_expired_by(time_ms) > expired_field_count_;
+    return fields_by_expiry_ && count_expired_by(time_ms) > expired_field_count_;
   }
   // Removes some of the expired fields, the oldest first.
   void remove_some_expired_fields() {
@@ -213,12 +220,12 @@ class Hash {
     if (expired_field_count_ == 0) return;
     std::vector<std::string> expired_fields;
     std::size_t size_bytes = 0;
-    expiry_times_->visit(0, std::min(expired_field_count_, kMaxFieldsPerCall), Direction::kForward,
-                         [&](std::string_view field, double) {
-                           return (size_bytes += expired_fields.emplace_back(field).size()) <
-                                  kMaxBytesPerCall;
-                         });
-    expiry_times_->erase_range(0, expired_fields.size());
+    fields_by_expiry_->visit(0, std::min(expired_field_count_, kMaxFieldsPerCall),
+                             Direction::kForward, [&](std::string_view field, double) {
+                               return (size_bytes += expired_fields.emplace_back(field).size()) <
+                                      kMaxBytesPerCall;
+                             });
+    fields_by_expiry_->erase_range(0, expired_fields.size());
     fields_.erase_all(std::vector<std::string_view>(expired_fields.begin(), expired_fields.end()));
     expired_field_count_ -= expired_fields.size();
   }
@@ -226,14 +233,14 @@ class Hash {
  private:
   // Returns how many fields expire at or before the time `time_ms`.
   [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t time_ms) {
-    return expiry_times_->count_scores_at_most(static_cast<double>(time_ms));
+    return fields_by_expiry_->count_scores_at_most(static_cast<double>(time_ms));
   }
   [[nodiscard]] bool is_field_expired(std::string_view field) {
     return expired_field_count_ != 0 && field_expires_at_ms(field).value_or(now_ms_ + 1) <= now_ms_;
   }
   [[nodiscard]] std::uint64_t expiry_ms_at_rank(std::uint64_t rank) {
     double expiry_ms = 0;
-    expiry_times_->visit(rank, 1, Direction::kForward, [&](std::string_view, double score) {
+    fields_by_expiry_->visit(rank, 1, Direction::kForward, [&](std::string_view, double score) {
       expiry_ms = score;
       return false;
     });
@@ -243,11 +250,11 @@ class Hash {
   // change between calls, because the ranks of the expired fields are cached.
   [[nodiscard]] std::uint64_t live_to_stored_rank(std::uint64_t rank) {
     if (expired_field_count_ != 0 && live_count_before_each_expired_.empty()) {
-      expiry_times_->visit(0, expired_field_count_, Direction::kForward,
-                           [&](std::string_view field, double) {
-                             live_count_before_each_expired_.push_back(fields_.find(field).rank);
-                             return !failed();
-                           });
+      fields_by_expiry_->visit(
+          0, expired_field_count_, Direction::kForward, [&](std::string_view field, double) {
+            live_count_before_each_expired_.push_back(fields_.find(field).rank);
+            return !failed();
+          });
       std::ranges::sort(live_count_before_each_expired_);
       for (std::size_t i = 0; i < live_count_before_each_expired_.size(); ++i)
         live_count_before_each_expired_[i] -= i;
@@ -261,49 +268,50 @@ class Hash {
   // false instead if the search is not allowed, or if skipping the expired fields is cheaper.
   bool try_collect_live_field_ranks() {
     constexpr std::uint64_t kMinExpiredToLiveRatio = 32;
-    if (!may_jump_to_live_fields_ || expired_field_count_ <= kMinExpiredToLiveRatio * size() ||
+    if (!is_live_field_search_enabled_ || expired_field_count_ <= kMinExpiredToLiveRatio * size() ||
         fields_.is_packed() || expiry_collection()->is_packed())
       return false;
-    expiry_times_->visit(expired_field_count_, expiry_times_->size() - expired_field_count_,
-                         Direction::kForward, [&](std::string_view field, double) {
-                           live_field_ranks_.push_back(fields_.find(field).rank);
-                           return !failed();
-                         });
-    collect_ranks_without_expiry(0, fields_.size(), 0, expiry_times_->size());
+    fields_by_expiry_->visit(expired_field_count_, fields_by_expiry_->size() - expired_field_count_,
+                             Direction::kForward, [&](std::string_view field, double) {
+                               live_field_ranks_.push_back(fields_.find(field).rank);
+                               return !failed();
+                             });
+    collect_ranks_without_expiry(0, fields_.size(), 0, fields_by_expiry_->size());
     std::ranges::sort(live_field_ranks_);
     return true;
   }
-  // Finds the fields that never expire, and adds their ranks to live_field_ranks_. [from, to) is a
-  // range of fields_, and [expiry_from, expiry_to) is the matching range of expiry_times_. If
+  // Finds the fields that never expire, and adds their ranks to live_field_ranks_. [first_rank, end_rank) is a
+  // range of fields_, and [expiry_first_rank, expiry_end_rank) is the matching range of fields_by_expiry_. If
   // both have the same length, every field in the range expires. Otherwise each half is searched.
-  void collect_ranks_without_expiry(std::uint64_t from, std::uint64_t to, std::uint64_t expiry_from,
-                                    std::uint64_t expiry_to) {
-    if (to - from <= expiry_to - expiry_from || failed()) return;
-    if (to - from == 1) return live_field_ranks_.push_back(from);
-    const std::uint64_t middle = from + (to - from) / 2;
-    std::uint64_t expiry_middle = 0;
-    fields_.visit(middle, 1, Direction::kForward, [&](const Element& field) {
-      expiry_middle = expiry_collection()
-                          ->member_to_score_tree()
-                          ->find(Collection::hash_prefixed_key(field.key))
-                          .rank;
+  void collect_ranks_without_expiry(std::uint64_t first_rank, std::uint64_t end_rank,
+                                    std::uint64_t expiry_first_rank,
+                                    std::uint64_t expiry_end_rank) {
+    if (end_rank - first_rank <= expiry_end_rank - expiry_first_rank || failed()) return;
+    if (end_rank - first_rank == 1) return live_field_ranks_.push_back(first_rank);
+    const std::uint64_t middle_rank = first_rank + (end_rank - first_rank) / 2;
+    std::uint64_t expiry_middle_rank = 0;
+    fields_.visit(middle_rank, 1, Direction::kForward, [&](const Element& field) {
+      expiry_middle_rank = expiry_collection()
+                               ->member_to_score_tree()
+                               ->find(Collection::hash_prefixed_key(field.key))
+                               .rank;
       return false;
     });
-    collect_ranks_without_expiry(from, middle, expiry_from, expiry_middle);
-    collect_ranks_without_expiry(middle, to, expiry_middle, expiry_to);
+    collect_ranks_without_expiry(first_rank, middle_rank, expiry_first_rank, expiry_middle_rank);
+    collect_ranks_without_expiry(middle_rank, end_rank, expiry_middle_rank, expiry_end_rank);
   }
 
   Collection fields_;
   const std::uint64_t now_ms_;
   Batch* const batch_ = nullptr;
   const Collection::IdAllocator allocate_id_;
-  std::unique_ptr<SortedSet> expiry_times_;
+  std::unique_ptr<SortedSet> fields_by_expiry_;
   // The number of fields that have expired but are still stored.
   std::uint64_t expired_field_count_ = 0;
   // For each expired field, the number of unexpired fields before it in fields_.
   std::vector<std::uint64_t> live_count_before_each_expired_;
   // Whether visit() may look up the unexpired fields directly, instead of scanning all fields.
-  bool may_jump_to_live_fields_ = false;
+  bool is_live_field_search_enabled_ = false;
   // The ranks in fields_ of the unexpired fields; filled by try_collect_live_field_ranks().
   std::vector<std::uint64_t> live_field_ranks_;
 };
@@ -313,7 +321,7 @@ class Hash {
 [[nodiscard]] inline Lookup copy_field_expiry_pages(Batch& batch, std::string& data,
                                                     const Collection::IdAllocator& allocate_id) {
   const auto expiry_times = FieldExpiryTimes::from_stored_hash(data);
-  auto header = expiry_times ? decode_tree_header(expiry_times->sorted_set) : std::nullopt;
+  auto header = expiry_times ? decode_tree_header(expiry_times->encoded_sorted_set) : std::nullopt;
   if (!header) return Lookup::kFound;
   const Lookup lookup = copy_pages(batch, *header, allocate_id());
   Collection fields(batch, data, ElementOrder::kHash);

@@ -46,11 +46,11 @@ inline constexpr std::size_t kMinTreeCollectionBytes = 1024;    // below this: o
 struct Entry {
   // An element's key (only a prefix if the key is long), or a child's separator.
   std::string_view key = {};
-  std::string_view value = {};  // empty if the value is in an overflow row
-  std::uint64_t row = 0;        // a child's page, or a large element's overflow row; otherwise 0
-  std::uint64_t count = 1;      // number of elements in a child's subtree; 1 for an element
-  std::size_t key_bytes = 0;    // size of the full key, even if `key` is only a prefix
-  std::size_t value_bytes = 0;
+  std::string_view value = {};     // empty if the value is in an overflow row
+  std::uint64_t page_number = 0;   // a child's page, or a large element's overflow row; otherwise 0
+  std::uint64_t count = 1;         // number of elements in a child's subtree; 1 for an element
+  std::size_t key_size_bytes = 0;  // size of the full key, even if `key` is only a prefix
+  std::size_t value_size_bytes = 0;
   // The bytes from which an element was decoded; empty for children and new elements. To change an
   // element, replace its whole Entry. Otherwise encode() would copy these old bytes and ignore the
   // change.
@@ -166,11 +166,11 @@ inline std::uint64_t Page::element_count() const {
 
 inline std::size_t size_bytes(const Entry& entry, bool is_leaf) {
   if (!is_leaf) {
-    return varint_size_bytes(entry.row) + varint_size_bytes(entry.count) +
+    return varint_size_bytes(entry.page_number) + varint_size_bytes(entry.count) +
            varint_size_bytes(entry.key.size()) + entry.key.size();
   }
-  return varint_size_bytes(entry.key_bytes * 2) + varint_size_bytes(entry.value_bytes) +
-         (entry.row != 0 ? varint_size_bytes(entry.row) : 0) + entry.key.size() +
+  return varint_size_bytes(entry.key_size_bytes * 2) + varint_size_bytes(entry.value_size_bytes) +
+         (entry.page_number != 0 ? varint_size_bytes(entry.page_number) : 0) + entry.key.size() +
          entry.value.size();
 }
 
@@ -186,11 +186,11 @@ namespace page_detail {
 
 inline char* write_entry(char* position, const Entry& entry, bool is_leaf) {
   if (is_leaf) {
-    position = write_varint(position, entry.key_bytes * 2 + (entry.row != 0 ? 1 : 0));
-    position = write_varint(position, entry.value_bytes);
-    if (entry.row != 0) position = write_varint(position, entry.row);
+    position = write_varint(position, entry.key_size_bytes * 2 + (entry.page_number != 0 ? 1 : 0));
+    position = write_varint(position, entry.value_size_bytes);
+    if (entry.page_number != 0) position = write_varint(position, entry.page_number);
   } else {
-    position = write_varint(position, entry.row);
+    position = write_varint(position, entry.page_number);
     position = write_varint(position, entry.count);
     position = write_varint(position, entry.key.size());
   }
@@ -202,26 +202,26 @@ inline void read_leaf_element(ByteReader& in, Entry& entry) {
   const char* const begin = in.position();
   const std::uint64_t tagged_key_size = in.read_varint();
   const bool is_large = tagged_key_size % 2 != 0;
-  const auto key_bytes = static_cast<std::size_t>(tagged_key_size / 2);
-  const auto value_bytes = static_cast<std::size_t>(in.read_varint());
-  entry.row = is_large ? in.read_varint() : 0;
-  entry.key = in.read_bytes(is_large && key_bytes > kInlineKeyPrefixBytes ? kInlineKeyPrefixBytes
-                                                                          : key_bytes);
-  entry.value = in.read_bytes(is_large ? 0 : value_bytes);
+  const auto key_size_bytes = static_cast<std::size_t>(tagged_key_size / 2);
+  const auto value_size_bytes = static_cast<std::size_t>(in.read_varint());
+  entry.page_number = is_large ? in.read_varint() : 0;
+  entry.key = in.read_bytes(
+      is_large && key_size_bytes > kInlineKeyPrefixBytes ? kInlineKeyPrefixBytes : key_size_bytes);
+  entry.value = in.read_bytes(is_large ? 0 : value_size_bytes);
   entry.count = 1;
-  entry.key_bytes = key_bytes;
-  entry.value_bytes = value_bytes;
+  entry.key_size_bytes = key_size_bytes;
+  entry.value_size_bytes = value_size_bytes;
   entry.encoded = {begin, in.position()};
 }
 
 // Decodes one child pointer of an inner page into `entry`.
 inline void read_child_pointer(ByteReader& in, Entry& entry) {
-  entry.row = in.read_varint();
+  entry.page_number = in.read_varint();
   entry.count = in.read_varint();
   entry.key = in.read_bytes(in.read_varint());
   entry.value = {};
   entry.encoded = {};
-  entry.key_bytes = entry.value_bytes = 0;
+  entry.key_size_bytes = entry.value_size_bytes = 0;
 }
 
 // Decodes into `entries` until the span is full or the input ends. Returns how many were decoded.
@@ -262,8 +262,8 @@ inline void encode(const Page& page, std::string& out) {
   // The initial capacity is small, because resize() has to initialize each entry.
   constexpr std::size_t kInitialEntryCapacity = 12;
   ByteReader in(bytes);
-  const std::string_view level = in.read_bytes(1);
-  page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
+  const std::string_view level_byte = in.read_bytes(1);
+  page.level = level_byte.empty() ? 0 : static_cast<std::uint8_t>(level_byte.front());
   std::size_t decoded_count = 0;
   while (!in.at_end()) {
     const auto consumed_bytes = static_cast<std::size_t>(in.position() - bytes.data());

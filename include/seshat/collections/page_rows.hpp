@@ -33,7 +33,7 @@ inline constexpr char kGarbageMarkerPrefix = '\x50';
 // Identifies a large collection. The id is part of the row keys of the collection's pages.
 struct CollectionId {
   std::uint16_t slot = 0;
-  std::uint32_t database = 0;
+  std::uint32_t database_number = 0;
   // The collection's own number, which is never reused.
   std::uint64_t number = 0;
 
@@ -42,15 +42,15 @@ struct CollectionId {
 // The size of a row_key_prefix(): prefix (1 byte), slot (2), database (4) and number (8).
 inline constexpr std::size_t kRowKeyPrefixBytes = 15;
 
-// Returns the key prefix that all rows of a collection share. `prefix` selects the rows: pages
+// Returns the key prefix that all rows of a collection share. `row_kind` selects the rows: pages
 // (kPageRowPrefix) or garbage markers (kGarbageMarkerPrefix).
-[[nodiscard]] std::string row_key_prefix(char prefix, const CollectionId& id);
+[[nodiscard]] std::string row_key_prefix(char row_kind, const CollectionId& id);
 void append_page_number(std::string& key, std::uint64_t page_number);
 // Returns the row key of a page (with kPageRowPrefix) or of its garbage marker (with
 // kGarbageMarkerPrefix).
-[[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id,
+[[nodiscard]] inline std::string page_key(char row_kind, const CollectionId& id,
                                           std::uint64_t page_number) {
-  std::string key = row_key_prefix(prefix, id);
+  std::string key = row_key_prefix(row_kind, id);
   append_page_number(key, page_number);
   return key;
 }
@@ -68,9 +68,9 @@ struct PageAllocator {
   // a queue, because it reuses pages as fast as it frees them.
   static constexpr std::size_t kMaxFreePages = 8;
   // The lowest page number that has never been allocated.
-  std::uint64_t next_unused_page = 1;
+  std::uint64_t next_unused_page_number = 1;
   // The numbers of erased pages, which can be reused.
-  std::vector<std::uint64_t> free_pages = {};
+  std::vector<std::uint64_t> free_page_numbers = {};
 
   friend bool operator==(const PageAllocator&, const PageAllocator&) = default;
 };
@@ -95,8 +95,8 @@ class PageRows {
   // Returns why a row could not be read, or kFound if all reads have succeeded.
   [[nodiscard]] Lookup read_status() const { return read_status_; }
   // Records the first failure. Always returns false, so that callers can write `return fail()`.
-  bool fail(Lookup why = Lookup::kFailed) {
-    if (!failed()) read_status_ = why;
+  bool fail(Lookup status = Lookup::kFailed) {
+    if (!failed()) read_status_ = status;
     return false;
   }
 
@@ -110,10 +110,10 @@ class PageRows {
   bool try_charge_search_work(std::uint64_t element_count = 1) {
     return try_charge_work(element_count * kWorkPerLookup);
   }
-  // Charges `bytes` to the request's work budget. Records a failure and returns false if the budget
+  // Charges `work_bytes` to the request's work budget. Records a failure and returns false if the budget
   // is exceeded.
-  bool try_charge_work(std::uint64_t bytes) {
-    return map_.try_charge_work(bytes) || fail(Lookup::kNotInMemory);
+  bool try_charge_work(std::uint64_t work_bytes) {
+    return map_.try_charge_work(work_bytes) || fail(Lookup::kNotInMemory);
   }
   void write(std::uint64_t page_number, std::string_view bytes) {
     bytes_written_ += bytes.size();
@@ -122,8 +122,8 @@ class PageRows {
   // Erases a page, and keeps its number for reuse if the free list has room.
   void erase(std::uint64_t page_number) {
     batch_->erase(row_key(page_number));
-    if (page_allocator_->free_pages.size() < PageAllocator::kMaxFreePages)
-      page_allocator_->free_pages.push_back(page_number);
+    if (page_allocator_->free_page_numbers.size() < PageAllocator::kMaxFreePages)
+      page_allocator_->free_page_numbers.push_back(page_number);
   }
   // Returns an unused page number. Reuses the number of a freed page if there is one.
   [[nodiscard]] std::uint64_t allocate_page();
@@ -180,10 +180,10 @@ struct GarbageRows {
 // Bodies
 // =================================================================================================
 
-inline std::string row_key_prefix(char prefix, const CollectionId& id) {
-  std::string key(1, prefix);
+inline std::string row_key_prefix(char row_kind, const CollectionId& id) {
+  std::string key(1, row_kind);
   append_big_endian(key, id.slot, 2);
-  append_big_endian(key, id.database, 4);
+  append_big_endian(key, id.database_number, 4);
   append_big_endian(key, id.number, 8);
   return key;
 }
@@ -203,12 +203,12 @@ inline bool PageRows::read(std::uint64_t page_number, std::string& bytes) {
 }
 
 inline std::uint64_t PageRows::allocate_page() {
-  if (!page_allocator_->free_pages.empty()) {
-    const std::uint64_t page_number = page_allocator_->free_pages.back();
-    page_allocator_->free_pages.pop_back();
+  if (!page_allocator_->free_page_numbers.empty()) {
+    const std::uint64_t page_number = page_allocator_->free_page_numbers.back();
+    page_allocator_->free_page_numbers.pop_back();
     return page_number;
   }
-  return page_allocator_->next_unused_page++;
+  return page_allocator_->next_unused_page_number++;
 }
 
 // ---- Garbage
@@ -236,11 +236,12 @@ inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view key_p
   for (const Entry& entry : page.entries) {
     if (garbage.row_keys.size() >= max_row_count) return Lookup::kFound;
     if (page.is_leaf()) {
-      if (entry.row != 0) garbage.row_keys.push_back(page_row_key(key_prefix, entry.row));
+      if (entry.page_number != 0)
+        garbage.row_keys.push_back(page_row_key(key_prefix, entry.page_number));
       continue;
     }
     const Lookup child_lookup =
-        collect_subtree_rows(map, key_prefix, entry.row, max_row_count, garbage);
+        collect_subtree_rows(map, key_prefix, entry.page_number, max_row_count, garbage);
     if (child_lookup != Lookup::kFound) return child_lookup;
   }
   if (garbage.row_keys.size() < max_row_count) garbage.row_keys.push_back(row_key);

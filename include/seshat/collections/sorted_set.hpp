@@ -132,11 +132,12 @@ class SortedSet {
   std::uint64_t remove_range_from_member_tree(std::uint64_t first_rank, std::uint64_t count);
   std::uint64_t add_range_to_member_tree(std::uint64_t first_rank, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).
-  void put_in_member_tree(std::vector<std::pair<std::string, std::string>> member_entries) {
-    std::ranges::sort(member_entries);
+  void put_in_member_tree(std::vector<std::pair<std::string, std::string>> member_tree_entries) {
+    std::ranges::sort(member_tree_entries);
     std::vector<Element> elements;
-    elements.reserve(member_entries.size());
-    for (const auto& [member_key, score] : member_entries) elements.push_back({member_key, score});
+    elements.reserve(member_tree_entries.size());
+    for (const auto& [member_key, score] : member_tree_entries)
+      elements.push_back({member_key, score});
     elements_.member_to_score_tree()->put_all(elements);
   }
 
@@ -218,49 +219,49 @@ inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   }
   if (members.empty() || !elements_.try_charge_work(members.size() * kWorkPerElementSort)) return;
   std::vector<std::string> keys;
-  std::vector<std::pair<std::string, std::string>> member_entries;
+  std::vector<std::pair<std::string, std::string>> member_tree_entries;
   keys.reserve(members.size());
-  member_entries.reserve(members.size());
+  member_tree_entries.reserve(members.size());
   for (const auto& [member, score] : members) {
     keys.push_back(encode_score_and_member(score, member));
-    member_entries.emplace_back(Collection::hash_prefixed_key(member),
-                                encode_score_and_member(score, {}));
+    member_tree_entries.emplace_back(Collection::hash_prefixed_key(member),
+                                     encode_score_and_member(score, {}));
   }
   std::ranges::sort(keys);
   std::vector<Element> elements;
   elements.reserve(keys.size());
   for (const std::string& key : keys) elements.push_back({key, {}});
   elements_.put_all(elements);
-  put_in_member_tree(std::move(member_entries));
+  put_in_member_tree(std::move(member_tree_entries));
 }
 
 inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t first_rank,
                                                               std::uint64_t count) {
   if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
-  std::uint64_t size_bytes = 0;
+  std::uint64_t total_member_bytes = 0;
   std::vector<std::string> erased_keys;
   (void)visit(first_rank, count, Direction::kForward, [&](std::string_view member, double) {
     erased_keys.push_back(Collection::hash_prefixed_key(member));
-    return (size_bytes += member.size()) < max_bytes_per_erase_step_;
+    return (total_member_bytes += member.size()) < max_bytes_per_erase_step_;
   });
   std::ranges::sort(erased_keys);
   elements_.member_to_score_tree()->erase_all(
       std::vector<std::string_view>(erased_keys.begin(), erased_keys.end()));
-  return size_bytes < max_bytes_per_erase_step_ ? count : erased_keys.size();
+  return total_member_bytes < max_bytes_per_erase_step_ ? count : erased_keys.size();
 }
 
 inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first_rank,
                                                          std::uint64_t count) {
   if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
-  std::uint64_t size_bytes = 0;
-  std::vector<std::pair<std::string, std::string>> member_entries;
+  std::uint64_t total_member_bytes = 0;
+  std::vector<std::pair<std::string, std::string>> member_tree_entries;
   (void)visit(first_rank, count, Direction::kForward, [&](std::string_view member, double score) {
-    member_entries.emplace_back(Collection::hash_prefixed_key(member),
-                                encode_score_and_member(score, {}));
-    return (size_bytes += member.size()) < max_bytes_per_erase_step_;
+    member_tree_entries.emplace_back(Collection::hash_prefixed_key(member),
+                                     encode_score_and_member(score, {}));
+    return (total_member_bytes += member.size()) < max_bytes_per_erase_step_;
   });
-  if (size_bytes >= max_bytes_per_erase_step_) count = member_entries.size();
-  put_in_member_tree(std::move(member_entries));
+  if (total_member_bytes >= max_bytes_per_erase_step_) count = member_tree_entries.size();
+  put_in_member_tree(std::move(member_tree_entries));
   return count;
 }
 

@@ -140,7 +140,7 @@ class Stream {
 
   // A range of consecutive elements, given by position.
   struct Range {
-    std::uint64_t first = 0;  // position of the first element
+    std::uint64_t first_position = 0;  // position of the first element
     std::uint64_t count = 0;
   };
   // Returns the range of entries with ids from `first_id` to `last_id`, inclusive.
@@ -155,8 +155,8 @@ class Stream {
   // Calls visit(id, fields) for each entry in `range`, until the callback returns false.
   template <class Visit>
   bool visit(const Range& range, Direction direction, Visit visit) {
-    return elements_.visit(consumer_group_record_count() + range.first, range.count, direction,
-                           [&](const Element& element) {
+    return elements_.visit(consumer_group_record_count() + range.first_position, range.count,
+                           direction, [&](const Element& element) {
                              if (!element.key.starts_with(kEntryKeyPrefix)) return false;
                              return visit(decode_id(element.key.substr(1)), element.value);
                            });

@@ -34,7 +34,7 @@ namespace seshat::collections {
 
 // The root page and element count of a tree, which are stored in the collection's header.
 struct TreeRoot {
-  std::uint64_t page = 0;  // 0: the tree is empty
+  std::uint64_t page_number = 0;  // 0: the tree is empty
   std::uint64_t count = 0;
 
   friend bool operator==(const TreeRoot&, const TreeRoot&) = default;
@@ -158,7 +158,7 @@ class Tree {
   // Returns whether the entry has this value. A value in an overflow row is not read, and counts as
   // different.
   [[nodiscard]] static bool has_same_inline_value(const Entry& entry, std::string_view value) {
-    return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
+    return entry.value_size_bytes == value.size() && (value.empty() || entry.value == value);
   }
   // These two functions store the leading `elements` that fit in the current leaf, and return how
   // many they have stored.
@@ -180,11 +180,12 @@ class Tree {
     child.count = count;
   }
   void remove_empty_page(std::size_t depth);
-  // Splits the page search_path_[depth] in two. `changed_index` is the position of the entry that made
+  // Splits the page search_path_[depth] in two. `changed_entry_index` is the position of the entry that made
   // the page grow.
-  void split_page(std::size_t depth, std::size_t changed_index);
+  void split_page(std::size_t depth, std::size_t changed_entry_index);
   // Returns the position at which to split the page at `depth` of the search path.
-  [[nodiscard]] std::size_t choose_split_index(std::size_t depth, std::size_t changed_index) const;
+  [[nodiscard]] std::size_t choose_split_index(std::size_t depth,
+                                               std::size_t changed_entry_index) const;
   // Returns the key that separates two neighboring entries after a page split.
   [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
   bool try_merge_with_sibling(std::size_t depth);
@@ -280,31 +281,31 @@ inline void Tree::write_page(PathNode& node) {
 }
 
 inline Element Tree::load_element(const Entry& entry, std::string& element_buffer) {
-  if (entry.row == 0) return {entry.key, entry.value};
+  if (entry.page_number == 0) return {entry.key, entry.value};
   std::string overflow_bytes;
-  if (!page_rows_.read(entry.row, overflow_bytes)) return {};
+  if (!page_rows_.read(entry.page_number, overflow_bytes)) return {};
   element_buffer.assign(entry.key);
   element_buffer += overflow_bytes;
-  if (element_buffer.size() != entry.key_bytes + entry.value_bytes) {
+  if (element_buffer.size() != entry.key_size_bytes + entry.value_size_bytes) {
     (void)page_rows_.fail();
     return {};
   }
   const std::string_view bytes = element_buffer;
-  return {bytes.substr(0, entry.key_bytes), bytes.substr(entry.key_bytes)};
+  return {bytes.substr(0, entry.key_size_bytes), bytes.substr(entry.key_size_bytes)};
 }
 
 // Compares the entry's key with `key`, like strcmp(). Reads the overflow row only if needed.
 inline int Tree::compare_key(const Entry& entry, std::string_view key) {
-  if (entry.key.size() == entry.key_bytes) return entry.key.compare(key);
+  if (entry.key.size() == entry.key_size_bytes) return entry.key.compare(key);
   const int prefix_order = entry.key.compare(key.substr(0, entry.key.size()));
   return prefix_order != 0 ? prefix_order : load_element(entry, compare_buffer_).key.compare(key);
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
-  if (root_.page == 0) search_path_.clear();
+  if (root_.page_number == 0) search_path_.clear();
   search_position_rank_ = 0;
   last_search_found_key_ = can_reuse_search_path_ = false;
-  for (std::uint64_t depth = 0, page_number = root_.page; page_number != 0; ++depth) {
+  for (std::uint64_t depth = 0, page_number = root_.page_number; page_number != 0; ++depth) {
     if (!load_page_into_path(depth, page_number)) return false;
     PathNode& node = search_path_[depth];
     if (node.page.is_leaf()) {
@@ -316,7 +317,7 @@ inline bool Tree::descend_to_key(std::string_view key) {
         entries.begin() + 1, entries.end(), [&](const Entry& entry) { return entry.key <= key; });
     node.entry_index = static_cast<std::size_t>(next_child - entries.begin()) - 1;
     for (std::size_t i = 0; i < node.entry_index; ++i) search_position_rank_ += entries[i].count;
-    page_number = entries[node.entry_index].row;
+    page_number = entries[node.entry_index].page_number;
   }
   return search_path_.empty() || page_rows_.fail();
 }
@@ -326,12 +327,12 @@ inline bool Tree::descend_to_key(std::string_view key) {
 inline void Tree::find_in_leaf(std::string_view key) {
   PathNode& leaf = search_path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
-  const auto position =
+  const auto entry_it =
       std::partition_point(entries.begin(), entries.end(),
                            [&](const Entry& entry) { return compare_key(entry, key) < 0; });
-  leaf.entry_index = static_cast<std::size_t>(position - entries.begin());
+  leaf.entry_index = static_cast<std::size_t>(entry_it - entries.begin());
   search_position_rank_ += leaf.entry_index;
-  last_search_found_key_ = position != entries.end() && compare_key(*position, key) == 0;
+  last_search_found_key_ = entry_it != entries.end() && compare_key(*entry_it, key) == 0;
 }
 
 // Searches for `key`. Reuses the leaf of the preceding find() if possible. So ascending searches
@@ -350,10 +351,10 @@ inline bool Tree::seek(std::string_view key) {
 
 // Points search_path_ at the element with this rank, or past the last element if `rank` is size().
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
-  if (root_.page == 0) search_path_.clear();
+  if (root_.page_number == 0) search_path_.clear();
   search_position_rank_ = rank;
   last_search_found_key_ = can_reuse_search_path_ = false;
-  for (std::uint64_t depth = 0, page_number = root_.page; page_number != 0; ++depth) {
+  for (std::uint64_t depth = 0, page_number = root_.page_number; page_number != 0; ++depth) {
     if (!load_page_into_path(depth, page_number)) return false;
     PathNode& node = search_path_[depth];
     const std::vector<Entry>& entries = node.page.entries;
@@ -368,7 +369,7 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
          ++node.entry_index) {
       rank -= entries[node.entry_index].count;
     }
-    page_number = entries[node.entry_index].row;
+    page_number = entries[node.entry_index].page_number;
   }
   return search_path_.empty() || page_rows_.fail();
 }
@@ -389,7 +390,7 @@ template <class Visit>
 bool Tree::visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
   if (first_rank >= root_.count || count == 0) return !page_rows_.failed();
   count = std::min(count, root_.count - first_rank);
-  (void)visit_subtree(root_.page, first_rank, count, direction, visit, 0);
+  (void)visit_subtree(root_.page_number, first_rank, count, direction, visit, 0);
   return !page_rows_.failed();
 }
 
@@ -422,7 +423,7 @@ bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, st
     if (overlap_begin < overlap_end) {
       const bool should_continue =
           is_leaf ? visit_entry(entry, visit, element_buffer)
-                  : visit_subtree(entry.row, overlap_begin - preceding_count,
+                  : visit_subtree(entry.page_number, overlap_begin - preceding_count,
                                   overlap_end - overlap_begin, direction, visit, depth + 1);
       if (!should_continue) return false;
     }
@@ -474,7 +475,7 @@ inline void Tree::insert_at_search_position(std::string_view key, std::string_vi
   const Entry entry = make_leaf_entry(key, value, 0);
   if (search_path_.empty()) {
     PathNode& leaf = append_path_node();
-    leaf.page_number = root_.page = page_rows_.allocate_page();
+    leaf.page_number = root_.page_number = page_rows_.allocate_page();
   }
   PathNode& leaf = search_path_.back();
   leaf.page.entries.insert(
@@ -487,15 +488,15 @@ inline void Tree::replace_at_search_position(std::string_view value) {
   Entry& entry = leaf.page.entries[leaf.entry_index];
   const std::string_view key = load_element(entry, replace_buffer_).key;
   if (page_rows_.failed()) return;
-  entry = make_leaf_entry(key, value, entry.row);
+  entry = make_leaf_entry(key, value, entry.page_number);
   write_leaf_and_rebalance(0);
 }
 
 inline void Tree::erase_at_search_position() {
   PathNode& leaf = search_path_.back();
-  const auto position = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
-  if (position->row != 0) page_rows_.erase(position->row);
-  leaf.page.entries.erase(position);
+  const auto entry_it = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
+  if (entry_it->page_number != 0) page_rows_.erase(entry_it->page_number);
+  leaf.page.entries.erase(entry_it);
   write_leaf_and_rebalance(-1);
 }
 
@@ -542,7 +543,8 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
       ++stored_count;
       if (has_same_inline_value(entries[leaf.entry_index], value)) continue;
       leaf_bytes -= size_bytes(entries[leaf.entry_index], true);
-      entries[leaf.entry_index] = make_leaf_entry(key, value, entries[leaf.entry_index].row);
+      entries[leaf.entry_index] =
+          make_leaf_entry(key, value, entries[leaf.entry_index].page_number);
       leaf_bytes += size_bytes(entries[leaf.entry_index], true);
       is_changed = true;
     } else {
@@ -612,7 +614,8 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
       ++leaf.entry_index;
     if (leaf.entry_index == entries.size() || compare_key(entries[leaf.entry_index], key) != 0)
       continue;
-    if (entries[leaf.entry_index].row != 0) page_rows_.erase(entries[leaf.entry_index].row);
+    if (entries[leaf.entry_index].page_number != 0)
+      page_rows_.erase(entries[leaf.entry_index].page_number);
     entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index));
     --count_delta;
   }
@@ -627,27 +630,29 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool rechec
   new_separator_keys_.clear();
   root_.count += static_cast<std::uint64_t>(count_delta);
   // The entry that was added or changed in the page at `depth`.
-  std::size_t changed_index = search_path_.back().entry_index;
+  std::size_t changed_entry_index = search_path_.back().entry_index;
   for (std::size_t depth = search_path_.size(); depth-- > 0;) {
     PathNode& node = search_path_[depth];
     if (recheck_whole_path || node.page.is_leaf()) node.is_encoding_current = false;
-    const std::size_t size = node.is_encoding_current ? node.bytes.size() : node.page.size_bytes();
+    const std::size_t page_bytes =
+        node.is_encoding_current ? node.bytes.size() : node.page.size_bytes();
     const std::size_t min_entries_to_split = node.page.is_leaf() ? 2 : kMinChildrenToSplitInnerPage;
     if (node.page.entries.empty()) {
       remove_empty_page(depth);
-    } else if (size > kPageSplitThresholdBytes &&
+    } else if (page_bytes > kPageSplitThresholdBytes &&
                node.page.entries.size() >= min_entries_to_split) {
-      split_page(depth, changed_index);
+      split_page(depth, changed_entry_index);
       if (depth == 0) return;
-      changed_index = search_path_[depth - 1].entry_index + 1;
-    } else if (depth > 0 && size < kPageMergeThresholdBytes && try_merge_with_sibling(depth)) {
-      changed_index = search_path_[depth - 1].entry_index;
+      changed_entry_index = search_path_[depth - 1].entry_index + 1;
+    } else if (depth > 0 && page_bytes < kPageMergeThresholdBytes &&
+               try_merge_with_sibling(depth)) {
+      changed_entry_index = search_path_[depth - 1].entry_index;
     } else {
       write_page(node);
       if (depth == 0) break;
       set_subtree_element_count(search_path_[depth - 1], node.page.element_count());
       if (count_delta == 0 && !recheck_whole_path) return;
-      changed_index = search_path_[depth - 1].entry_index;
+      changed_entry_index = search_path_[depth - 1].entry_index;
       continue;
     }
     recheck_whole_path = true;  // the parent page has changed
@@ -658,7 +663,7 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool rechec
 inline void Tree::remove_empty_page(std::size_t depth) {
   page_rows_.erase(search_path_[depth].page_number);
   if (depth == 0) {
-    root_.page = 0;
+    root_.page_number = 0;
     return;
   }
   PathNode& parent = search_path_[depth - 1];
@@ -669,32 +674,34 @@ inline void Tree::remove_empty_page(std::size_t depth) {
 // Returns the position at which to split a page. That is normally the middle. After an insertion at
 // either end of the tree, the page is split at that end instead. Otherwise repeated LPUSH or RPUSH
 // commands would produce half-empty pages.
-inline std::size_t Tree::choose_split_index(std::size_t depth, std::size_t changed_index) const {
+inline std::size_t Tree::choose_split_index(std::size_t depth,
+                                            std::size_t changed_entry_index) const {
   const Page& page = search_path_[depth].page;
-  const std::size_t size = page.entries.size();
+  const std::size_t entry_count = page.entries.size();
   const std::size_t min_entries_per_side = page.is_leaf() ? 1 : 2;
-  bool is_at_tree_start = changed_index == 0 && page.is_leaf();
-  bool is_at_tree_end = changed_index + 1 == size;
+  bool is_at_tree_start = changed_entry_index == 0 && page.is_leaf();
+  bool is_at_tree_end = changed_entry_index + 1 == entry_count;
   for (std::size_t i = 0; i < depth; ++i) {
     is_at_tree_start = is_at_tree_start && search_path_[i].entry_index == 0;
     is_at_tree_end =
         is_at_tree_end && search_path_[i].entry_index + 1 == search_path_[i].page.entries.size();
   }
-  if (is_at_tree_end) return size - min_entries_per_side;
+  if (is_at_tree_end) return entry_count - min_entries_per_side;
   if (is_at_tree_start) return min_entries_per_side;
   const std::size_t half_page_bytes = page.size_bytes() / 2;
   std::size_t left_bytes = 0;
   std::size_t split_index = 0;
-  while (split_index < size - min_entries_per_side && left_bytes < half_page_bytes)
+  while (split_index < entry_count - min_entries_per_side && left_bytes < half_page_bytes)
     left_bytes += size_bytes(page.entries[split_index++], page.is_leaf());
-  return std::clamp(split_index, min_entries_per_side, size - min_entries_per_side);
+  return std::clamp(split_index, min_entries_per_side, entry_count - min_entries_per_side);
 }
 
-inline void Tree::split_page(std::size_t depth, std::size_t changed_index) {
+inline void Tree::split_page(std::size_t depth, std::size_t changed_entry_index) {
   PathNode& left = search_path_[depth];
   left.is_encoding_current = false;
   std::vector<Entry>& entries = left.page.entries;
-  const auto split_index = static_cast<std::ptrdiff_t>(choose_split_index(depth, changed_index));
+  const auto split_index =
+      static_cast<std::ptrdiff_t>(choose_split_index(depth, changed_entry_index));
   PathNode right;
   right.page_number = page_rows_.allocate_page();
   right.page.level = left.page.level;
@@ -716,7 +723,7 @@ inline void Tree::split_page(std::size_t depth, std::size_t changed_index) {
     return;
   }
   PathNode root;
-  root.page_number = root_.page = page_rows_.allocate_page();
+  root.page_number = root_.page_number = page_rows_.allocate_page();
   root.page.level = static_cast<std::uint8_t>(left.page.level + 1);
   root.page.entries = {left_child, right_child};
   write_page(root);
@@ -743,12 +750,15 @@ inline bool Tree::try_merge_with_sibling(std::size_t depth) {
   // The index of the left one of the two pages to merge.
   const std::size_t left_index = is_last_child ? parent.entry_index - 1 : parent.entry_index;
   const Entry& sibling_entry = siblings[is_last_child ? left_index : left_index + 1];
-  const std::size_t size = node.page.size_bytes();
-  const std::uint64_t scaled_free_bytes = (kMaxMergedPageBytes - size) * node.page.element_count();
-  if (sibling_entry.count > scaled_free_bytes / size) return false;
+  const std::size_t page_bytes = node.page.size_bytes();
+  const std::uint64_t scaled_free_bytes =
+      (kMaxMergedPageBytes - page_bytes) * node.page.element_count();
+  if (sibling_entry.count > scaled_free_bytes / page_bytes) return false;
   PathNode sibling;
-  if (!read_page(sibling_entry.row, sibling) || sibling.page.level != node.page.level) return false;
-  if (size + sibling.page.size_bytes() + siblings[left_index + 1].key.size() > kMaxMergedPageBytes)
+  if (!read_page(sibling_entry.page_number, sibling) || sibling.page.level != node.page.level)
+    return false;
+  if (page_bytes + sibling.page.size_bytes() + siblings[left_index + 1].key.size() >
+      kMaxMergedPageBytes)
     return false;
   node.is_encoding_current = false;
   PathNode& left = is_last_child ? sibling : node;
@@ -766,12 +776,12 @@ inline bool Tree::try_merge_with_sibling(std::size_t depth) {
 
 // While the root has only one child, makes that child the root.
 inline void Tree::collapse_root() {
-  if (root_.page == 0) return;
+  if (root_.page_number == 0) return;
   PathNode& root = search_path_.front();
   while (!page_rows_.failed() && !root.page.is_leaf() && root.page.entries.size() == 1) {
-    root_.page = root.page.entries.front().row;
+    root_.page_number = root.page.entries.front().page_number;
     page_rows_.erase(root.page_number);
-    if (!read_page(root_.page, root)) return;
+    if (!read_page(root_.page_number, root)) return;
   }
 }
 
@@ -786,11 +796,11 @@ inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
     return;
   }
   if (count == root_.count) {
-    page_rows_.mark_subtree_as_garbage(root_.page);
+    page_rows_.mark_subtree_as_garbage(root_.page_number);
     root_ = {};
     return;
   }
-  if (!erase_in_subtree(root_.page, first_rank, count)) return;
+  if (!erase_in_subtree(root_.page_number, first_rank, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
   if (first_rank > 0 && descend_to_rank(first_rank - 1)) write_leaf_and_rebalance(0, true);
@@ -812,7 +822,7 @@ inline bool Tree::erase_in_subtree(std::uint64_t page_number, std::uint64_t firs
     const std::uint64_t removed_count =
         overlap_begin < overlap_end ? overlap_end - overlap_begin : 0;
     if (removed_count > 0 && removed_count < entry.count &&
-        !erase_in_subtree(entry.row, overlap_begin - preceding_count, removed_count)) {
+        !erase_in_subtree(entry.page_number, overlap_begin - preceding_count, removed_count)) {
       return false;
     }
     preceding_count += entry.count;
@@ -835,10 +845,10 @@ inline bool Tree::erase_in_subtree(std::uint64_t page_number, std::uint64_t firs
 inline void Tree::free_removed_entries(std::uint8_t level, std::vector<Entry> removed_entries) {
   if (level == 0) {
     for (const Entry& element : removed_entries) {
-      if (element.row != 0) page_rows_.erase(element.row);
+      if (element.page_number != 0) page_rows_.erase(element.page_number);
     }
   } else if (removed_entries.size() == 1) {
-    page_rows_.mark_subtree_as_garbage(removed_entries.front().row);
+    page_rows_.mark_subtree_as_garbage(removed_entries.front().page_number);
   } else if (!removed_entries.empty()) {
     PathNode garbage_parent;
     garbage_parent.page_number = page_rows_.allocate_page();

@@ -181,7 +181,7 @@ class CredentialsLoader {
                                    {"peer_tls.key_file", tls.key_file},
                                    {"peer_tls.ca_file", tls.ca_file}};
       if (!load_tls_context(context, files, tls::PeerVerification::kRequired)) return;
-      if (const auto signature_error = context.why_not_signed_by_authority()) {
+      if (const auto signature_error = context.why_not_signed_by_ca()) {
         return add_path_problem(
             "peer_tls.cert_file", tls.cert_file,
             "it was not signed by the authority in " + tls.ca_file + ": " + *signature_error);
@@ -205,11 +205,11 @@ class CredentialsLoader {
     const std::string& path = config_.cluster.secret_file;
     if (path.empty()) return;
     const std::string key = "cluster.secret_file";
-    const std::size_t problems = command_line_.problems.size();
-    std::istringstream text(read_credential_file(key, path));
-    if (command_line_.problems.size() > problems) return;
+    const std::size_t problem_count_before = command_line_.problems.size();
+    std::istringstream secret_lines(read_credential_file(key, path));
+    if (command_line_.problems.size() > problem_count_before) return;
     std::string line;
-    for (int line_number = 1; std::getline(text, line); ++line_number) {
+    for (int line_number = 1; std::getline(secret_lines, line); ++line_number) {
       line.resize(std::min(line.find('\r'), line.size()));
       const auto secret_error = config::secret_validation_error(line);
       if (secret_error && line_number == 1)

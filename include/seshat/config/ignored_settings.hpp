@@ -63,7 +63,7 @@ enum Type : std::uint8_t { kInteger, kMemorySize, kYesOrNo, kChoice, kText };
 
 struct Setting {
   std::string_view name;
-  std::string_view old_name;  // alias from older versions of Redis; empty: none
+  std::string_view legacy_alias;  // alias from older versions of Redis; empty: none
   Type type;
   std::string_view default_value;
   std::int64_t min = 0;
@@ -130,7 +130,7 @@ inline constexpr auto kIgnoredSettings = std::to_array<Setting>({
 inline const Setting* find_ignored_setting(std::string_view name) {
   const auto* const found = std::ranges::find_if(kIgnoredSettings, [&](const Setting& setting) {
     return equals_ignoring_case(setting.name, name) ||
-           (!name.empty() && equals_ignoring_case(setting.old_name, name));
+           (!name.empty() && equals_ignoring_case(setting.legacy_alias, name));
   });
   return found == kIgnoredSettings.end() ? nullptr : found;
 }
@@ -196,7 +196,7 @@ inline void IgnoredSettings::append_to(
     const std::string_view value =
         stored_value == values_.end() ? setting.default_value : stored_value->second;
     settings.emplace_back(setting.name, value);
-    if (!setting.old_name.empty()) settings.emplace_back(setting.old_name, value);
+    if (!setting.legacy_alias.empty()) settings.emplace_back(setting.legacy_alias, value);
   }
 }
 

@@ -199,7 +199,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   return std::string_view::npos;
 }
 
-// Returns the error message for the mistake that find_misplaced_character() found at position `position`.
+// Returns the error message for the mistake that find_misplaced_character() found at `position`.
 [[nodiscard]] inline std::string describe_misplaced_character(std::string_view text,
                                                               std::size_t position) {
   if (text[position] == '[') return "a section must be [name]";

@@ -48,11 +48,11 @@ struct RuleViolation {
 // The paths of settings that were set explicitly.
 using ExplicitlySetKeys = std::set<std::string, std::less<>>;
 
-// A rule between two integer settings: `left` must be at most `percent` percent of `right`. If
-// `is_strict` is set, `left` must stay below that bound.
+// A rule between two integer settings: `limited_path` must be at most `percent` percent of `bounding_path`. If
+// `is_strict` is set, `limited_path` must stay below that bound.
 struct RatioRule {
-  std::string_view left;
-  std::string_view right;
+  std::string_view limited_path;
+  std::string_view bounding_path;
   std::int64_t percent = 100;
   bool is_strict = false;
 };
@@ -179,16 +179,16 @@ class ConfigValidator {
   }
 
   void check_ratio_rule(const RatioRule& rule) {
-    const std::int64_t left = integer_setting_value(rule.left);
+    const std::int64_t left = integer_setting_value(rule.limited_path);
     // This cannot overflow with the ranges of the settings in kRatioRules.
-    const std::int64_t bound = integer_setting_value(rule.right) * rule.percent / 100;
+    const std::int64_t bound = integer_setting_value(rule.bounding_path) * rule.percent / 100;
     if (left < bound || (left == bound && !rule.is_strict)) return;
     std::string description = rule.is_strict ? "must be less than " : "must be at most ";
     if (rule.percent != 100) description += "0." + std::to_string(rule.percent) + " of ";
-    description +=
-        std::string(find_setting(rule.right)->name()) + " (" + std::to_string(bound) + " here)";
-    if (is_set_by_profile(rule.left)) description += "; node.profile has set this value";
-    add_error(rule.left, rule.right, std::move(description));
+    description += std::string(find_setting(rule.bounding_path)->name()) + " (" +
+                   std::to_string(bound) + " here)";
+    if (is_set_by_profile(rule.limited_path)) description += "; node.profile has set this value";
+    add_error(rule.limited_path, rule.bounding_path, std::move(description));
   }
 
   // Warns if an explicit setting cancels the effect of node.profile, for example by lowering a

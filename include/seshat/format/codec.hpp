@@ -82,7 +82,7 @@ void describe(auto& field, SameIgnoringConst<Operation> auto& operation) {
   return is_valid(metadata.membership);
 }
 [[nodiscard]] inline bool is_valid(const NodeIdentity& identity) {
-  return !identity.origin.founders.contains(NodeId{}) && identity.shards <= kMaxShards;
+  return !identity.origin.founders.contains(NodeId{}) && identity.shard_count <= kMaxShards;
 }
 
 namespace detail {
@@ -136,7 +136,7 @@ struct LogEntryRow {
   const raft::Entry& entry;
   std::uint32_t version = record_version_of(entry);
   // The later entries that are stored in the same row.
-  std::span<const raft::Entry> followed_by = {};
+  std::span<const raft::Entry> following_entries = {};
 };
 
 void describe(auto& field, const LogEntryRow& row) {
@@ -149,7 +149,7 @@ void describe(auto& field, const LogEntryRow& row) {
   } else if (row.entry.data) {
     field(5, *row.entry.data);
   }
-  field(6, row.followed_by);
+  field(6, row.following_entries);
 }
 
 // Wraps a log entry in a LogEntryRow, so that the entry can be encoded as a list element.
@@ -164,7 +164,7 @@ struct DecodedEntryFields {
   Index index;
   raft::EntryType type = raft::EntryType::kNormal;
   std::string_view data;
-  std::vector<std::string_view> followed_by;
+  std::vector<std::string_view> following_entries;
 };
 
 void describe(auto& field, DecodedEntryFields& entry) {
@@ -234,7 +234,7 @@ inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   Result<raft::Entry> entry = detail::entry_from_fields(row, version, ok);
   if (!entry) return entry.error();
   std::vector<raft::Entry> entries{*std::move(entry)};
-  for (const std::string_view encoded_entry : row.followed_by) {
+  for (const std::string_view encoded_entry : row.following_entries) {
     entry = decode_entry(encoded_entry);
     if (!entry) return entry.error();
     if (entry->index != entries.back().index + 1) {
@@ -293,19 +293,19 @@ void describe(auto& field, const MachineState& state) {
   field(6, state.configuration_index);
   if (has_configuration) field(7, state.configuration);
   field(8, state.expiring_count);
-  field(10, state.removals_since);
+  field(10, state.removal_tracking_start_index);
   if (must_store_database_states(state)) {
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
       if (database != DatabaseState{i}) field(11, DatabaseStateWithIndex{i, database});
     });
-    field(12, state.next_database_number);
+    field(12, state.next_storage_number);
   }
-  field(13, state.last_creation);
-  field(14, state.creation_before_flush);
+  field(13, state.last_key_creation_index);
+  field(14, state.creation_index_before_flush);
   field(15, state.is_dropped);
   field(16, state.is_importing);
-  field(17, state.purged_rows);
-  field(18, state.imported_database);
+  field(17, state.purged_row_count);
+  field(18, state.imported_database_plus_one);
 }
 
 // The stored form of a MachineState, in which the databases are a list.
@@ -330,7 +330,7 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
     if (ok) state.databases[indexed_state.database] = indexed_state.state;
   }
   if (auto error = detail::check_decoded_record("MachineState", version, ok)) return *error;
-  if (state.next_database_number == 0) state.next_database_number = kStandardDatabaseCount;
+  if (state.next_storage_number == 0) state.next_storage_number = kStandardDatabaseCount;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
 }

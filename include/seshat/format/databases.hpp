@@ -28,7 +28,7 @@ inline constexpr std::uint32_t kMaxDatabases = 1024;
 
 // The storage number and key counts of one Redis database.
 struct DatabaseState {
-  std::uint32_t number = 0;     // the storage number; FLUSHDB and SWAPDB change it
+  std::uint32_t storage_number = 0;  // the storage number; FLUSHDB and SWAPDB change it
   std::uint64_t key_count = 0;  // not stored for database 0; see database_state_of() in records.hpp
   // The number of keys that have an expiry time.
   std::uint64_t expiring_count = 0;
@@ -42,7 +42,8 @@ struct DatabaseState {
 class DatabaseStates {
  public:
   DatabaseStates() {
-    for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i) standard_databases_[i].number = i;
+    for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i)
+      standard_databases_[i].storage_number = i;
   }
   // Returns the storage number that `database` has before its first FLUSHDB or SWAPDB.
   [[nodiscard]] static constexpr std::uint32_t initial_storage_number(std::uint32_t database) {
@@ -62,14 +63,14 @@ class DatabaseStates {
                                              : find_or_add_extra_database(database);
   }
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
-    return (*this)[database].number;
+    return (*this)[database].storage_number;
   }
   // Returns the index of the database with the given storage number. Returns nullopt if there is
   // none, as happens after a flush.
   [[nodiscard]] std::optional<std::uint32_t> find_by_storage_number(std::uint32_t number) const {
     std::optional<std::uint32_t> found_database;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
-      if (state.number == number) found_database = database;
+      if (state.storage_number == number) found_database = database;
     });
     return found_database;
   }

@@ -155,7 +155,7 @@ class FieldReader {
       advance_to_next_field();
     }
   }
-  // Calls take(field, bytes) with the raw bytes of each following field. Stops at a field whose
+  // Calls consume_field(number, bytes) with the raw bytes of each following field. Stops at a field whose
   // number is not between `first_field` and `last_field`. `consume_field` returns whether the bytes are valid.
   void encoded(std::uint32_t first_field, std::uint32_t last_field, auto consume_field) {
     for (std::string_view bytes;

@@ -107,32 +107,32 @@ struct MachineState {
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
   // The log index at which the shard began to record key deletions, which WATCH needs
   // (kv/keyspace.hpp). 0 if recording has not begun.
-  Index removals_since = {};
+  Index removal_tracking_start_index = {};
   // These two fields let WATCH detect that an absent key may have been created and then flushed.
-  // `last_creation` is the index of the last log entry that created any key.
-  // `creation_before_flush` is the value that `last_creation` had at the last flush or SWAPDB. Both
-  // are tracked from the index `removals_since` on.
-  Index last_creation = {};
-  Index creation_before_flush = {};
+  // `last_key_creation_index` is the index of the last log entry that created any key.
+  // `creation_index_before_flush` is the value that `last_key_creation_index` had at the last flush or SWAPDB. Both
+  // are tracked from the index `removal_tracking_start_index` on.
+  Index last_key_creation_index = {};
+  Index creation_index_before_flush = {};
   DatabaseStates databases = {};
   // The next unused storage number. Such a number identifies a database in row keys, and each flush
   // assigns a new one (format/databases.hpp).
-  std::uint32_t next_database_number = kStandardDatabaseCount;
+  std::uint32_t next_storage_number = kStandardDatabaseCount;
   // Whether this node has deleted the shard's keys because the replica moved to another node.
   bool is_dropped = false;
   bool is_importing = false;  // an import is running (kv/commands/import.hpp)
   // Number of leftover rows deleted after moving keys between shards.
-  std::uint64_t purged_rows = 0;
+  std::uint64_t purged_row_count = 0;
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
   // While `is_importing` is set: the index of the database being imported, plus one, or 0 if all
   // databases are imported. Added in release 1.1.
-  std::uint32_t imported_database = 0;
+  std::uint32_t imported_database_plus_one = 0;
 
   [[nodiscard]] bool is_importing_all_databases() const {
-    return is_importing && imported_database == 0;
+    return is_importing && imported_database_plus_one == 0;
   }
   [[nodiscard]] bool is_importing_database(std::uint32_t database) const {
-    return is_importing_all_databases() || imported_database == database + 1;
+    return is_importing_all_databases() || imported_database_plus_one == database + 1;
   }
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
@@ -144,9 +144,9 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 // Returns whether `state.databases` must be stored. This is the case if a database other than 0 has
 // keys, and after any flush or swap. The code avoids branches, because it runs for every write.
 [[nodiscard]] inline bool must_store_database_states(const MachineState& state) {
-  std::uint64_t changed_bits = state.next_database_number ^ kStandardDatabaseCount;
+  std::uint64_t changed_bits = state.next_storage_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-    changed_bits |= database.key_count | (database.number ^ i);
+    changed_bits |= database.key_count | (database.storage_number ^ i);
   });
   return changed_bits != 0;
 }
@@ -156,7 +156,8 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 [[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
                                                      std::uint32_t database) {
   if (database != 0) return state.databases[database];
-  DatabaseState database_0_state{state.databases[0].number, state.key_count, state.expiring_count};
+  DatabaseState database_0_state{state.databases[0].storage_number, state.key_count,
+                                 state.expiring_count};
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& other_state) {
     if (i == 0) return;
     database_0_state.key_count -= other_state.key_count;
@@ -248,7 +249,7 @@ struct KeyScope {
     kNone = 3,
     // In database 0, each script is limited to the hash slot of its own first key. In any other
     // database, a script may use all keys of that database.
-    kEachSlot = 4,
+    kSlotPerScript = 4,
   };
   Kind kind = Kind::kAll;
   Slot slot = 0;
@@ -286,7 +287,7 @@ struct Operation {
   std::uint64_t max_steps = 0;
   // The id of an earlier Pub/Sub message. Subscribers must receive it before anything that this
   // operation's scripts publish.
-  PubSubMessageId after_message = {};
+  PubSubMessageId preceding_message = {};
   // The memory limit for each script; 0 means 256 MB. Since release 1.1, the limit also applies to
   // the data that the operation writes. The leader sets it to the smallest
   // limits.max_memory_per_write_mb of all nodes.
@@ -296,12 +297,12 @@ struct Operation {
   bool is_monitored = false;  // whether commands called by scripts are reported to MONITOR
   // The next four fields are 0 in a cluster that has always had one shard
   // (kv/shards/access_state.hpp).
-  std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
-  std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
+  std::uint64_t routing_epoch = 0;      // version of the shard map that routed the operation
+  std::uint32_t connection_bucket = 0;  // identifies the client's connection; 0: none
   // Keeps pipelined writes in order. If the shard has refused an entry of the same connection at or
   // after this log index, it refuses this write too, so that this write can't overtake the refused
   // one. 0: no check.
-  Index ordered_since = {};
+  Index order_check_from_index = {};
   bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
   DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
@@ -340,15 +341,15 @@ struct ClusterMembership {
   std::uint64_t membership_version = 0;
   // The previous cluster id, if the cluster was recovered after it lost its majority
   // (store/stopped_node.hpp). Empty if there was no recovery.
-  std::string recovered_from = {};
+  std::string previous_cluster_id = {};
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
-  std::uint64_t sql_founder = 0;
+  std::uint64_t sql_founder_incarnation = 0;
   // The next three fields were added in release 1.1.
   bool has_restored_sql = false;  // SQL data came from a backup; don't create a new database
   // A random id that `seshat recover` changes, to signal that SQL commits may have been lost. It is
   // 0 if the cluster was never recovered.
-  std::uint64_t sql_history = 0;
-  std::uint64_t last_backup_ms = 0;  // Unix time of the last complete backup; 0: none
+  std::uint64_t sql_recovery_id = 0;
+  std::uint64_t last_backup_at_ms = 0;  // Unix time of the last complete backup; 0: none
 
   // The format version of this record, which also determines the cluster version.
   std::uint32_t version = 1;
@@ -370,14 +371,17 @@ struct GroupInfo {
   GroupKind kind = GroupKind::kData;
   // If true, only selected nodes have a replica (cluster/placement.hpp). If false, every member has
   // one.
-  bool is_placed = false;
+  bool is_on_selected_nodes = false;
   std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
-  std::uint64_t preferred_in = 0;  // ShardMap::epoch when an operator last chose the leader
-  NodeId survivor = {};            // the node that may become sole voter after quorum loss; 0: none
+  // ShardMap::epoch when an operator last chose the leader.
+  std::uint64_t preferred_leader_epoch = 0;
+  // The node that may become sole voter after quorum loss; 0: none.
+  NodeId sole_voter_candidate = {};
   // The group's initial voters, each with the id of its data directory. Set only for a shard that
   // was added to a running cluster.
   std::map<NodeId, std::uint64_t> founders = {};
-  std::uint64_t changed_in = 0;  // since 1.1: ShardMap::epoch when the group last got or lost keys
+  // Since 1.1: ShardMap::epoch when the group last got or lost keys.
+  std::uint64_t keys_changed_epoch = 0;
   // Whether the cluster has permanently stopped using the group. This happens to a group that has
   // neither keys nor a leader. Added in release 1.1.
   bool is_abandoned = false;
@@ -417,7 +421,7 @@ struct MovePlan {
   std::vector<MoveTarget> targets = {};  // the keys that still have to move, by destination
   std::uint32_t total_units = 0;         // number of slots and databases that the plan moves
   std::uint32_t moved_units = 0;
-  std::uint32_t failures = 0;  // number of recent moves that failed
+  std::uint32_t recent_failure_count = 0;  // number of recent moves that failed
   bool is_cancelled = false;
 
   friend bool operator==(const MovePlan&, const MovePlan&) = default;
@@ -427,23 +431,24 @@ struct MovePlan {
 struct ShardMap {
   std::vector<GroupInfo> shards;  // the groups that have keys, and emptied groups kept for reuse
   std::uint32_t replication_factor = 0;
-  std::vector<NodeId> leaving = {};  // nodes that will leave the cluster once they hold no replicas
+  // Nodes that will leave the cluster once they hold no replicas.
+  std::vector<NodeId> leaving_nodes = {};
 
   std::uint64_t epoch = 0;  // the map's version: the log index at which the map was stored
   std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
   // Data directory ids of nodes that were declared lost and may not return.
-  std::vector<std::uint64_t> fenced = {};
-  // The value of `epoch` when routing last changed: keys moved, or `rules_since` was updated.
+  std::vector<std::uint64_t> fenced_incarnations = {};
+  // The value of `epoch` when routing last changed: keys moved, or `key_scope_epoch` was updated.
   std::uint64_t routing_epoch = 0;
   // The value of `epoch` when the rule for which keys a script may use last changed
   // (script_key_scope_of()).
-  std::uint64_t rules_since = 0;
+  std::uint64_t key_scope_epoch = 0;
   // The latest plan for moving keys between shards, if any.
   std::optional<MovePlan> plan = {};
   // The current move of keys between shards, if any.
   std::optional<Move> move = {};
-  std::uint32_t founding_shards = 0;  // the initial number of shards; 0: same as shards.size()
-  std::vector<GroupId> retired = {};  // group ids that must not be used again
+  std::uint32_t founding_shard_count = 0;  // the initial number of shards; 0: same as shards.size()
+  std::vector<GroupId> retired_groups = {};  // group ids that must not be used again
   std::uint32_t version = 1;
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
 };
@@ -486,11 +491,12 @@ struct NodeIdentity {
   std::string cluster_id;
   // How the node entered its cluster.
   NodeOrigin origin = {};
-  bool removed = false;  // whether the node was removed from its cluster
+  bool was_removed = false;  // whether the node was removed from its cluster
   // The newest version of Seshat that has opened the directory.
-  std::string written_by = {};
-  std::uint32_t shards = 0;  // the number of shards if this node founds the cluster; 0 means 1
-  std::vector<GroupId> recovers = {};  // shards this node may take over (`seshat recover --shards`)
+  std::string last_writer_version = {};
+  std::uint32_t shard_count = 0;  // the number of shards if this node founds the cluster; 0 means 1
+  // Shards this node may take over (`seshat recover --shards`).
+  std::vector<GroupId> shards_to_recover = {};
 
   std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
@@ -506,9 +512,9 @@ struct Hello {
   std::string cluster_id;          // the id of the sender's cluster; empty: not known yet
   std::uint64_t members_hash = 0;  // hash of initial_members; stands in for a missing cluster id
   NodeId node_id;
-  std::uint64_t incarnation = 0;  // random id of the sender's data directory
-  bool empty = false;             // the node has neither a log nor a vote (a new or wiped node)
-  bool log_is_empty = false;      // the node has no log entries (it may still have cast a vote)
+  std::uint64_t incarnation = 0;    // random id of the sender's data directory
+  bool has_no_log_or_vote = false;  // the node has neither a log nor a vote (a new or wiped node)
+  bool log_is_empty = false;        // the node has no log entries (it may still have cast a vote)
   std::string client_addr;
   std::string addr;                      // the sender's address for other nodes
   std::uint64_t membership_version = 0;  // version of the sender's member list; 0: no list yet
@@ -518,7 +524,7 @@ struct Hello {
   std::string http_addr;              // the address of the sender's HTTP endpoint; empty: none
   // The node that the sender wants to reach; any other node refuses the stream. 0: any node.
   NodeId to;
-  std::uint32_t shards = 0;             // the number of shards; 0: the shard map is not known yet
+  std::uint32_t shard_count = 0;        // the number of shards; 0: the shard map is not known yet
   std::string zone = {};                // the sender's failure zone (setting node.zone)
   bool blocks_version_upgrade = false;  // the sender blocks upgrades: cluster.auto_upgrade is false
 
@@ -532,9 +538,9 @@ struct Hello {
 // A node's answer to a peer's handshake (Hello).
 struct HelloReply {
   bool accepted = false;
-  std::string reason;    // why the stream was refused, and what to do
-  Hello self;            // the handshake of the answering node
-  bool removed = false;  // refused because the dialing node was removed from the cluster
+  std::string reason;              // why the stream was refused, and what to do
+  Hello receiver_hello;            // the handshake of the answering node
+  bool is_dialer_removed = false;  // refused because the dialing node was removed from the cluster
 
   friend bool operator==(const HelloReply&, const HelloReply&) = default;
 };
@@ -556,7 +562,7 @@ struct StateDigest {
 
 // The size and write load of a shard.
 struct ShardUsage {
-  std::uint64_t keys = 0;
+  std::uint64_t key_count = 0;
   std::uint64_t size_bytes = 0;
   std::uint64_t writes_per_sec = 0;  // log entries per second
 
@@ -575,12 +581,12 @@ struct GroupStatus {
   Index last_index;
   std::uint64_t log_size_bytes = 0;       // size of the log on disk
   Index snapshot_index;                   // last index in the newest snapshot on disk; 0: none
-  bool restoring = false;                 // a snapshot is being received or installed
+  bool is_restoring_snapshot = false;     // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
-  bool has_forgotten = false;  // the replica lost acknowledged entries and is catching up
+  bool has_forgotten_entries = false;  // the replica lost acknowledged entries and is catching up
   // The shard's Raft configuration and usage. Only the leader sends these two fields, and only if
-  // GroupInfo::is_placed is set. `members` is omitted during a membership change.
-  std::optional<raft::Configuration> members = {};
+  // GroupInfo::is_on_selected_nodes is set. `configuration` is omitted during a membership change.
+  std::optional<raft::Configuration> configuration = {};
   std::optional<ShardUsage> usage = {};
   // Whether the node has no replica of the group. Such a node uses the next two fields to ask the
   // leader for reports of key changes (node/shard_reports.hpp).
@@ -588,7 +594,8 @@ struct GroupStatus {
   bool wants_gained_keys = false;   // asks which keys gained elements, to wake blocked clients
   bool wants_changed_keys = false;  // asks which keys changed, for client-side caching
   bool wants_recovery = false;      // the majority is lost, and this node asks to be the only voter
-  std::uint64_t received_move = 0;  // id of the last Move for which the node has received all rows
+  // Id of the last Move for which the node has received all rows.
+  std::uint64_t received_move_number = 0;
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -597,7 +604,7 @@ struct GroupStatus {
 struct MoveReport {
   enum class State : std::uint8_t { kCopying = 0, kComplete = 1, kFailed = 2 };
 
-  std::uint64_t move = 0;  // the move's id (Move::number)
+  std::uint64_t move_number = 0;  // the move's id (Move::number)
   State state = State::kCopying;
   std::uint64_t sent_bytes = 0;
   std::string problem = {};  // why the move is waiting or has failed
@@ -617,9 +624,11 @@ struct NodeStatus {
   bool disk_has_stalled = false;  // the node's disk stalled recently
   std::optional<MoveReport> move = {};
   // The remaining fields were added in release 1.1.
-  std::vector<NodeId> reached = {};   // the voters that the node can reach
-  bool has_cut_link = false;          // the node can't reach a member that another node can reach
-  std::uint64_t move_room_bytes = 0;  // disk space available for keys that move here; 0: unknown
+  std::vector<NodeId> reachable_voters = {};  // the voters that the node can reach
+  // The node can't reach a member that another node can reach.
+  bool is_partially_partitioned = false;
+  // Disk space available for keys that move here; 0: unknown.
+  std::uint64_t disk_bytes_for_moves = 0;
   std::uint32_t leader_priority = 0;  // the setting node.leader_priority; 0: the default
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
@@ -642,12 +651,12 @@ struct TraceStep {
 struct ForwardedRequest {
   std::uint64_t id = 0;  // the sender's sequence number for the request; never 0
   GroupId group;
-  std::string operation;       // the encoded Operation to propose; empty for a read
-  std::uint64_t after_id = 0;  // for a read: id of the sender's last write that it must see
-  Term term;                   // the leader refuses the request unless this is its current term
+  std::string operation;             // the encoded Operation to propose; empty for a read
+  std::uint64_t after_write_id = 0;  // for a read: id of the sender's last write that it must see
+  Term term;  // the leader refuses the request unless this is its current term
   // The tracing threshold. If the request takes at least this long, the leader includes a trace in
   // its reply. 0 disables tracing.
-  std::uint32_t steps_from_us = 0;
+  std::uint32_t trace_threshold_us = 0;
 
   friend bool operator==(const ForwardedRequest&, const ForwardedRequest&) = default;
 };
@@ -665,7 +674,7 @@ struct ForwardedReply {
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // the trace, if requested; parent steps come first
   bool was_slow = false;              // this write delayed other log entries
-  std::string called = {};            // the commands that scripts called (ScriptCallRecorder)
+  std::string called_commands = {};   // the commands that scripts called (ScriptCallRecorder)
 
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
 };
@@ -687,16 +696,16 @@ enum class PubSubMessageKind : std::uint8_t {
 };
 
 // A Pub/Sub message or control message from one node to another.
-struct Published {
+struct PubSubMessage {
   PubSubMessageKind kind = PubSubMessageKind::kMessage;
   std::uint64_t number = 0;  // a message's sequence number; in a request or reply, the request's id
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
   // A log index that keeps Pub/Sub messages in order. If the scripts in that log entry published
   // messages, subscribers must receive those before this one.
-  Index after_entry = {};
-  GroupId after_group = {};  // the group whose log contains `after_entry`
-  friend bool operator==(const Published&, const Published&) = default;
+  Index preceding_entry_index = {};
+  GroupId preceding_entry_group = {};  // the group whose log contains `preceding_entry_index`
+  friend bool operator==(const PubSubMessage&, const PubSubMessage&) = default;
 };
 
 // ---- Messages that their senders encode ---------------------------------------------------------
@@ -727,7 +736,7 @@ struct RpcRequest {
   std::uint64_t id = 0;
   GroupId group;
   std::string_view body;
-  std::uint64_t after_id = 0;
+  std::uint64_t after_write_id = 0;
   Term term;
   // The client's connection on the sending node, or 0. The leader keeps its reads in order.
   std::uint64_t connection_id = 0;
@@ -749,13 +758,13 @@ struct Frame {
   // Client requests that the sender forwards to the leader.
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
-  bool heard = false;  // confirms that the sender has recently heard from the receiver
+  bool confirms_receipt = false;  // confirms that the sender has recently heard from the receiver
   // If not 0, the body size of a message that is too large for one frame. This frame only announces
-  // the message; the body follows in the `piece` fields of later frames.
+  // the message; the body follows in the `body_chunk` fields of later frames.
   std::uint64_t body_size_bytes = 0;
-  std::string piece;  // the next chunk of a large message body
+  std::string body_chunk;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.
-  std::vector<Published> published = {};
+  std::vector<PubSubMessage> published = {};
   // Messages whose bodies are already serialized, such as remote reads and backup requests.
   std::vector<EncodedMessage> encoded = {};
   // The remaining fields were added in release 1.1. They are 0 if unused.
@@ -775,11 +784,12 @@ enum class AdminAction : std::uint8_t {
   kTransferLeader = 3,  // make `node` the leader of the system group and the first data group
   kSnapshot = 4,        // build a snapshot of all groups on the receiving node
   kPreferLeader = 5,    // make `node` the preferred leader of `shard`
-  kReshard = 6,         // divide all keys among `shards` shards
+  kReshard = 6,         // divide all keys among `shard_count` shards
   kMove = 7,            // move `keys` to `shard`, or to a new shard if `shard` is 0
   kCancelMoves = 8,
   kCompact = 9,  // free the disk space of deleted data on the local node; never sent to a peer
-  kRecordBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
+  kRecordBackup =
+      10,  // since 1.1: record that the backup taken at `backup_taken_at_ms` is complete
 };
 
 // A request to administer the cluster, for example to remove a node or to reshard.
@@ -789,11 +799,11 @@ struct AdminRequest {
   // Whether the operator has passed FORCE to override the safety checks.
   bool force = false;
   GroupId shard = {};
-  std::uint32_t shards = 0;
+  std::uint32_t shard_count = 0;
   bool keeps_database_0 = false;  // kReshard: keep database 0 in one shard
   std::optional<KeySet> keys = {};
   // For kRecordBackup: the time at which the backup was taken.
-  std::uint64_t backup_ms = 0;
+  std::uint64_t backup_taken_at_ms = 0;
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
 };
@@ -849,7 +859,7 @@ struct CallReply {
   std::optional<ClusterMembership> membership = {};  // the member list, for a joining node
   std::optional<ShardMap> map = {};                  // the shard map, for a joining node
   // The node's bootstrap state; set in the reply to an automatic JoinRequest.
-  std::optional<FounderReport> founder = {};
+  std::optional<FounderReport> founder_report = {};
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

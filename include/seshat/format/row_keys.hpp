@@ -151,7 +151,7 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
 }
 
 // Returns the key of the row that records when `value_key` was last deleted. The row is chosen by a
-// 16-bit hash of the key and its database's storage `storage_number`, so many keys share one row.
+// 16-bit hash of the key and its database's `storage_number`, so many keys share one row.
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t storage_number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio

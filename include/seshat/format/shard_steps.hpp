@@ -24,8 +24,8 @@ namespace seshat {
 // The number of keys in one database.
 struct KeyCount {
   std::uint32_t database = 0;
-  std::uint64_t keys = 0;
-  std::uint64_t expiring = 0;  // number of keys with a time to live
+  std::uint64_t key_count = 0;
+  std::uint64_t expiring_count = 0;  // number of keys with a time to live
 };
 
 // One log entry of the protocol that moves keys from a source shard to a target shard.
@@ -47,11 +47,11 @@ struct MoveStep {
   };
 
   Kind kind = Kind::kSend;
-  std::uint64_t move = 0;      // the move's id (Move::number)
-  std::uint64_t token = 0;     // a random id of the process that sends the rows
-  std::uint64_t sequence = 0;  // sequence number among the steps sent to this shard
+  std::uint64_t move_number = 0;   // the move's id (Move::number)
+  std::uint64_t sender_token = 0;  // a random id of the process that sends the rows
+  std::uint64_t sequence = 0;      // sequence number among the steps sent to this shard
   KeySet keys = {};  // the keys that move; set in kSend, kClose, kReceive and kComplete steps
-  // A shard map epoch: ShardMap::rules_since in a kSend step, and ShardMap::routing_epoch in a
+  // A shard map epoch: ShardMap::key_scope_epoch in a kSend step, and ShardMap::routing_epoch in a
   // kFinish step.
   std::uint64_t routing_epoch = 0;
   GroupId target = {};  // the target shard; set in kReceive steps and, since 1.1, in kFinish steps
@@ -77,30 +77,30 @@ struct Ownership {
   // The keys that have moved out of this shard, or are still moving in. The shard hides them from
   // clients. Keys that were never in this shard are not listed, because no shard map routes their
   // requests here.
-  KeySet absent;
-  std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
+  KeySet unowned_keys;
+  std::uint64_t keys_changed_epoch = 0;  // ShardMap::epoch when the shard last gained or lost keys
   // The oldest ShardMap::epoch that this shard accepts. Requests that were routed with an older map
   // are refused.
-  std::uint64_t rules_since = 0;
+  std::uint64_t min_routing_epoch = 0;
   // A tag in the ids of new collections, so that the ids of different shards do not collide
   // (Keyspace::set_collection_id_prefix()).
-  std::uint64_t id_tag = 0;
+  std::uint64_t collection_id_prefix = 0;
 
-  std::uint64_t move = 0;  // the id of the shard's latest move (Move::number)
+  std::uint64_t move_number = 0;  // the id of the shard's latest move (Move::number)
   // The shard's role in its latest move.
   Role role = Role::kIdle;
-  KeySet keys;              // the keys of the latest move
-  bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
-  std::uint64_t token = 0;  // a random id of the process that sends the rows
-  std::uint64_t sequence = 0;
+  KeySet keys;             // the keys of the latest move
+  bool is_closed = false;  // requests for `keys` must wait until the move commits or is cancelled
+  std::uint64_t sender_token = 0;  // a random id of the process that sends the rows
+  std::uint64_t last_step_sequence = 0;
   // A hash of the moving databases' storage numbers, taken when the move began. A flush assigns a
   // new storage number, so a different hash shows that a database was flushed during the move.
-  std::uint64_t numbers = 0;
+  std::uint64_t storage_numbers_hash = 0;
   std::vector<KeyCount> counts;  // number of keys that have reached the target shard, by database
 
   // The remaining fields were added in release 1.1.
-  std::optional<KeySet> received;  // all keys that have ever moved to this shard
-  GroupId kept_for;                // the shard that received the keys; set if `role` is kKeeping
+  std::optional<KeySet> ever_received_keys;  // all keys that have ever moved to this shard
+  GroupId target_shard;  // the shard that received the keys; set if `role` is kKeeping
 
   // Returns whether the shard takes part in a key move that it has not committed or cancelled yet.
   [[nodiscard]] bool has_undecided_move() const {
@@ -111,8 +111,8 @@ struct Ownership {
 // ---- Transactions (kv/shards/commit_steps.hpp) --------------------------------------------------
 
 struct TransactionId {
-  std::uint64_t stamp = 0;   // increases with each transaction that the coordinator starts
-  std::uint64_t origin = 0;  // a random id of the coordinator's process
+  std::uint64_t stamp = 0;  // increases with each transaction that the coordinator starts
+  std::uint64_t coordinator_token = 0;  // a random id of the coordinator's process
 
   friend auto operator<=>(const TransactionId&, const TransactionId&) = default;
 };
@@ -133,15 +133,15 @@ struct CommitStep {
   TransactionId id = {};
   // In a kPrepare step: the shard that decides whether the transaction commits. If 0, the step is
   // not part of a client's transaction; it locks the whole shard for a backup.
-  GroupId home = {};
-  std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards
+  GroupId decision_shard = {};
+  std::vector<GroupId> other_shards = {};  // in a kCommit step: the other participating shards
   bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)
   bool is_committed = false;       // in a kFinish step: true to commit, false to abort
   // Finished transactions. The shard no longer needs to remember whether they committed.
-  std::vector<TransactionId> forgotten = {};
+  std::vector<TransactionId> forgotten_ids = {};
   // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and
   // kCommit steps since release 1.1.
-  std::uint64_t rank = 0;
+  std::uint64_t lock_priority = 0;
   // Whether the transaction runs one command on all shards, as FLUSHALL does. If so, an error
   // in any shard aborts the transaction. Added in release 1.1.
   bool is_broadcast = false;

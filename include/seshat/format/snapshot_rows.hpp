@@ -129,7 +129,7 @@ struct SnapshotReply {
   std::string after_key = {};  // reply to an offer: the last key already received, if any
   // For kInstalled: the log index up to which the receiver has all data.
   Index index = {};
-  std::uint64_t received_chunk = 0;  // number of the last chunk that was received
+  std::uint64_t received_chunk_number = 0;  // number of the last chunk that was received
   // Whether the receiver accepts rows that span chunks. This flag is set in the reply to an offer,
   // since release 1.1.
   bool takes_partial_chunks = false;

@@ -170,12 +170,12 @@ using ChangedKeyReports = ApplyReportQueue<ChangedKeys>;
 
 // Says how many of the clients that are blocked on a key (BLPOP, XREAD) should retry.
 struct KeyReadiness {
-  // The value of `elements` that wakes all blocked clients.
+  // The value of `element_count` that wakes all blocked clients.
   static constexpr std::uint64_t kWakeAllWaiters = ~std::uint64_t{0};
-  std::uint64_t elements = 0;  // how many blocked clients can get an element
-  // How to merge two reports for one key: true adds their `elements`, false keeps the later count.
+  std::uint64_t element_count = 0;  // how many blocked clients can get an element
+  // How to merge two reports for one key: true adds their `element_count`, false keeps the later count.
   bool is_incremental = false;
-  std::uint64_t fill_order = 0;  // the order in which keys gained elements; set by ReadyKeys
+  std::uint64_t ready_sequence = 0;  // the order in which keys gained elements; set by ReadyKeys
 };
 
 // The keys that have gained elements. Blocked clients may be waiting for these keys.
@@ -185,17 +185,16 @@ struct ReadyKeys {
   std::map<Key, KeyReadiness> keys;
   // Whether all keys must be treated as changed, as after SWAPDB or the installation of a snapshot.
   bool all_keys_changed = false;
-  // The highest KeyReadiness::fill_order assigned so far.
-  std::uint64_t last_fill_order = 0;
+  // The highest KeyReadiness::ready_sequence assigned so far.
+  std::uint64_t last_ready_sequence = 0;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !all_keys_changed; }
   // Returns the entries of `keys` in the order in which the keys gained elements.
-  [[nodiscard]] std::vector<const std::pair<const Key, KeyReadiness>*> sorted_by_fill_order()
-      const {
+  [[nodiscard]] std::vector<const std::pair<const Key, KeyReadiness>*> in_ready_order() const {
     std::vector<const std::pair<const Key, KeyReadiness>*> sorted;
     sorted.reserve(keys.size());
     for (const auto& entry : keys) sorted.push_back(&entry);
-    std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
+    std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.ready_sequence; });
     return sorted;
   }
   // Merges `update` into the report for `key`. A report that says to wake all clients is never
@@ -204,17 +203,17 @@ struct ReadyKeys {
   void add(Key key, const KeyReadiness& update) {
     const auto [entry, is_new] = keys.try_emplace(std::move(key));
     KeyReadiness& readiness = entry->second;
-    if (readiness.elements == 0) readiness.fill_order = ++last_fill_order;
-    if (readiness.elements == KeyReadiness::kWakeAllWaiters) return;
-    const std::uint64_t earlier_elements = update.is_incremental ? readiness.elements : 0;
-    readiness.elements =
-        earlier_elements +
-        std::min(update.elements, KeyReadiness::kWakeAllWaiters - earlier_elements);
+    if (readiness.element_count == 0) readiness.ready_sequence = ++last_ready_sequence;
+    if (readiness.element_count == KeyReadiness::kWakeAllWaiters) return;
+    const std::uint64_t earlier_count = update.is_incremental ? readiness.element_count : 0;
+    readiness.element_count =
+        earlier_count +
+        std::min(update.element_count, KeyReadiness::kWakeAllWaiters - earlier_count);
     readiness.is_incremental = update.is_incremental && (is_new || readiness.is_incremental);
   }
   void add(ReadyKeys&& later_report) {
     all_keys_changed = all_keys_changed || later_report.all_keys_changed;
-    for (const auto* entry : later_report.sorted_by_fill_order()) add(entry->first, entry->second);
+    for (const auto* entry : later_report.in_ready_order()) add(entry->first, entry->second);
   }
 };
 
@@ -269,13 +268,14 @@ class DatabaseStorageNumbers {
   [[nodiscard]] bool have_storage_numbers_changed(const DatabaseStates& databases) const {
     std::uint32_t changed_bits = 0;
     databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
-      changed_bits |= storage_numbers_[i] ^ state.number;
+      changed_bits |= storage_numbers_[i] ^ state.storage_number;
     });
     return changed_bits != 0;
   }
   void set_storage_numbers(const DatabaseStates& databases) {
-    databases.for_each(
-        [&](std::uint32_t i, const DatabaseState& state) { storage_numbers_[i] = state.number; });
+    databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
+      storage_numbers_[i] = state.storage_number;
+    });
   }
 
   // The seqlock counter for `storage_numbers_`. It is odd while the numbers are changing.

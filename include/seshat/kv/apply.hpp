@@ -22,7 +22,7 @@ struct Command;
 
 // A command of a log entry, with everything that kv::apply_command() needs to run it.
 struct CommandToApply {
-  Keyspace& keys;
+  Keyspace& keyspace;
   std::span<const std::string_view> args;  // the command's name, followed by its arguments
   std::uint64_t max_value_size_bytes = 0;
   std::string& reply;
@@ -32,7 +32,7 @@ struct CommandToApply {
   std::uint64_t max_key_size_bytes = 0;
   resp::Protocol protocol = resp::Protocol::kResp3;
   std::string_view permissions = {};   // the script's ACL rules; empty: no restrictions
-  bool has_waited = false;             // this is a retry of a blocking command
+  bool is_blocking_retry = false;      // this is a retry of a blocking command
   std::uint64_t max_memory_bytes = 0;  // the script's memory limit, as in Operation
   KeyScope scope = {};                 // the keys that the script may use
   DiskSpaceState disk_state = {};      // decides whether the script may add data

@@ -166,7 +166,7 @@ struct ElementScanOptions {
 }
 
 [[nodiscard]] inline bool parse_scan_options(resp::Writer& reply, Args options,
-                                             ElementScanOptions& scan, bool is_hash) {
+                                             ElementScanOptions& scan_options, bool is_hash) {
   for (std::size_t i = 0; i < options.size(); i += 2) {
     const bool has_next_argument = i + 1 < options.size();
     if (has_next_argument && equals_ignoring_case(options[i], "count")) {
@@ -176,11 +176,11 @@ struct ElementScanOptions {
         reply.error(kSyntaxError);
         return false;
       }
-      scan.count = static_cast<std::uint64_t>(*count);
+      scan_options.count = static_cast<std::uint64_t>(*count);
     } else if (has_next_argument && equals_ignoring_case(options[i], "match")) {
-      scan.pattern = options[i + 1];
+      scan_options.pattern = options[i + 1];
     } else if (is_hash && equals_ignoring_case(options[i], "novalues")) {
-      scan.with_values = false;
+      scan_options.with_values = false;
       --i;  // NOVALUES takes no argument
     } else {
       reply.error(invalid_scan_option_error(options[i]));
@@ -232,10 +232,10 @@ struct MultiPopArguments {
   std::uint64_t count = 1;
 };
 
-// Parses the arguments of LMPOP or ZMPOP. `first` and `last` are the keywords for the two ends,
+// Parses the arguments of LMPOP or ZMPOP. `front_keyword` and `back_keyword` are the keywords for the two ends,
 // such as LEFT and RIGHT. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<MultiPopArguments> parse_multi_pop_arguments(
-    Args args, std::string_view first, std::string_view last, resp::Writer& reply) {
+    Args args, std::string_view front_keyword, std::string_view back_keyword, resp::Writer& reply) {
   const auto numkeys =
       arguments::parse_integer_at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
   if (!numkeys) return std::nullopt;
@@ -247,8 +247,8 @@ struct MultiPopArguments {
   if (static_cast<std::uint64_t>(*numkeys) >= remaining_args.size()) return reply_syntax_error();
   const auto key_count = static_cast<std::size_t>(*numkeys);
   MultiPopArguments parsed{remaining_args.first(key_count),
-                           equals_ignoring_case(remaining_args[key_count], first)};
-  if (!parsed.pops_from_front && !equals_ignoring_case(remaining_args[key_count], last))
+                           equals_ignoring_case(remaining_args[key_count], front_keyword)};
+  if (!parsed.pops_from_front && !equals_ignoring_case(remaining_args[key_count], back_keyword))
     return reply_syntax_error();
   const Args options = remaining_args.subspan(key_count + 1);
   if (options.empty()) return parsed;

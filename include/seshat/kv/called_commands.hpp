@@ -46,15 +46,16 @@ class ScriptCallRecorder {
   // command table.
   void record_call(std::string_view command, std::uint32_t database,
                    std::span<const std::string_view> args, bool has_failed) {
-    auto stats = std::ranges::find(call_counts_, command, &CommandCallStats::command);
-    if (stats == call_counts_.end()) stats = call_counts_.insert(stats, {command});
+    auto stats = std::ranges::find(call_stats_, command, &CommandCallStats::command);
+    if (stats == call_stats_.end()) stats = call_stats_.insert(stats, {command});
     ++stats->call_count;
     stats->failure_count += has_failed ? 1 : 0;
     if (!is_monitored_ || monitor_lines_.size() >= kMaxMonitorOutputBytes) return;
     monitor_lines_ += std::to_string(database);
-    for (const std::string_view word : args.first(std::min(args.size(), kMaxMonitorArguments))) {
-      append_quoted_string(monitor_lines_ += ' ', word.substr(0, kMaxMonitorArgumentBytes));
-      if (word.size() > kMaxMonitorArgumentBytes)
+    for (const std::string_view argument :
+         args.first(std::min(args.size(), kMaxMonitorArguments))) {
+      append_quoted_string(monitor_lines_ += ' ', argument.substr(0, kMaxMonitorArgumentBytes));
+      if (argument.size() > kMaxMonitorArgumentBytes)
         monitor_lines_.insert(monitor_lines_.size() - 1, "...");
     }
     monitor_lines_ += args.size() > kMaxMonitorArguments ? " \"...\"\n" : "\n";
@@ -97,10 +98,10 @@ class ScriptCallRecorder {
   // with several shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
-  // Records the marker `name`, unless it is already recorded.
-  void record_cross_shard_marker(std::string_view name) {
-    if (std::ranges::count(call_counts_, name, &CommandCallStats::command) == 0)
-      call_counts_.push_back({name, 1});
+  // Records the marker `marker`, unless it is already recorded.
+  void record_cross_shard_marker(std::string_view marker) {
+    if (std::ranges::count(call_stats_, marker, &CommandCallStats::command) == 0)
+      call_stats_.push_back({marker, 1});
   }
 
   // Serializes the script's activity as text: the tracked keys, the call counts of each command,
@@ -108,7 +109,7 @@ class ScriptCallRecorder {
   [[nodiscard]] std::string encode_report() const {
     std::string text =
         is_tracking_keys_ ? std::string(kTrackedKeysHeaderLine) + tracked_key_lines_ : "";
-    for (const auto& [command, call_count, failure_count] : call_counts_) {
+    for (const auto& [command, call_count, failure_count] : call_stats_) {
       text.append(command)
           .append(" ")
           .append(std::to_string(call_count))
@@ -118,20 +119,21 @@ class ScriptCallRecorder {
     return text + monitor_lines_;
   }
 
-  // Parses a result of encode_report(). Calls on_count(CommandCallStats) for each command's call counts,
-  // and on_call(database, quoted arguments) for each call recorded for MONITOR.
-  template <class OnCount, class OnCall>
-  static void parse_report(std::string_view report, OnCount on_count, OnCall on_call) {
+  // Parses a result of encode_report(). Calls on_stats(CommandCallStats) for each command's call counts,
+  // and on_monitored_call(database, quoted arguments) for each call recorded for MONITOR.
+  template <class OnStats, class OnMonitoredCall>
+  static void parse_report(std::string_view report, OnStats on_stats,
+                           OnMonitoredCall on_monitored_call) {
     for (const std::string_view line : split(report, "\n")) {
       const std::string_view first_word = line.substr(0, line.find(' '));
       if (const auto database = parse_number<std::uint32_t>(first_word)) {
-        on_call(*database, line.substr(first_word.size()));
+        on_monitored_call(*database, line.substr(first_word.size()));
       } else if (const std::size_t last_space = line.rfind(' ');
                  last_space != line.npos && last_space > first_word.size()) {
-        const std::string_view call_count =
+        const std::string_view call_count_text =
             line.substr(0, last_space).substr(first_word.size() + 1);
-        on_count(
-            CommandCallStats{first_word, parse_number<std::uint64_t>(call_count).value_or(0),
+        on_stats(
+            CommandCallStats{first_word, parse_number<std::uint64_t>(call_count_text).value_or(0),
                              parse_number<std::uint64_t>(line.substr(last_space + 1)).value_or(0)});
       }
     }
@@ -150,7 +152,7 @@ class ScriptCallRecorder {
   bool is_tracking_keys_;
   std::set<std::string> tracked_keys_;
   std::string tracked_key_lines_;  // the report's lines for the keys in `tracked_keys_`
-  std::vector<CommandCallStats> call_counts_;
+  std::vector<CommandCallStats> call_stats_;
   std::string monitor_lines_;
 };
 

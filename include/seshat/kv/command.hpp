@@ -52,7 +52,7 @@ inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 // Lets a read command postpone getting the current time until it finds a key that can expire. The
 // fields are the arguments of ReplicatedStore::expiry_check_times(). Only the event loop may use
 // this struct.
-struct LazyReadTimes {
+struct LazyExpiryCheckTimes {
   const ReplicatedStore& store;
   GroupId group;
   bool is_read_only_client;  // whether the client has sent READONLY
@@ -62,20 +62,20 @@ struct LazyReadTimes {
 
 // The arguments and context of one call of a read command.
 struct ReadCall {
-  const OrderedMap& map;
+  const OrderedMap& rows;
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
   // The clock values that decide whether a key has expired, or a way to get them when needed.
-  std::variant<ExpiryCheckTimes, LazyReadTimes> clock;
+  std::variant<ExpiryCheckTimes, LazyExpiryCheckTimes> expiry_clock;
   int first_key_position = 1;  // position in `args` of the key from which `slot` was computed
-  std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read the count from `map`
+  std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read the count from `rows`
   // The limits on the reply's size and on CPU work. They matter only for commands that read many
   // keys or values.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
   // The number that identifies `database` in row keys (format/databases.hpp). A scan outside a
-  // transaction or script ignores this field, and reads the number from `map`.
+  // transaction or script ignores this field, and reads the number from `rows`.
   std::uint32_t database_storage_number = 0;
   // The seed for commands that choose elements at random. In a log entry, every replica uses the
   // same seed. 0 means that the command picks its own seed.
@@ -83,7 +83,8 @@ struct ReadCall {
   // Where a blocking command may store the arguments for its retry. Null if the request can't
   // block.
   std::vector<std::string>* retry_args = nullptr;
-  bool has_waited = false;  // whether this is a retry of a blocking command that found nothing
+  // Whether this is a retry of a blocking command that found nothing.
+  bool is_blocking_retry = false;
   // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
   // entry: the times differ between replicas, but the reply must not.
   KeyAccessTimes* key_access_times = nullptr;
@@ -92,7 +93,7 @@ struct ReadCall {
   const DatabaseStorageNumbers* database_storage_numbers = nullptr;
   std::string_view permissions = {};            // a script's ACL rules; empty: no restrictions
   std::uint64_t max_memory_bytes = 0;           // a script's memory limit, as in Operation
-  bool reads_snapshot = false;                  // `map` is a snapshot that does not change
+  bool reads_snapshot = false;                  // `rows` is a snapshot that does not change
   KeyScope scope = {};                          // the keys that a script may use
   ScriptCallRecorder* call_recorder = nullptr;  // may be null
   // The keys that the shard does not own. Scans skip them. May be null.
@@ -135,7 +136,7 @@ struct WriteCall {
   std::uint32_t database_count = kStandardDatabaseCount;  // the number of databases in the cluster
   // The log entry's context; null before the request is proposed.
   const CommandToApply* command_to_apply = nullptr;
-  bool has_waited = false;  // this is a retry of a blocking command
+  bool is_blocking_retry = false;  // this is a retry of a blocking command
   // Whether the calling thread must return quickly. If so, the command may postpone slow argument
   // checks until its log entry is applied.
   bool may_defer_slow_checks = false;
@@ -146,13 +147,13 @@ struct WriteCall {
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
                                                    std::uint64_t work_units) const {
     return command_to_apply == nullptr ||
-           command_to_apply->keys.try_charge_work_since_version(version, work_units);
+           command_to_apply->keyspace.try_charge_work_since_version(version, work_units);
   }
   // Returns true if a blocking command is being retried and `key` now has the wrong type. The
   // command must then skip the key. As in Redis, the client keeps waiting instead of getting
   // WRONGTYPE.
   [[nodiscard]] bool should_skip_wrong_type(std::string_view key, ValueType type) const {
-    const StoredValue* const value = has_waited ? keyspace->get(key) : nullptr;
+    const StoredValue* const value = is_blocking_retry ? keyspace->get(key) : nullptr;
     return value != nullptr && value->type != type;
   }
 };
@@ -178,18 +179,20 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   call.reply.error("ERR invalid expire time in '" + std::string(call.name) + "' command");
 }
 
-// Converts `time` to milliseconds since 1970. The result may be in the past, or even negative. On
+// Converts `expire_time` to milliseconds since 1970. The result may be in the past, or even negative. On
 // failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_expiry_ms(
-    const WriteCall& call, const ExpireTimeArgument& time) {
-  const auto parsed_time = resp::parse_integer(time.text);
+    const WriteCall& call, const ExpireTimeArgument& expire_time) {
+  const auto parsed_time = resp::parse_integer(expire_time.text);
   if (!parsed_time) {
     call.reply.error("ERR value is not an integer or out of range");
     return std::nullopt;
   }
   using Kind = ExpireTimeArgument::Kind;
-  const bool is_in_seconds = time.kind == Kind::kSeconds || time.kind == Kind::kAtSeconds;
-  const bool is_relative = time.kind == Kind::kSeconds || time.kind == Kind::kMilliseconds;
+  const bool is_in_seconds =
+      expire_time.kind == Kind::kSeconds || expire_time.kind == Kind::kAtSeconds;
+  const bool is_relative =
+      expire_time.kind == Kind::kSeconds || expire_time.kind == Kind::kMilliseconds;
   const std::int64_t base_ms = is_relative && !call.is_validation_only()
                                    ? static_cast<std::int64_t>(call.keyspace->now_ms())
                                    : 0;
@@ -202,16 +205,16 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   return expires_at_ms;
 }
 
-// Converts `time` to milliseconds since 1970. An argument of 0 or less is invalid, as in most Redis
+// Converts `expire_time` to milliseconds since 1970. An argument of 0 or less is invalid, as in most Redis
 // commands. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::uint64_t> parse_expiry_ms(const WriteCall& call,
-                                                                  const ExpireTimeArgument& time) {
-  const auto parsed_time = resp::parse_integer(time.text);
+[[nodiscard]] inline std::optional<std::uint64_t> parse_expiry_ms(
+    const WriteCall& call, const ExpireTimeArgument& expire_time) {
+  const auto parsed_time = resp::parse_integer(expire_time.text);
   if (parsed_time && *parsed_time <= 0) {
     reply_invalid_expire_time(call);
     return std::nullopt;
   }
-  const auto expires_at_ms = parse_signed_expiry_ms(call, time);
+  const auto expires_at_ms = parse_signed_expiry_ms(call, expire_time);
   if (!expires_at_ms) return std::nullopt;
   return static_cast<std::uint64_t>(*expires_at_ms);
 }
@@ -293,7 +296,7 @@ enum class CommandKind : std::uint8_t {
   kChangeUsers,
   kBackup,
   kSql,
-  kSync,
+  kRdbSync,
   kCountSubscribers,
 };
 
@@ -321,14 +324,14 @@ enum CommandFlag : std::uint32_t {
   kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
   kNoTouch = 1U << 18,              // does not update its keys' idle time (kv/key_access_times.hpp)
   kChecksOwnSizes = 1U << 19,       // the command checks the sizes of its arguments itself
-  kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
-  kNoMulti = 1U << 21,             // not allowed inside a transaction
-  kNotQueuedInMulti = 1U << 22,    // runs immediately inside MULTI, and is not queued
-  kClearsWatches = 1U << 23,       // clears the client's watches; waits for earlier WATCHes
-  kSelectsDatabase = 1U << 24,     // SELECT: changes the database of later commands
-  kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
-  kSubscribes = 1U << 26,          // the command subscribes to channels, as SUBSCRIBE does
-  kNeedsChangeReports = 1U << 27,  // needs to know which keys change, as CLIENT TRACKING does
+  kScripting = 1U << 20,         // runs, stores or removes scripts: needs OperationType::kScripts
+  kNoMulti = 1U << 21,           // not allowed inside a transaction
+  kNotQueuedInMulti = 1U << 22,  // runs immediately inside MULTI, and is not queued
+  kClearsWatches = 1U << 23,     // clears the client's watches; waits for earlier WATCHes
+  kSelectsDatabase = 1U << 24,   // SELECT: changes the database of later commands
+  kWaitsForEarlierReplies = 1U << 25,  // runs after all earlier requests of its client are answered
+  kSubscribes = 1U << 26,              // the command subscribes to channels, as SUBSCRIBE does
+  kNeedsChangeReports = 1U << 27,      // needs to know which keys change, as CLIENT TRACKING does
   kAllowedWhileSubscribed = 1U << 28,  // allowed while a RESP2 client has subscriptions
   // The command's replies are RESP3 pushes: they stay in order with Pub/Sub messages, and CLIENT
   // REPLY OFF does not suppress them.
@@ -339,15 +342,15 @@ enum CommandFlag : std::uint32_t {
 // Which data a command accesses. This decides how the command is split over shards, like Redis'
 // request_policy.
 enum class AccessScope : std::uint8_t {
-  kKeys,            // the keys in the arguments
-  kEachKey,         // like kKeys, but each shard can process its own keys independently
-  kPatterns,        // the keys in the arguments, and the keys that SORT's patterns refer to
-  kSlot,            // all keys of the slot given in the arguments
-  kDatabase,        // all keys of the selected database
-  kTwoDatabases,    // keys of two databases
-  kDatabaseOption,  // keys of two databases if the option DB is given (COPY)
-  kStoredScripts,   // stored scripts, of which each shard has a copy
-  kEverything,      // all keys, scripts or functions of the cluster
+  kKeys,                    // the keys in the arguments
+  kIndependentKeys,         // like kKeys, but each shard can process its own keys independently
+  kKeysAndSortPatterns,     // the keys in the arguments, and the keys that SORT's patterns refer to
+  kSlot,                    // all keys of the slot given in the arguments
+  kDatabase,                // all keys of the selected database
+  kTwoDatabases,            // keys of two databases
+  kOptionalSecondDatabase,  // keys of two databases if the option DB is given (COPY)
+  kStoredScripts,           // stored scripts, of which each shard has a copy
+  kEverything,              // all keys, scripts or functions of the cluster
 };
 
 // How the replies of several shards become one, like Redis' response_policy.
@@ -357,7 +360,7 @@ enum class ReplyMergePolicy : std::uint8_t {
   kSum,
   kLogicalAnd,   // combine the shards' arrays with AND, element by element
   kConcatenate,  // concatenate the shards' arrays
-  kByKey,        // merge the shards' arrays in the order of the request's keys
+  kInKeyOrder,   // merge the shards' arrays in the order of the request's keys
   kRandom,       // pick one of the shards' non-null replies at random
   kCursor,       // query one shard at a time; the cursor identifies the shard
 };
@@ -366,27 +369,27 @@ enum class ReplyMergePolicy : std::uint8_t {
 enum class Resp2Conversion : std::uint8_t {
   kStandard,
   kFlatPairs,         // an array of pairs becomes a flat array
-  kPairsByKey,        // a map becomes an array of pairs; each null becomes a null array
+  kMapsAsPairs,       // a map becomes an array of pairs; each null becomes a null array
   kNullArrays,        // each null becomes a null array
   kEndsWithNullArray  // if the reply ends with a null, that null becomes a null array
 };
 
 // Where a command's keys are among its arguments. A position of 0 means "none".
-//   first, last, step  Keys are at first, first + step, ... last. A negative `last` counts from
-//                      the end.
-//   access             The flags of Redis' key specifications, such as "RW access update".
-//   numkeys_position         The position of the argument that says how many keys follow. If `first` is
-//                      0, these keys are `step` apart.
-//   streams_position         The earliest position of STREAMS. The keys follow, then one id per key.
-//   store_position           The earliest position of STORE or STOREDIST. One key follows that word.
+//   first, last, step     Keys are at first, first + step, ... last. A negative `last` counts from
+//                         the end.
+//   key_spec_flags        The flags of Redis' key specifications, such as "RW access update".
+//   numkeys_position      The position of the argument that says how many keys follow. If `first`
+//                         is 0, these keys are `step` apart.
+//   min_streams_position  The earliest position of STREAMS. The keys follow, then one id per key.
+//   min_store_position    The earliest position of STORE or STOREDIST. One key follows that word.
 struct KeyPositions {
   int first = 0;
   int last = 0;
   int step = 0;
-  std::string_view access = {};
+  std::string_view key_spec_flags = {};
   int numkeys_position = 0;
-  int streams_position = 0;
-  int store_position = 0;
+  int min_streams_position = 0;
+  int min_store_position = 0;
 
   // Returns the distance between the keys that follow the `numkeys` argument.
   [[nodiscard]] std::size_t key_step_after_numkeys() const {
@@ -443,13 +446,13 @@ struct Command {
   std::string_view complexity = {};
   std::string_view summary = {};
   // The syntax of the arguments, such as "key value [NX | XX]"; see server/commands/syntax.hpp.
-  std::string_view arguments = {};
+  std::string_view syntax = {};
   CommandKind kind =
       derive_command_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // The type of log entry that the command uses when it is called without options in database 0.
-  OperationType plain_operation = OperationType::kCommand;
+  OperationType compact_log_type = OperationType::kCommand;
   std::span<const Command> subcommands = {};
-  BlockTimeoutFunction block_timeout = nullptr;       // null if the command never blocks
+  BlockTimeoutFunction block_timeout_of = nullptr;    // null if the command never blocks
   ConsumerGroupFunction consumer_group_of = nullptr;  // returns the consumer group of an XREADGROUP
   // Returns whether a request of this write command only reads. Such a request runs as the
   // command's "_ro" variant. Only BITFIELD sets this field.
@@ -676,28 +679,29 @@ inline std::pair<std::size_t, std::size_t> xread_key_positions(Args args) {
 // if numkeys is invalid; the command will then reply with an error.
 inline std::pair<std::size_t, std::size_t> movable_key_positions(const KeyPositions& keys,
                                                                  Args args) {
-  if (keys.streams_position != 0) return xread_key_positions(args);
-  const auto position = static_cast<std::size_t>(keys.numkeys_position);
-  if (position == 0 || position >= args.size()) return {0, 0};
-  const auto numkeys = resp::parse_integer(args[position]);
-  const std::size_t remaining_count = args.size() - position - 1;
+  if (keys.min_streams_position != 0) return xread_key_positions(args);
+  const auto numkeys_position = static_cast<std::size_t>(keys.numkeys_position);
+  if (numkeys_position == 0 || numkeys_position >= args.size()) return {0, 0};
+  const auto numkeys = resp::parse_integer(args[numkeys_position]);
+  const std::size_t remaining_count = args.size() - numkeys_position - 1;
   if (!numkeys || *numkeys < 1 ||
       static_cast<std::uint64_t>(*numkeys) > remaining_count / keys.key_step_after_numkeys())
     return {0, 0};
-  return {position + 1,
-          position + 1 + static_cast<std::size_t>(*numkeys) * keys.key_step_after_numkeys()};
+  return {
+      numkeys_position + 1,
+      numkeys_position + 1 + static_cast<std::size_t>(*numkeys) * keys.key_step_after_numkeys()};
 }
 
 // Returns the position of the key in which SORT or GEORADIUS stores its result, or 0 if there is
 // none.
 inline std::size_t store_option_key_position(const KeyPositions& keys, Args args) {
-  if (keys.store_position == 0) return 0;
+  if (keys.min_store_position == 0) return 0;
   const auto is_keyword_at = [&](std::size_t position, std::string_view name) {
     return equals_ignoring_case(args[position], name);
   };
   std::size_t key_position = 0;  // the last STORE option wins
-  for (auto position = static_cast<std::size_t>(keys.store_position); position + 1 < args.size();
-       ++position) {
+  for (auto position = static_cast<std::size_t>(keys.min_store_position);
+       position + 1 < args.size(); ++position) {
     if (is_keyword_at(position, "store") || is_keyword_at(position, "storedist")) {
       key_position = ++position;
     } else if (is_keyword_at(position, "by") || is_keyword_at(position, "get") ||
@@ -712,40 +716,42 @@ inline std::size_t store_option_key_position(const KeyPositions& keys, Args args
 
 inline bool is_key_argument(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
-  if (keys.store_position != 0 && index != 0 && index == store_option_key_position(keys, args))
+  if (keys.min_store_position != 0 && index != 0 && index == store_option_key_position(keys, args))
     return true;
   const auto [first, end] = movable_key_positions(keys, args);
   if (index >= first && index < end) return (index - first) % keys.key_step_after_numkeys() == 0;
   const auto position = static_cast<std::int64_t>(index);
-  const auto size = static_cast<std::int64_t>(args.size());
-  const std::int64_t last = keys.last < 0 ? size + keys.last : keys.last;
-  if (keys.first == 0 || position < keys.first || position > last || position >= size) return false;
+  const auto argument_count = static_cast<std::int64_t>(args.size());
+  const std::int64_t last = keys.last < 0 ? argument_count + keys.last : keys.last;
+  if (keys.first == 0 || position < keys.first || position > last || position >= argument_count)
+    return false;
   return (position - keys.first) % keys.step == 0;
 }
 
 template <class Visit>
 void for_each_key_position(const Command& command, Args args, Visit visit) {
   const KeyPositions& keys = command.keys;
-  if (keys.numkeys_position != 0 || keys.streams_position != 0) {
+  if (keys.numkeys_position != 0 || keys.min_streams_position != 0) {
     const auto [first, end] = movable_key_positions(keys, args);
     for (std::size_t i = first; i < end; i += keys.key_step_after_numkeys()) visit(i);
   }
   if (keys.first == 0) return;
-  const auto size = static_cast<std::int64_t>(args.size());
-  const std::int64_t last = keys.last < 0 ? size + keys.last : keys.last;
-  for (std::int64_t i = keys.first; i <= last && i < size; i += keys.step) {
+  const auto argument_count = static_cast<std::int64_t>(args.size());
+  const std::int64_t last = keys.last < 0 ? argument_count + keys.last : keys.last;
+  for (std::int64_t i = keys.first; i <= last && i < argument_count; i += keys.step) {
     visit(static_cast<std::size_t>(i));
   }
-  if (keys.store_position == 0) return;  // fast path: most commands have no STORE option
-  if (const std::size_t destination = store_option_key_position(keys, args); destination != 0)
-    visit(destination);
+  if (keys.min_store_position == 0) return;  // fast path: most commands have no STORE option
+  if (const std::size_t destination_position = store_option_key_position(keys, args);
+      destination_position != 0)
+    visit(destination_position);
 }
 
 inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
   const auto key_position = static_cast<std::size_t>(first_key_position);
   const bool knows_slot = key_position < args.size() && key.data() == args[key_position].data() &&
                           key.size() == args[key_position].size();
-  const Lookup lookup = read_value(map, database_storage_number, knows_slot ? slot : slot_of(key),
+  const Lookup lookup = read_value(rows, database_storage_number, knows_slot ? slot : slot_of(key),
                                    key, scratch, value);
   const bool may_be_expired = lookup == Lookup::kFound && has_expiry(value);
   const Lookup final_lookup = may_be_expired ? check_expiry(value, expiry_check_times()) : lookup;
@@ -771,33 +777,34 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
   }
   std::optional<ExpiryCheckTimes> check_times;
   Lookup first_failure = Lookup::kFound;
-  const Lookup lookup = map.get_many(row_keys, [&](Lookup key_lookup, std::string_view record) {
-    if (key_lookup == Lookup::kFound) {
-      key_lookup = decode_value_row(record, value);
-      if (key_lookup == Lookup::kFound && has_expiry(value)) {
-        if (!check_times) check_times = expiry_check_times();
-        key_lookup = check_expiry(value, *check_times);
-      }
-    }
-    scratch.hits += key_lookup == Lookup::kFound ? 1 : 0;
-    scratch.misses += key_lookup == Lookup::kAbsent ? 1 : 0;
-    if (key_lookup == Lookup::kFound) scratch.read_bytes += value.data.size();
-    if (scratch.read_bytes > budget.max_work_units) {
-      scratch.is_budget_exceeded = true;
-      return false;
-    }
-    if (key_lookup == Lookup::kFound || key_lookup == Lookup::kAbsent) {
-      return visit(key_lookup == Lookup::kFound ? &value : nullptr);
-    }
-    first_failure = key_lookup;
-    return false;
-  });
+  const Lookup lookup =
+      rows.get_many(row_keys, [&](Lookup key_lookup, std::string_view encoded_row) {
+        if (key_lookup == Lookup::kFound) {
+          key_lookup = decode_value_row(encoded_row, value);
+          if (key_lookup == Lookup::kFound && has_expiry(value)) {
+            if (!check_times) check_times = expiry_check_times();
+            key_lookup = check_expiry(value, *check_times);
+          }
+        }
+        scratch.hits += key_lookup == Lookup::kFound ? 1 : 0;
+        scratch.misses += key_lookup == Lookup::kAbsent ? 1 : 0;
+        if (key_lookup == Lookup::kFound) scratch.read_bytes += value.data.size();
+        if (scratch.read_bytes > budget.max_work_units) {
+          scratch.is_budget_exceeded = true;
+          return false;
+        }
+        if (key_lookup == Lookup::kFound || key_lookup == Lookup::kAbsent) {
+          return visit(key_lookup == Lookup::kFound ? &value : nullptr);
+        }
+        first_failure = key_lookup;
+        return false;
+      });
   return lookup == Lookup::kFound ? first_failure : lookup;
 }
 
 inline ExpiryCheckTimes ReadCall::expiry_check_times() const {
-  const auto* lazy_times = std::get_if<LazyReadTimes>(&clock);
-  if (lazy_times == nullptr) return std::get<ExpiryCheckTimes>(clock);
+  const auto* lazy_times = std::get_if<LazyExpiryCheckTimes>(&expiry_clock);
+  if (lazy_times == nullptr) return std::get<ExpiryCheckTimes>(expiry_clock);
   ExpiryCheckTimes times =
       lazy_times->store.expiry_check_times(lazy_times->group, lazy_times->is_read_only_client);
   times.is_applied_time_fresh = lazy_times->is_applied_time_fresh;

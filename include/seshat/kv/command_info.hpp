@@ -45,10 +45,10 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
   std::vector<std::string_view> names;
   for (const auto& [flag, name] : kFlagNames) {
     if ((command.flags & flag) != 0) names.push_back(name);
-    if (flag == kNoScript && command.block_timeout != nullptr) names.emplace_back("blocking");
+    if (flag == kNoScript && command.block_timeout_of != nullptr) names.emplace_back("blocking");
   }
-  if (command.keys.numkeys_position != 0 || command.keys.streams_position != 0 ||
-      command.keys.store_position != 0) {
+  if (command.keys.numkeys_position != 0 || command.keys.min_streams_position != 0 ||
+      command.keys.min_store_position != 0) {
     names.emplace_back("movablekeys");
   }
   return names;
@@ -64,7 +64,7 @@ inline std::vector<std::string> routing_policy_tips(const Command& command) {
   const bool is_broadcast = scope == AccessScope::kDatabase ||
                             scope == AccessScope::kStoredScripts ||
                             scope == AccessScope::kEverything;
-  if (!is_broadcast && scope != AccessScope::kEachKey) return {};
+  if (!is_broadcast && scope != AccessScope::kIndependentKeys) return {};
   const std::string request_policy = command.reply_merge_policy == ReplyMergePolicy::kCursor
                                          ? "special"
                                      : is_broadcast ? "all_shards"
@@ -82,13 +82,14 @@ void write_string_set(const Names& names, resp::Writer& reply) {
 }
 
 // Begins a key specification, which tells clients where a command's keys are. Clients look for keys
-// from argument `index` onward, or after `keyword` if one is given. The caller must write the
+// from argument `start_position` onward, or after `keyword` if one is given. The caller must write the
 // remaining three fields of "find_keys".
-inline void begin_key_spec(std::string_view access, int index, std::string_view find_keys_type,
-                           resp::Writer& reply, std::string_view keyword = {}) {
+inline void begin_key_spec(std::string_view key_spec_flags, int start_position,
+                           std::string_view find_keys_type, resp::Writer& reply,
+                           std::string_view keyword = {}) {
   reply.map(3);
   reply.bulk("flags");
-  write_string_set(split(access, " "), reply);
+  write_string_set(split(key_spec_flags, " "), reply);
   reply.bulk("begin_search");
   reply.map(2);
   reply.field("type", keyword.empty() ? "index" : "keyword");
@@ -98,7 +99,7 @@ inline void begin_key_spec(std::string_view access, int index, std::string_view 
     reply.field("keyword", keyword);
   }
   reply.bulk(keyword.empty() ? "index" : "startfrom");
-  reply.integer(index);
+  reply.integer(start_position);
   reply.bulk("find_keys");
   reply.map(2);
   reply.field("type", find_keys_type);
@@ -106,18 +107,19 @@ inline void begin_key_spec(std::string_view access, int index, std::string_view 
   reply.map(3);
 }
 
-// Completes a key specification of the type "range". `last_key` counts from the first key. A negative
-// `last_key` counts from the end of the request.
-inline void end_range_key_spec(int last_key, int step, int limit, resp::Writer& reply) {
-  reply.field("lastkey", last_key);
+// Completes a key specification of the type "range". `last_key_offset` counts from the first key. A negative
+// `last_key_offset` counts from the end of the request.
+inline void end_range_key_spec(int last_key_offset, int step, int limit_divisor,
+                               resp::Writer& reply) {
+  reply.field("lastkey", last_key_offset);
   reply.field("keystep", step);
-  reply.field("limit", limit);
+  reply.field("limit", limit_divisor);
 }
 
 // Writes the specification of the keys that follow a numkeys argument.
 inline void write_numkeys_key_spec(const KeyPositions& keys, resp::Writer& reply) {
-  begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.numkeys_position, "keynum",
-                 reply);
+  begin_key_spec(keys.first == 0 ? keys.key_spec_flags : "RO access", keys.numkeys_position,
+                 "keynum", reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
   reply.field("keystep", keys.key_step_after_numkeys());
@@ -125,25 +127,25 @@ inline void write_numkeys_key_spec(const KeyPositions& keys, resp::Writer& reply
 
 // Writes the specification of stream keys: the first half of the arguments after STREAMS.
 inline void write_streams_key_spec(const KeyPositions& keys, resp::Writer& reply) {
-  begin_key_spec(keys.access, keys.streams_position, "range", reply, "STREAMS");
+  begin_key_spec(keys.key_spec_flags, keys.min_streams_position, "range", reply, "STREAMS");
   end_range_key_spec(-1, 1, 2, reply);
 }
 
 // Writes the specification of the key that follows STORE or STOREDIST.
 inline void write_store_option_key_spec(const KeyPositions& keys, std::string_view keyword,
                                         resp::Writer& reply) {
-  begin_key_spec("OW update", keys.store_position, "range", reply, keyword);
+  begin_key_spec("OW update", keys.min_store_position, "range", reply, keyword);
   end_range_key_spec(0, 1, 0, reply);
 }
 
 // Writes the command's key specifications, as COMMAND INFO shows them.
 inline void write_key_specs(const Command& command, resp::Writer& reply) {
   const KeyPositions& keys = command.keys;
-  if (keys.streams_position != 0) {
+  if (keys.min_streams_position != 0) {
     reply.set(1);
     return write_streams_key_spec(keys, reply);
   }
-  const bool has_store_option = keys.store_position != 0;
+  const bool has_store_option = keys.min_store_position != 0;
   const bool has_storedist_option = has_store_option && command.group == "geo";
   reply.set((keys.first != 0 ? 1U : 0U) + (keys.numkeys_position != 0 ? 1U : 0U) +
             (has_store_option ? 1U : 0U) + (has_storedist_option ? 1U : 0U));
@@ -151,7 +153,7 @@ inline void write_key_specs(const Command& command, resp::Writer& reply) {
     if (keys.numkeys_position != 0) write_numkeys_key_spec(keys, reply);
     return;
   }
-  begin_key_spec(keys.access, keys.first, "range", reply);
+  begin_key_spec(keys.key_spec_flags, keys.first, "range", reply);
   end_range_key_spec(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
   if (keys.numkeys_position != 0) write_numkeys_key_spec(keys, reply);
   if (has_store_option) write_store_option_key_spec(keys, "STORE", reply);
@@ -226,19 +228,20 @@ inline bool matches_filter(const Command& command, std::string_view filter_type,
 // Answers COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN glob]. Subcommands are
 // listed only if there is a filter.
 inline void list(CommandTable commands, Args request, resp::Writer& reply) {
-  const Args filters = request.subspan(2);
+  const Args filter_args = request.subspan(2);
   std::vector<std::string_view> names;
-  if (filters.empty()) {
+  if (filter_args.empty()) {
     for (const Command& command : commands) names.push_back(command.name);
   } else {
-    const bool is_valid_filter =
-        filters.size() == 3 && equals_ignoring_case(filters[0], "filterby") &&
-        (equals_ignoring_case(filters[1], "module") || equals_ignoring_case(filters[1], "aclcat") ||
-         equals_ignoring_case(filters[1], "pattern"));
+    const bool is_valid_filter = filter_args.size() == 3 &&
+                                 equals_ignoring_case(filter_args[0], "filterby") &&
+                                 (equals_ignoring_case(filter_args[1], "module") ||
+                                  equals_ignoring_case(filter_args[1], "aclcat") ||
+                                  equals_ignoring_case(filter_args[1], "pattern"));
     if (!is_valid_filter) return reply.error("ERR syntax error");
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
     const auto add_if_matches = [&](const Command& command) {
-      if (detail::matches_filter(command, filters[1], filters[2], glob))
+      if (detail::matches_filter(command, filter_args[1], filter_args[2], glob))
         names.push_back(command.name);
     };
     for (const Command& command : commands) {
@@ -264,7 +267,8 @@ inline std::vector<std::string_view> extract_keys_or_reply(CommandTable commands
   } else if (!has_valid_arity(*command, args.size())) {
     reply.error("ERR Invalid number of arguments specified for command");
   } else {
-    const bool has_real_keys = command->keys.access != "not_key";  // "not_key" marks shard channels
+    // "not_key" marks shard channels.
+    const bool has_real_keys = command->keys.key_spec_flags != "not_key";
     if (has_real_keys)
       for_each_key(*command, args, [&](std::string_view key) { keys.push_back(key); });
     if (keys.empty()) reply.error("ERR The command has no key arguments");
@@ -287,13 +291,13 @@ inline void get_keys_and_flags(CommandTable commands, Args request, resp::Writer
   const Args args = request.subspan(2);
   const std::vector<std::string_view> keys = detail::extract_keys_or_reply(commands, args, reply);
   if (keys.empty()) return;
-  const std::string_view access =
-      resolve_subcommand(find_command(commands, args[0]), args)->keys.access;
+  const std::string_view key_spec_flags =
+      resolve_subcommand(find_command(commands, args[0]), args)->keys.key_spec_flags;
   reply.array(keys.size());
   for (const std::string_view key : keys) {
     reply.array(2);
     reply.bulk(key);
-    detail::write_string_set(split(access, " "), reply);
+    detail::write_string_set(split(key_spec_flags, " "), reply);
   }
 }
 

@@ -2,7 +2,7 @@
 // seshat/kv/commands.hpp - looks up the commands that access keys, by name.
 //
 //   kv/commands/string.hpp: functions, and their table ─┐
-//   kv/commands/hash.hpp                               ─┼──> index() ──> find({"get", "k"})
+//   kv/commands/hash.hpp                               ─┼──> command_index() ──> find({"get", "k"})
 //   ...                                                ─┘
 //
 // To add a command, write one function and add one entry to the table in the same header
@@ -21,11 +21,11 @@ namespace seshat::kv {
 // Returns the lookup table of all commands that access keys. It is a template to save build time:
 // only src/units/commands.cpp has to instantiate it.
 template <class = void>
-[[nodiscard]] const CommandIndex& index();
+[[nodiscard]] const CommandIndex& command_index();
 
-inline CommandTable commands() { return index().all_commands(); }
+inline CommandTable commands() { return command_index().all_commands(); }
 // Returns the command that `args` names, or null if there is none.
-inline const Command* find(Args args) { return index().find(args); }
+inline const Command* find(Args args) { return command_index().find(args); }
 
 }  // namespace seshat::kv
 
@@ -54,7 +54,7 @@ inline const Command* find(Args args) { return index().find(args); }
 #include "seshat/kv/dumps.hpp"
 
 template <class>
-const seshat::CommandIndex& seshat::kv::index() {
+const seshat::CommandIndex& seshat::kv::command_index() {
   static const CommandIndex kCommandIndex({bit_commands::kTable,
                                            hyperloglog_commands::kTable,
                                            string_commands::kTable,

@@ -9,7 +9,7 @@
 // RESTORE accepts any RDB version, as long as the value's type is known. The whole payload is
 // validated before the key is changed.
 //
-// Threads: DUMP may run on any thread that may use `call.map`; RESTORE runs where log entries are
+// Threads: DUMP may run on any thread that may use `call.rows`; RESTORE runs where log entries are
 //          applied.
 #ifndef SESHAT_KV_DUMPS_HPP
 #define SESHAT_KV_DUMPS_HPP
@@ -52,7 +52,8 @@ using collections::StreamId;
 
 // Restores one part of a backup into `stream`. A part is, for example, an entry or a consumer
 // group. Returns false if the part is damaged or inconsistent with the earlier parts.
-[[nodiscard]] bool restore_backup_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
+[[nodiscard]] bool restore_backup_part(Stream& stream, std::string_view encoded_part,
+                                       std::uint64_t now_ms);
 
 using backup::StreamPart;
 
@@ -96,54 +97,55 @@ inline std::string encode_consumer_or_pel_entry(ConsumerGroup& group,
       },
       [&](const StreamId& id, const collections::PendingEntry& entry) {
         part = serialize_stream_part(backup::make_pending_entry_part(
-            group.name(), group.consumer_name(entry.consumer), format_stream_id(id),
+            group.name(), group.consumer_name(entry.consumer_number), format_stream_id(id),
             std::to_string(entry.delivered_at_ms), std::to_string(entry.delivery_count)));
       });
   return part.value_or(std::string());
 }
 
 // Encodes a stream for a backup as a sequence of parts, such as entries and consumer groups. Calls
-// visit(part) for each part from `position` on, until visit() returns false. Returns the position
+// visit(part) for each part from `part_index` on, until visit() returns false. Returns the index
 // at which to continue, or 0 after the last part.
 template <class Visit>
-[[nodiscard]] std::uint64_t visit_backup_parts(Stream& stream, std::uint64_t position,
+[[nodiscard]] std::uint64_t visit_backup_parts(Stream& stream, std::uint64_t part_index,
                                                Visit visit) {
   bool wants_more = true;
   const std::uint64_t length = stream.length();
-  if (position < length) {
-    stream.visit({position, length - position}, collections::Direction::kForward,
+  if (part_index < length) {
+    stream.visit({part_index, length - part_index}, collections::Direction::kForward,
                  [&](const StreamId& id, std::string_view fields) {
-                   ++position;
+                   ++part_index;
                    return wants_more = visit(encode_entry(id, fields));
                  });
-    if (!wants_more || stream.failed()) return position;
+    if (!wants_more || stream.failed()) return part_index;
   }
-  if (position == length) {
-    ++position;
+  if (part_index == length) {
+    ++part_index;
     if (length == 0)
       wants_more = visit(serialize_stream_part(backup::make_part_for_empty_stream()));
     wants_more = visit(encode_metadata(stream)) && wants_more;
-    if (!wants_more) return position;
+    if (!wants_more) return part_index;
   }
-  std::map<std::uint32_t, ConsumerGroup> groups;
+  std::map<std::uint32_t, ConsumerGroup> groups_by_number;
   visit_consumer_group_names(stream, [&](std::string_view name) {
     ConsumerGroup group(stream, name);
-    groups.emplace(group.group_number(), group);
+    groups_by_number.emplace(group.group_number(), group);
     return true;
   });
-  const std::uint64_t first_record_index = position - length - 1;
+  const std::uint64_t first_record_index = part_index - length - 1;
   stream.visit_consumer_group_records(first_record_index, [&](const collections::Element& element) {
-    ++position;
+    ++part_index;
     std::string part;
     if (element.key.starts_with(Stream::kConsumerGroupKeyPrefix)) {
       part = encode_consumer_group(stream, element.key.substr(1));
-    } else if (const auto group = groups.find(ConsumerGroup::group_number_from_key(element.key));
-               group != groups.end()) {
+    } else if (const auto group =
+                   groups_by_number.find(ConsumerGroup::group_number_from_key(element.key));
+               group != groups_by_number.end()) {
       part = encode_consumer_or_pel_entry(group->second, element);
     }
     return wants_more = part.empty() || visit(part);
   });
-  return wants_more ? 0 : position;
+  return wants_more ? 0 : part_index;
 }
 
 inline std::optional<StreamId> parse_id(std::string_view text) {
@@ -190,8 +192,9 @@ inline bool restore_pending_entry(Stream& stream, const StreamPart& part, std::u
   return true;
 }
 
-inline bool restore_backup_part(Stream& stream, std::string_view bytes, std::uint64_t now_ms) {
-  const auto part = backup::parse_stream_part(bytes);
+inline bool restore_backup_part(Stream& stream, std::string_view encoded_part,
+                                std::uint64_t now_ms) {
+  const auto part = backup::parse_stream_part(encoded_part);
   if (!part) return false;
   if (part->front() == "XADD") return restore_entry(stream, *part);
   if (part->front() == "XSETID") return restore_stream_metadata(stream, *part);
@@ -313,31 +316,31 @@ class PayloadReader {
 //
 // Also limits the total size after decompression, to about the memory limit of a log entry.
 // Otherwise an 8 MB payload could expand to 700 MB on every node.
-inline bool is_valid_payload(PayloadReader& input, std::size_t payload_bytes,
+inline bool is_valid_payload(PayloadReader& payload_reader, std::size_t payload_bytes,
                              std::uint64_t rdb_version, std::uint64_t max_value_size_bytes) {
-  constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
+  constexpr std::uint64_t kBaseDecompressedLimitBytes = 64ULL << 20;
   constexpr std::size_t kOverheadPerElementBytes = 4;
   const std::uint64_t max_total_bytes =
-      kBaseSizeLimitBytes + 4 * (payload_bytes + max_value_size_bytes);
+      kBaseDecompressedLimitBytes + 4 * (payload_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
-  const std::uint8_t rdb_type = input->read_byte();
+  const std::uint8_t rdb_type = payload_reader->read_byte();
   std::uint64_t element_count = 1;
   std::size_t longest_element_bytes = 0;
   if (backup::RdbElementReader::collection_type_of(rdb_type, rdb_version)) {
-    backup::RdbElementReader elements(*input, rdb_type, rdb_version);
+    backup::RdbElementReader element_reader(*payload_reader, rdb_type, rdb_version);
     element_count = 0;
-    for (backup::Element element; elements.next(element); ++element_count) {
+    for (backup::Element element; element_reader.next(element); ++element_count) {
       longest_element_bytes = std::max(longest_element_bytes, element.longest_argument_bytes());
       total_bytes += element.name.size() + element.value.size() + kOverheadPerElementBytes;
       if (total_bytes > max_total_bytes) return false;
     }
   } else {
     std::string text;
-    input->read_string(text);
+    payload_reader->read_string(text);
     longest_element_bytes = text.size();
     if (rdb_type != 0) return false;
   }
-  return input->is_valid() && input->reached_end() && element_count > 0 &&
+  return payload_reader->is_valid() && payload_reader->reached_end() && element_count > 0 &&
          longest_element_bytes <= max_value_size_bytes;
 }
 
@@ -348,7 +351,7 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t payload_bytes,
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
   if (call.command_to_apply == nullptr)
     return call.may_defer_slow_checks ? kMaxEventLoopWorkUnits : Budget::kUnlimited;
-  if (call.command_to_apply->keys.cluster_version() < ClusterVersion::k1_1)
+  if (call.command_to_apply->keyspace.cluster_version() < ClusterVersion::k1_1)
     return Budget::kUnlimited;
   return call.is_validation_only() ? 0 : call.keyspace->rows().remaining_work_units();
 }
@@ -361,9 +364,9 @@ namespace key_commands {
 
 template <ValueType kType>
 void dump_elements(const ReadCall& call, CollectionReader& reader, std::string& payload) {
-  auto* contents = reader.open<kType>(call.args[1]);
-  if (contents == nullptr) return;
-  Collection& collection = collection_calls_detail::underlying_collection(*contents);
+  auto* typed_collection = reader.open<kType>(call.args[1]);
+  if (typed_collection == nullptr) return;
+  Collection& collection = collection_calls_detail::underlying_collection(*typed_collection);
   const backup::RecordType type = *backup_record_type_of(kType);
   payload.assign(1, backup::rdb_type_byte(type));
   backup::append_rdb_length(collection.size(), payload);
@@ -480,54 +483,54 @@ inline std::optional<RestoreOptions> parse_restore_options(const WriteCall& call
   return options;
 }
 
-// Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
+// Adds the next batch of elements to a hash, list or set. Returns false after the last batch.
 inline bool restore_element_batch(Collection& collection, ValueType type,
-                                  backup::RdbElementReader& elements) {
+                                  backup::RdbElementReader& element_reader) {
   constexpr std::size_t kMaxBatchElements = 4096;
   constexpr std::size_t kMaxBatchBytes = 1 << 20;
   std::size_t batch_bytes = 0;
   std::deque<std::string> owned_strings;
-  std::vector<std::string_view> names;
-  std::vector<Element> fields;
+  std::vector<std::string_view> list_values;
+  std::vector<Element> fields_or_members;
   bool has_more = true;
   for (backup::Element element;
        owned_strings.size() < 2 * kMaxBatchElements && batch_bytes < kMaxBatchBytes;) {
-    has_more = elements.next(element);
+    has_more = element_reader.next(element);
     if (!has_more) break;
     batch_bytes += element.name.size() + element.value.size();
-    names.push_back(owned_strings.emplace_back(element.name));
-    fields.push_back({names.back(), owned_strings.emplace_back(element.value)});
+    list_values.push_back(owned_strings.emplace_back(element.name));
+    fields_or_members.push_back({list_values.back(), owned_strings.emplace_back(element.value)});
   }
-  type == ValueType::kList ? collection.insert_all_at(collection.size(), names)
-                           : (void)collection.put_all(fields);
+  type == ValueType::kList ? collection.insert_all_at(collection.size(), list_values)
+                           : (void)collection.put_all(fields_or_members);
   return has_more;
 }
 
 template <ValueType kType>
-void restore_elements(WriteCall& call, backup::RdbElementReader& elements,
+void restore_elements(WriteCall& call, backup::RdbElementReader& element_reader,
                       std::optional<std::uint64_t> expires_at_ms) {
   WritableCollection<kType> collection(call, call.args[1],
                                        typename WritableCollection<kType>::DiscardOldValueTag{});
   if constexpr (kType == ValueType::kSortedSet) {
-    for (backup::Element element; !collection->failed() && elements.next(element);) {
+    for (backup::Element element; !collection->failed() && element_reader.next(element);) {
       collection->put(element.name, element.score, collection->score(element.name));
     }
   } else {
     while (!collection->failed() &&
            restore_element_batch(collection_calls_detail::underlying_collection(*collection), kType,
-                                 elements)) {
+                                 element_reader)) {
     }
   }
   collection.set_expiry_time_ms(expires_at_ms);
   collection.save();
 }
 
-inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementReader& fields,
+inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementReader& field_reader,
                                          std::optional<std::uint64_t> expires_at_ms) {
   WritableCollection<ValueType::kHash> hash(
       call, call.args[1], WritableCollection<ValueType::kHash>::DiscardOldValueTag{});
   std::map<std::string, std::pair<std::string, std::uint64_t>> fields_by_name;
-  for (backup::Element field; fields.next(field);) {
+  for (backup::Element field; field_reader.next(field);) {
     if (!call.keyspace->rows().try_charge_work(collections::kWorkPerElementSort)) return;
     if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keyspace->expiry_cutoff_ms())
       continue;
@@ -535,13 +538,14 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
         std::string(field.value),
         std::min(field.expires_at_ms, collections::kLatestFieldExpiryTimeMs)};
   }
-  std::vector<Element> values;
+  std::vector<Element> fields_with_values;
   std::vector<SortedSet::ScoredMember> field_expiries;
-  for (const auto& [name, field] : fields_by_name) {
-    values.push_back({name, field.first});
-    if (field.second != 0) field_expiries.push_back({name, static_cast<double>(field.second)});
+  for (const auto& [name, value_and_expiry] : fields_by_name) {
+    fields_with_values.push_back({name, value_and_expiry.first});
+    if (value_and_expiry.second != 0)
+      field_expiries.push_back({name, static_cast<double>(value_and_expiry.second)});
   }
-  hash->put_all(values);
+  hash->put_all(fields_with_values);
   hash->add_field_expiries(field_expiries);
   hash.set_expiry_time_ms(expires_at_ms);
   hash.save();
@@ -573,11 +577,11 @@ inline void xrestore(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
+inline void restore_stream(WriteCall& call, backup::RdbElementReader& element_reader,
                            std::optional<std::uint64_t> expires_at_ms) {
   WritableCollection<ValueType::kStream> stream(
       call, call.args[1], WritableCollection<ValueType::kStream>::DiscardOldValueTag{});
-  for (backup::Element element; elements.next(element);) {
+  for (backup::Element element; element_reader.next(element);) {
     // The result can be ignored, because restore() has already validated the payload.
     (void)stream_parts::restore_backup_part(*stream, element.name, call.keyspace->now_ms());
   }
@@ -588,29 +592,29 @@ inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
 // Decodes the value of a DUMP payload, and stores it under the key that RESTORE names.
 inline void restore_value(WriteCall& call, std::string_view rdb_value,
                           std::optional<std::uint64_t> expires_at_ms) {
-  dump_payloads::PayloadReader input(rdb_value, call.max_value_size_bytes);
-  const std::uint8_t rdb_type = input->read_byte();
+  dump_payloads::PayloadReader payload_reader(rdb_value, call.max_value_size_bytes);
+  const std::uint8_t rdb_type = payload_reader->read_byte();
   const std::uint64_t rdb_version = backup::dump_payload_version(call.args[3]);
   const auto collection_type = backup::RdbElementReader::collection_type_of(rdb_type, rdb_version);
   if (!collection_type) {
     std::string text;
-    input->read_string(text);
+    payload_reader->read_string(text);
     return call.keyspace->put(call.args[1], text, expires_at_ms);
   }
-  backup::RdbElementReader elements(*input, rdb_type, rdb_version);
+  backup::RdbElementReader element_reader(*payload_reader, rdb_type, rdb_version);
   switch (*collection_type) {
     case backup::RecordType::kHash:
-      return restore_elements<ValueType::kHash>(call, elements, expires_at_ms);
+      return restore_elements<ValueType::kHash>(call, element_reader, expires_at_ms);
     case backup::RecordType::kExpiringHash:
-      return restore_hash_with_field_ttls(call, elements, expires_at_ms);
+      return restore_hash_with_field_ttls(call, element_reader, expires_at_ms);
     case backup::RecordType::kList:
-      return restore_elements<ValueType::kList>(call, elements, expires_at_ms);
+      return restore_elements<ValueType::kList>(call, element_reader, expires_at_ms);
     case backup::RecordType::kSet:
-      return restore_elements<ValueType::kSet>(call, elements, expires_at_ms);
+      return restore_elements<ValueType::kSet>(call, element_reader, expires_at_ms);
     case backup::RecordType::kSortedSet:
-      return restore_elements<ValueType::kSortedSet>(call, elements, expires_at_ms);
+      return restore_elements<ValueType::kSortedSet>(call, element_reader, expires_at_ms);
     case backup::RecordType::kStream:
-      return restore_stream(call, elements, expires_at_ms);
+      return restore_stream(call, element_reader, expires_at_ms);
     case backup::RecordType::kString:
     case backup::RecordType::kLibrary:
     case backup::RecordType::kUser:
@@ -645,20 +649,22 @@ inline void restore(WriteCall& call) {
   const auto rdb_value = dump_payloads::verify_and_strip_footer(call.args[3]);
   if (!rdb_value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
   const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
-  dump_payloads::PayloadReader input(*rdb_value, call.max_value_size_bytes);
-  input->set_work_limit(max_work_units);
-  input->charge_work(kWorkPerPayload + rdb_value->size());
-  const bool is_valid = dump_payloads::is_valid_payload(input, rdb_value->size(),
+  dump_payloads::PayloadReader payload_reader(*rdb_value, call.max_value_size_bytes);
+  payload_reader->set_work_limit(max_work_units);
+  payload_reader->charge_work(kWorkPerPayload + rdb_value->size());
+  const bool is_valid = dump_payloads::is_valid_payload(payload_reader, rdb_value->size(),
                                                         backup::dump_payload_version(call.args[3]),
                                                         call.max_value_size_bytes);
-  if (!is_valid && input->used_work_units() <= max_work_units)
+  if (!is_valid && payload_reader->used_work_units() <= max_work_units)
     call.reply.error("ERR Bad data format");
   if (call.is_validation_only()) return;
   const BudgetedBatch& rows = call.keyspace->rows();
-  const std::uint64_t min_work_units = rows.used_work_units() + input->used_work_units();
+  const std::uint64_t work_units_after_validation =
+      rows.used_work_units() + payload_reader->used_work_units();
   if (is_valid) restore_key(call, *options, *rdb_value);
   (void)call.keyspace->try_charge_work_since_version(
-      ClusterVersion::k1_1, min_work_units - std::min(min_work_units, rows.used_work_units()));
+      ClusterVersion::k1_1,
+      work_units_after_validation - std::min(work_units_after_validation, rows.used_work_units()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------
@@ -668,18 +674,18 @@ inline constexpr auto kDumpRestoreCommands = with_default_docs_group("generic", 
     {.name = "dump", .read = &dump, .arity = 2, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the size of the value",
-     .summary = "Returns a value as bytes for RESTORE, in the format of Redis", .arguments = "key"},
+     .summary = "Returns a value as bytes for RESTORE, in the format of Redis", .syntax = "key"},
     {.name = "restore", .write = &restore, .arity = -4,
      .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "OW update"},
      .since = "2.6.0", .complexity = "O(N) where N is the size of the value",
      .summary = "Creates a key from the bytes that DUMP has returned",
-     .arguments = "key ttl serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME@5.0.0 "
+     .syntax = "key ttl serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME@5.0.0 "
          "seconds] [FREQ@5.0.0 frequency=integer]"},
     {.name = "seshat.xrestore", .write = &xrestore, .arity = -3,
      .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "RW update"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of parts",
      .summary = "Adds entries, groups and consumers from a backup to a stream",
-     .arguments = "key part ..."},
+     .syntax = "key part ..."},
 }));
 // clang-format on
 

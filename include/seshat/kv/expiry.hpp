@@ -49,18 +49,19 @@ struct ExpiryScanRequest {
   // The size limit for the keys that one scan takes from each part of the index (see ExpiryCursor).
   static constexpr std::size_t kMaxKeyBytesPerIndexPart = 1 << 20;
 
-  ExpiryCursor start_cursor = {};           // index position at which the scan starts
-  std::uint64_t until_ms = 0;               // the scan finds keys that expire up to this time
-  std::size_t max_keys = kKeysPerLogEntry;  // limit for each of the expiry index's two parts
+  ExpiryCursor start_cursor = {};      // index position at which the scan starts
+  std::uint64_t expiry_cutoff_ms = 0;  // the scan finds keys that expire up to this time
+  // Limit for each of the expiry index's two parts.
+  std::size_t max_keys_per_index_part = kKeysPerLogEntry;
   DiskReadKind disk_read_kind = DiskReadKind::kScan;
 };
 
 // The result of one scan of the expiry index.
-struct ExpiredKeys {
+struct ExpiryScanResult {
   std::vector<std::string> keys;
   // The earliest time at which a further key may expire; 0 if the scan has failed.
   std::uint64_t next_expiry_at_ms = 0;
-  // For each of `keys`, the storage number of its database (DatabaseState::number).
+  // For each of `keys`, the storage number of its database (DatabaseState::storage_number).
   std::vector<std::uint32_t> storage_numbers = {};
   ExpiryCursor begin_cursor = {};  // index position of the first key found
   ExpiryCursor end_cursor = {};    // index position after the last key found
@@ -105,7 +106,8 @@ class ExpiryScheduler final : public Waiter {
     const std::uint64_t added_row_count = std::exchange(index_rows_added_since_scan_, 0);
     if (state_ == State::kHasMore) {
       scan_request_.disk_read_kind = DiskReadKind::kManyLookups;
-      scan_request_.max_keys = ExpiryScanRequest::kKeysPerLogEntry + 2 * added_row_count;
+      scan_request_.max_keys_per_index_part =
+          ExpiryScanRequest::kKeysPerLogEntry + 2 * added_row_count;
     } else {
       if (now_ms < next_round_at_ms_ ||
           std::min(next_expiry_at_ms_, earliest_added_expiry_ms_) > leader_time_ms)
@@ -122,13 +124,13 @@ class ExpiryScheduler final : public Waiter {
   }
   // Accepts the result of a scan. The caller must then propose the log entries that remove the
   // found keys, with this object as their Waiter.
-  void on_scan_result(const ExpiredKeys& expired_keys) {
+  void on_scan_result(const ExpiryScanResult& expired_keys) {
     state_ = State::kRemoving;
     next_expiry_at_ms_ = expired_keys.next_expiry_at_ms;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = expired_keys.begin_cursor;
     scan_end_cursor_ = expired_keys.end_cursor;
     removal_entries_in_flight_ = expired_keys.removal_entry_count();
-    remaining_key_count_ = expired_keys.keys.size();
+    unremoved_key_count_ = expired_keys.keys.size();
     was_removal_slow_ = false;
     if (removal_entries_in_flight_ == 0) end_scan();
   }
@@ -140,7 +142,7 @@ class ExpiryScheduler final : public Waiter {
   // Records the outcome of a log entry that removed expired keys.
   void on_done(const Outcome& outcome) override {
     removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
-    remaining_key_count_ -= static_cast<std::size_t>(outcome.integer);
+    unremoved_key_count_ -= static_cast<std::size_t>(outcome.integer);
     was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
     if (--removal_entries_in_flight_ == 0) end_scan();
   }
@@ -164,10 +166,10 @@ class ExpiryScheduler final : public Waiter {
   // entry failed or ran out of time, the cursor does not advance, so that a later scan finds the
   // remaining keys again.
   void end_scan() {
-    if (was_removal_slow_ && remaining_key_count_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
+    if (was_removal_slow_ && unremoved_key_count_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
     const bool has_more_keys =
-        next_expiry_at_ms_ != 0 && next_expiry_at_ms_ <= scan_request_.until_ms;
+        next_expiry_at_ms_ != 0 && next_expiry_at_ms_ <= scan_request_.expiry_cutoff_ms;
     state_ = has_more_keys ? State::kHasMore : State::kIdle;
   }
 
@@ -182,7 +184,7 @@ class ExpiryScheduler final : public Waiter {
   std::uint64_t next_expiry_at_ms_ = 0;
   ExpiryCursor scan_end_cursor_;
   std::size_t removal_entries_in_flight_ = 0;
-  std::size_t remaining_key_count_ = 0;
+  std::size_t unremoved_key_count_ = 0;
   bool was_removal_slow_ = false;
 };
 
@@ -196,19 +198,20 @@ inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 // Adds the expired keys in one part of the expiry index to `expired_keys`. Part 0 covers the database with
 // the storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
-inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map,
-                                         const ExpiryScanRequest& scan, const MachineState& state,
-                                         const KeySet& unowned_keys, ExpiredKeys& expired_keys) {
-  const char prefix = part == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
+inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedMap& map,
+                                         const ExpiryScanRequest& scan_request,
+                                         const MachineState& state, const KeySet& unowned_keys,
+                                         ExpiryScanResult& expired_keys) {
+  const char prefix = part_number == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
   const std::size_t initial_key_count = expired_keys.keys.size();
   std::size_t obsolete_row_count = 0;
   std::size_t key_bytes = 0;
-  expired_keys.end_cursor[part] = expiry_index_position(scan.until_ms + 1);
+  expired_keys.end_cursor[part_number] = expiry_index_position(scan_request.expiry_cutoff_ms + 1);
   const auto stop_scan_at = [&](std::string_view row_key) {
     expired_keys.next_expiry_at_ms = std::min(
         expired_keys.next_expiry_at_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row_key), 1));
-    if (parse_expiry_time_ms(row_key) <= scan.until_ms)
-      expired_keys.end_cursor[part] = row_key.substr(1);
+    if (parse_expiry_time_ms(row_key) <= scan_request.expiry_cutoff_ms)
+      expired_keys.end_cursor[part_number] = row_key.substr(1);
     return false;
   };
   const auto visit_index_row = [&](std::string_view row_key, std::string_view, std::string&) {
@@ -221,29 +224,30 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
         unowned_keys.contains(
             key_unit_of(*database, static_cast<Slot>(key_parts->slot_and_hash >> 48))))
       return ++obsolete_row_count <= kMaxObsoleteRowsPerScan || stop_scan_at(row_key);
-    const std::size_t keys = expired_keys.keys.size() - initial_key_count;
-    if (parse_expiry_time_ms(row_key) > scan.until_ms || keys == scan.max_keys ||
+    const std::size_t found_key_count = expired_keys.keys.size() - initial_key_count;
+    if (parse_expiry_time_ms(row_key) > scan_request.expiry_cutoff_ms ||
+        found_key_count == scan_request.max_keys_per_index_part ||
         key_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
       return stop_scan_at(row_key);
-    if (keys == 0) expired_keys.begin_cursor[part] = row_key.substr(1);
+    if (found_key_count == 0) expired_keys.begin_cursor[part_number] = row_key.substr(1);
     key_bytes += key_parts->key.size();
     expired_keys.keys.emplace_back(key_parts->key);
     expired_keys.storage_numbers.push_back(key_parts->storage_number);
     return true;
   };
-  const Lookup lookup = map.scan_with_tombstone_limit(prefix + scan.start_cursor[part],
-                                                      std::string(1, static_cast<char>(prefix + 1)),
-                                                      visit_index_row, stop_scan_at);
+  const Lookup lookup = map.scan_with_tombstone_limit(
+      prefix + scan_request.start_cursor[part_number],
+      std::string(1, static_cast<char>(prefix + 1)), visit_index_row, stop_scan_at);
   if (expired_keys.keys.size() == initial_key_count)
-    expired_keys.begin_cursor[part] = expired_keys.end_cursor[part];
+    expired_keys.begin_cursor[part_number] = expired_keys.end_cursor[part_number];
   return lookup;
 }
 
 }  // namespace expiry_detail
 
-[[nodiscard]] inline ExpiredKeys find_expired_keys(const OrderedMap& map,
-                                                   const ExpiryScanRequest& scan) {
-  ExpiredKeys expired_keys;
+[[nodiscard]] inline ExpiryScanResult find_expired_keys(const OrderedMap& map,
+                                                        const ExpiryScanRequest& scan_request) {
+  ExpiryScanResult expired_keys;
   expired_keys.next_expiry_at_ms = Keyspace::kNeverExpires;
   std::string row_buffer;
   MachineState state;
@@ -251,10 +255,10 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
-  for (std::size_t part = 0; part < scan.start_cursor.size(); ++part) {
+  for (std::size_t part_number = 0; part_number < scan_request.start_cursor.size(); ++part_number) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::find_expired_in_index_part(part, map, scan, state, ownership.absent,
-                                                         expired_keys);
+      lookup = expiry_detail::find_expired_in_index_part(part_number, map, scan_request, state,
+                                                         ownership.unowned_keys, expired_keys);
     }
   }
   if (lookup != Lookup::kFound) expired_keys.next_expiry_at_ms = 0;
@@ -262,18 +266,19 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
 }
 
 // Returns an operation that removes expired keys. The keys in `expired_keys` may need several log entries,
-// and `entry_number` selects one of them, counting from 0. `storage_number_texts` is a buffer that receives the keys'
+// and `removal_entry_number` selects one of them, counting from 0. `storage_number_texts` is a buffer that receives the keys'
 // database numbers. The operation's arguments point into `expired_keys` and `storage_number_texts`.
 [[nodiscard]] inline Operation make_removal_operation(
-    const ExpiredKeys& expired_keys, std::vector<std::string>& storage_number_texts,
-    std::size_t entry_number = 0) {
+    const ExpiryScanResult& expired_keys, std::vector<std::string>& storage_number_texts,
+    std::size_t removal_entry_number = 0) {
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
   storage_number_texts.clear();
   storage_number_texts.reserve(ExpiryScanRequest::kKeysPerLogEntry);
-  const std::size_t end_key_index =
-      std::min(expired_keys.keys.size(), (entry_number + 1) * ExpiryScanRequest::kKeysPerLogEntry);
-  for (std::size_t i = entry_number * ExpiryScanRequest::kKeysPerLogEntry; i < end_key_index; ++i) {
+  const std::size_t end_key_index = std::min(
+      expired_keys.keys.size(), (removal_entry_number + 1) * ExpiryScanRequest::kKeysPerLogEntry);
+  for (std::size_t i = removal_entry_number * ExpiryScanRequest::kKeysPerLogEntry;
+       i < end_key_index; ++i) {
     operation.arguments.push_back(
         storage_number_texts.emplace_back(std::to_string(expired_keys.storage_numbers[i])));
     operation.arguments.push_back(expired_keys.keys[i]);

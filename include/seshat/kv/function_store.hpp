@@ -44,8 +44,8 @@ struct FunctionLibrary {
 };
 
 struct FoundFunction {
-  std::string name;  // the function's name, spelled as its library registered it
-  std::string sha1;  // SHA-1 of the code of the function's library
+  std::string name;          // the function's name, spelled as its library registered it
+  std::string library_sha1;  // SHA-1 of the code of the function's library
   std::uint32_t flags = 0;
   [[nodiscard]] bool is_read_only() const { return (flags & script::kNoWritesFlag) != 0; }
 };
@@ -154,14 +154,14 @@ inline Lookup find_function(const OrderedMap& map, std::string_view name,
   function_store_detail::LibraryListReader reader(row);
   while (!reader.is_at_end()) {
     (void)reader.read_string();
-    const std::string_view sha1 = reader.read_string();
+    const std::string_view library_sha1 = reader.read_string();
     for (std::uint64_t remaining_function_count = reader.read_varint();
          remaining_function_count > 0 && !reader.is_damaged(); --remaining_function_count) {
       const std::string_view function_name = reader.read_string();
       const auto flags = static_cast<std::uint32_t>(reader.read_varint());
       (void)reader.read_description();
       if (!equals_ignoring_case(function_name, name)) continue;
-      found_function = {std::string(function_name), std::string(sha1), flags};
+      found_function = {std::string(function_name), std::string(library_sha1), flags};
       return Lookup::kFound;
     }
   }
@@ -195,7 +195,7 @@ class FunctionStore {
   // Adds a library. Its name and the names of its functions must not be in use.
   void add_library(FunctionLibrary library, std::string_view code) {
     std::erase(obsolete_code_sha1s_, library.sha1);
-    added_code_by_sha1_.emplace_back(library.sha1, code);
+    added_sha1_code_pairs_.emplace_back(library.sha1, code);
     const auto insert_position =
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
     libraries_.insert(insert_position, std::move(library));
@@ -222,7 +222,7 @@ class FunctionStore {
   bool has_read_failed_ = false;
   std::vector<FunctionLibrary> libraries_;
   std::vector<std::string> obsolete_code_sha1s_;
-  std::vector<std::pair<std::string, std::string>> added_code_by_sha1_;  // (SHA-1, code)
+  std::vector<std::pair<std::string, std::string>> added_sha1_code_pairs_;  // (SHA-1, code)
 };
 
 inline bool FunctionStore::save() {
@@ -233,7 +233,7 @@ inline bool FunctionStore::save() {
   if (encoded_list.size() > kMaxLibraryListBytes) return false;
   for (const std::string& sha1 : obsolete_code_sha1s_)
     batch_.erase(function_store_detail::library_code_row_key(sha1));
-  for (const auto& [sha1, code] : added_code_by_sha1_)
+  for (const auto& [sha1, code] : added_sha1_code_pairs_)
     batch_.put(function_store_detail::library_code_row_key(sha1), code);
   if (encoded_list.empty()) {
     batch_.erase(function_store_detail::kLibraryListRowKey);

@@ -44,7 +44,7 @@ struct KeyEvent {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
   // The Pub/Sub message that subscribers must get before this event.
-  PubSubMessageId preceding_message = {};
+  PubSubMessageId preceding_message_id = {};
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
@@ -199,10 +199,10 @@ class KeyEventCollector {
   // ---- While entries are applied
   // Starts collecting the events of the log entry `index`. If the entry is being retried, drops the
   // old events from `index` onwards.
-  void begin_log_entry(raft::Index index, PubSubMessageId preceding_message = {}) {
+  void begin_log_entry(raft::Index index, PubSubMessageId preceding_message_id = {}) {
     drop_events_from_index(index);
     entry_index_ = index;
-    preceding_message_id_ = preceding_message;
+    preceding_message_id_ = preceding_message_id;
     has_published_message_ = false;
     are_notifications_on_ = (enabled_event_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
     if (are_notifications_on_) event_names_ = source_key_event_names_ = {};
@@ -330,10 +330,10 @@ inline std::string_view argument_after_keys(std::span<const std::string_view> ar
 inline bool has_incr_option(std::span<const std::string_view> args) {
   for (const std::string_view arg : args.subspan(2)) {
     if (equals_ignoring_case(arg, "incr")) return true;
-    const bool is_option = std::ranges::any_of(
+    const bool is_zadd_option = std::ranges::any_of(
         std::to_array<std::string_view>({"nx", "xx", "gt", "lt", "ch"}),
         [&](std::string_view option) { return equals_ignoring_case(arg, option); });
-    if (!is_option) return false;
+    if (!is_zadd_option) return false;
   }
   return false;
 }

@@ -50,7 +50,8 @@ inline constexpr std::string_view kSortPatternsError =
 
 // Returns whether the command can be split, so that each shard executes it for its own keys.
 [[nodiscard]] inline bool can_split_by_shard(const Command& command) {
-  return command.access_scope == AccessScope::kEachKey || command.kind == CommandKind::kWatch;
+  return command.access_scope == AccessScope::kIndependentKeys ||
+         command.kind == CommandKind::kWatch;
 }
 
 [[nodiscard]] inline bool has_db_option(Args args) {
@@ -69,23 +70,23 @@ inline constexpr std::string_view kSortPatternsError =
 }
 
 // Returns the error text if the command needs data outside one shard, or "" if it does not.
-// `is_single_shard` means that the selected database lies entirely in one shard. The keys that the
+// `is_database_in_one_shard` means that the selected database lies entirely in one shard. The keys that the
 // command names are not checked here.
 [[nodiscard]] inline std::string_view find_cross_shard_error(const Command& command, Args args,
-                                                             bool is_single_shard) {
+                                                             bool is_database_in_one_shard) {
   switch (command.access_scope) {
     case AccessScope::kKeys:
-    case AccessScope::kEachKey:
+    case AccessScope::kIndependentKeys:
     case AccessScope::kSlot:
       break;
-    case AccessScope::kPatterns:
-      return !is_single_shard && has_sort_patterns(args) ? kSortPatternsError : "";
+    case AccessScope::kKeysAndSortPatterns:
+      return !is_database_in_one_shard && has_sort_patterns(args) ? kSortPatternsError : "";
     case AccessScope::kDatabase:
     case AccessScope::kStoredScripts:
-      return is_single_shard ? "" : kMultiShardCommandError;
+      return is_database_in_one_shard ? "" : kMultiShardCommandError;
     case AccessScope::kTwoDatabases:
       return kCrossDatabaseError;
-    case AccessScope::kDatabaseOption:
+    case AccessScope::kOptionalSecondDatabase:
       return has_db_option(args) ? kCrossDatabaseError : "";
     case AccessScope::kEverything:
       return kMultiShardCommandError;

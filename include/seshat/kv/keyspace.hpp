@@ -98,12 +98,12 @@ class Keyspace {
     std::string key;
     std::string row_key;
     std::string encoded_row;
-    std::string expiry_key;
+    std::string expiry_row_key;
     std::string value_buffer;
 
     static constexpr std::size_t kMaxRetainedCapacityBytes = 65'536;
     void free_large_buffers() {
-      for (std::string* buffer : {&key, &row_key, &encoded_row, &expiry_key, &value_buffer}) {
+      for (std::string* buffer : {&key, &row_key, &encoded_row, &expiry_row_key, &value_buffer}) {
         if (buffer->capacity() > kMaxRetainedCapacityBytes) std::string().swap(*buffer);
       }
     }
@@ -114,15 +114,15 @@ class Keyspace {
   Keyspace(Batch& batch, MachineState& state, Index entry_index, ScratchBuffers& scratch,
            const Budget& budget = {Budget::kUnlimited})
       : unbudgeted_rows_(batch),
-        rows_(unbudgeted_rows_, budget),
+        budgeted_rows_(unbudgeted_rows_, budget),
         machine_state_(state),
         entry_index_(entry_index),
         loaded_key_(scratch.key),
         loaded_row_key_(scratch.row_key),
-        loaded_row_(scratch.encoded_row),
-        expiry_key_buffer_(scratch.expiry_key),
+        loaded_row_value_(scratch.encoded_row),
+        expiry_key_buffer_(scratch.expiry_row_key),
         value_buffer_(scratch.value_buffer),
-        database_storage_number_(state.databases[0].number) {}
+        database_storage_number_(state.databases[0].storage_number) {}
   Keyspace(const Keyspace&) = delete;
   Keyspace& operator=(const Keyspace&) = delete;
 
@@ -133,7 +133,7 @@ class Keyspace {
   // false if the entry's work limit is exceeded.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
                                                    std::uint64_t work_units) {
-    return cluster_version() < version || rows_.try_charge_work(work_units);
+    return cluster_version() < version || budgeted_rows_.try_charge_work(work_units);
   }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
@@ -145,14 +145,14 @@ class Keyspace {
   void begin_import_batch(bool is_last_batch, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
     machine_state_.is_importing = !is_last_batch;
-    machine_state_.imported_database = database && !is_last_batch ? *database + 1 : 0;
+    machine_state_.imported_database_plus_one = database && !is_last_batch ? *database + 1 : 0;
     if (is_last_batch)
       schedule_expiry_scan(0);  // find expired keys that were skipped during the import
   }
   // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> database_being_imported() const {
-    return machine_state_.imported_database != 0
-               ? std::optional(machine_state_.imported_database - 1)
+    return machine_state_.imported_database_plus_one != 0
+               ? std::optional(machine_state_.imported_database_plus_one - 1)
                : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
@@ -163,13 +163,13 @@ class Keyspace {
   }
   // Returns read-only access to the stored rows. Lookups fail once the current log entry has done
   // too much work.
-  [[nodiscard]] const Batch& read_only_rows() const { return rows_; }
+  [[nodiscard]] const Batch& read_only_rows() const { return budgeted_rows_; }
   // Returns the writable rows, such as pages of collections. Access counts towards the log entry's
   // work and memory limits.
-  [[nodiscard]] BudgetedBatch& rows() { return rows_; }
+  [[nodiscard]] BudgetedBatch& rows() { return budgeted_rows_; }
   // Returns whether the log entry has exceeded its work or memory limit. All its changes must then
   // be undone (Outcome::Kind::kTooLarge).
-  [[nodiscard]] bool is_over_budget() const { return rows_.is_over_budget(); }
+  [[nodiscard]] bool is_over_budget() const { return budgeted_rows_.is_over_budget(); }
   // Records that a command has exceeded a limit. The enclosing transaction or script will be
   // undone.
   void mark_limit_exceeded(Outcome::Limit limit = Outcome::kOutOfMemory) {
@@ -235,7 +235,7 @@ class Keyspace {
   [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
   // Returns the size of the values and pages that the log entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const {
-    return written_value_bytes_ + rows_.changed_value_bytes();
+    return written_value_bytes_ + budgeted_rows_.changed_value_bytes();
   }
   // Returns how many bytes count towards the log entry's memory limit. All written bytes count. In
   // cluster version 1.0, a fraction of the bytes that were read and copied counts too.
@@ -247,7 +247,7 @@ class Keyspace {
   // replies, and `max_memory_bytes` is the configured memory limit for one write.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t max_reply_bytes,
                                                  std::uint64_t max_memory_bytes) const {
-    if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().must_finish_quickly)
+    if (cluster_version() == ClusterVersion::k1_0 || budgeted_rows_.budget().must_finish_quickly)
       return max_reply_bytes;
     return std::max(max_reply_bytes, max_memory_bytes);
   }
@@ -302,8 +302,8 @@ class Keyspace {
   // database's existing rows become unreachable. The caller must have subtracted the database's
   // keys from the total counts.
   void assign_new_storage_number() {
-    machine_state_.creation_before_flush = machine_state_.last_creation;
-    machine_state_.databases[selected_database_] = {machine_state_.next_database_number++, 0, 0};
+    machine_state_.creation_index_before_flush = machine_state_.last_key_creation_index;
+    machine_state_.databases[selected_database_] = {machine_state_.next_storage_number++, 0, 0};
     select(selected_database_);
   }
   // Adds `delta` to the total key count and to the selected database's key count. Database 0
@@ -403,15 +403,16 @@ class Keyspace {
   // Returns the log index of the last recorded removal of any key in the loaded key's hash bucket,
   // or 0. EXEC uses this index to check watched keys that are absent.
   [[nodiscard]] Index last_removal_index();
-  void record_key_removal(Index index);
+  void record_key_removal(Index removal_index);
   // Records that the current log entry has created a key. EXEC needs this to check watched keys
   // that are absent.
   void record_key_creation() {
-    if (machine_state_.removals_since != Index{}) machine_state_.last_creation = entry_index_;
+    if (machine_state_.removal_tracking_start_index != Index{})
+      machine_state_.last_key_creation_index = entry_index_;
   }
 
   HashingBatch unbudgeted_rows_;
-  BudgetedBatch rows_;
+  BudgetedBatch budgeted_rows_;
   MachineState& machine_state_;
   const Index entry_index_;
   KeyEventCollector* key_event_collector_ = nullptr;  // may be null
@@ -425,7 +426,7 @@ class Keyspace {
   std::string& loaded_key_;
   // The storage row key under which the value of `loaded_key_` is stored.
   std::string& loaded_row_key_;
-  std::string& loaded_row_;
+  std::string& loaded_row_value_;
   // A reusable buffer for row keys of the expiry index.
   std::string& expiry_key_buffer_;
   std::string& value_buffer_;
@@ -455,12 +456,12 @@ class Keyspace {
 
 // What WATCH remembers about a key. When EXEC is applied, the key is compared with this token.
 struct WatchToken {
-  Index mod_index;          // the log entry that last wrote the key; 0: the key was not stored
-  bool is_present = false;  // the key existed and had not expired
+  Index mod_index;           // the log entry that last wrote the key; 0: the key was not stored
+  bool key_existed = false;  // the key existed and had not expired
   // The applied log index at the time of WATCH. EXEC uses it to detect that an absent key was
   // created and deleted in between. 0 if the key existed, or if the shard was not yet tracking
   // deletions.
-  Index watch_index;
+  Index applied_index_at_watch;
   std::uint32_t database = 0;
   // The database's storage number, which changes when the database is flushed or swapped.
   std::uint32_t storage_number = 0;
@@ -495,10 +496,11 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
     token.mod_index = value.mod_index;
     lookup = check_expiry(value, expiry_check_times);
     if (lookup == Lookup::kExpiryPending) return lookup;
-    token.is_present = lookup == Lookup::kFound;
+    token.key_existed = lookup == Lookup::kFound;
   }
-  if (token.is_present) return Lookup::kFound;
-  if (state.removals_since != Index{}) token.watch_index = state.applied_index;
+  if (token.key_existed) return Lookup::kFound;
+  if (state.removal_tracking_start_index != Index{})
+    token.applied_index_at_watch = state.applied_index;
   return Lookup::kFound;
 }
 
@@ -510,20 +512,20 @@ inline void Keyspace::load_key(std::string_view key) {
   if (key_access_times_ != nullptr) key_access_times_->record_access(database_storage_number_, key);
   loaded_key_.assign(key);
   build_value_row_key(database_storage_number_, slot_of(key), key, loaded_row_key_);
-  const Lookup lookup = is_over_budget()
-                            ? Lookup::kNotInMemory
-                            : keyspace_detail::read_and_decode_row(
-                                  unbudgeted_rows_, loaded_row_key_, loaded_row_, loaded_value_);
+  const Lookup lookup =
+      is_over_budget() ? Lookup::kNotInMemory
+                       : keyspace_detail::read_and_decode_row(unbudgeted_rows_, loaded_row_key_,
+                                                              loaded_row_value_, loaded_value_);
   loaded_row_exists_ = lookup == Lookup::kFound;
   if (!loaded_row_exists_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
   const bool was_written_by_entry = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
-  (void)rows_.try_charge_work(
-      (was_written_by_entry ? kWorkPerLookup : unchanged_row_read_work(lookup)) +
+  (void)budgeted_rows_.try_charge_work(
+      (was_written_by_entry ? kWorkPerLookup : work_to_read_stored_row(lookup)) +
       kWorkPerKeyByte * key.size());
   if (loaded_row_exists_) {
     add_copied_bytes(loaded_value_.data.size());
     // Charge only half the value's size, because a read makes fewer copies than put().
-    (void)rows_.try_charge_work(loaded_value_.data.size() / 2);
+    (void)budgeted_rows_.try_charge_work(loaded_value_.data.size() / 2);
   }
   is_key_loaded_ = true;
 }
@@ -536,7 +538,7 @@ inline const StoredValue* Keyspace::get(std::string_view key) {
 inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64_t needed_bytes) {
   const StoredValue* value = get(key);
   if (value == nullptr || value->type != ValueType::kPagedString) return value;
-  collections::String paged_string(rows_, value->data, true);
+  collections::String paged_string(budgeted_rows_, value->data, true);
   assembled_paged_string_ = *value;
   assembled_paged_string_->type = ValueType::kString;
   assembled_paged_string_->data = value_buffer_ = paged_string.read_prefix(needed_bytes);
@@ -557,8 +559,8 @@ inline void Keyspace::update_expiry_index(const StoredValue* new_value) {
   if (new_expiry_ms == 0) return;
   build_expiry_row_key(new_expiry_ms, loaded_row_key_, expiry_key_buffer_);
   unbudgeted_rows_.put(expiry_key_buffer_, {});
-  rows_.charge_row_overhead(expiry_key_buffer_);
-  (void)rows_.try_charge_work(kWorkPerChangedRow);
+  budgeted_rows_.charge_row_overhead(expiry_key_buffer_);
+  (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
   schedule_expiry_scan(new_expiry_ms);
 }
 
@@ -594,10 +596,10 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   if (has_expiry(new_value) || (loaded_row_exists_ && has_expiry(loaded_value_)))
     update_expiry_index(&new_value);
   unbudgeted_rows_.put(loaded_row_key_, value_buffer_);
-  rows_.charge_row_overhead(key);
-  (void)rows_.try_charge_work(kWorkPerChangedRow);
+  budgeted_rows_.charge_row_overhead(key);
+  (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
   add_copied_bytes(data.size());
-  (void)rows_.try_charge_work(2 * data.size());
+  (void)budgeted_rows_.try_charge_work(2 * data.size());
   written_value_bytes_ += data.size();
   subtract_overwritten_bytes();
   is_key_loaded_ = false;
@@ -617,8 +619,8 @@ inline void Keyspace::add_write_events(std::optional<std::uint64_t> expires_at_m
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view message) {
   add_written_bytes(channel.size() + message.size());
-  rows_.charge_row_overhead({});
-  (void)rows_.try_charge_work(kWorkPerChangedRow);
+  budgeted_rows_.charge_row_overhead({});
+  (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
   if (key_event_collector_ != nullptr)
     key_event_collector_->on_message_published(is_sharded, channel, message);
 }
@@ -635,8 +637,8 @@ inline bool Keyspace::erase(std::string_view key, PageHandling page_handling) {
   }
   update_expiry_index(nullptr);
   unbudgeted_rows_.erase(loaded_row_key_);
-  rows_.charge_row_overhead(key);
-  (void)rows_.try_charge_work(kWorkPerChangedRow);
+  budgeted_rows_.charge_row_overhead(key);
+  (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
   // Record the removal for WATCH. Clients already see an expired key as absent, so removing it must
@@ -661,7 +663,7 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
       field_expiry_times(*value).first_expiry_ms > expiry_cutoff_ms())
     return false;
   if (is_locked_by_import()) return true;
-  collections::Hash hash(rows_, value->data, expiry_cutoff_ms(),
+  collections::Hash hash(budgeted_rows_, value->data, expiry_cutoff_ms(),
                          [&] { return new_collection_id(key); });
   hash.remove_some_expired_fields();
   const std::string encoded_hash = hash.encoded();
@@ -674,17 +676,18 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
 
 inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& new_value) {
   if (!loaded_row_exists_ || loaded_value_.type == ValueType::kString) return;
-  const auto drop_if_replaced = [this](std::string_view old_data, std::string_view new_data) {
+  const auto drop_pages_if_replaced = [this](std::string_view old_data, std::string_view new_data) {
     const auto old_header = collections::decode_tree_header(old_data);
     if (!old_header) return;
     const auto new_header = collections::decode_tree_header(new_data);
     if (!new_header || new_header->id != old_header->id)
       collections::mark_pages_as_garbage(unbudgeted_rows_, old_header->id);
   };
-  drop_if_replaced(loaded_value_.data, new_value.type == ValueType::kString ? "" : new_value.data);
+  drop_pages_if_replaced(loaded_value_.data,
+                         new_value.type == ValueType::kString ? "" : new_value.data);
   if (has_field_expiry_times(loaded_value_))
-    drop_if_replaced(field_expiry_times(loaded_value_).sorted_set,
-                     field_expiry_times(new_value).sorted_set);
+    drop_pages_if_replaced(field_expiry_times(loaded_value_).encoded_sorted_set,
+                           field_expiry_times(new_value).encoded_sorted_set);
 }
 
 // Reports how many of the clients that are blocked on the loaded key should be woken. Removing a
@@ -713,7 +716,7 @@ inline collections::CollectionId Keyspace::new_collection_id(std::string_view ke
   // In cluster version 1.0, each new collection counts as this many written bytes.
   constexpr std::uint64_t kChargedBytesPerCollection = 16 << 10;
   if (cluster_version() == ClusterVersion::k1_0) add_written_bytes(kChargedBytesPerCollection);
-  if (new_collection_count_ >> kCounterBits != 0) rows_.mark_over_budget();
+  if (new_collection_count_ >> kCounterBits != 0) budgeted_rows_.mark_over_budget();
   if (key_access_observer_ != nullptr) key_access_observer_->on_key_access(selected_database_, key);
   return {slot_of(key), database_storage_number_,
           collection_id_prefix_ << kIdPrefixShift | entry_index_.value << kCounterBits |
@@ -788,7 +791,7 @@ inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t
   if (second_database == 0) first_state.key_count = first_state.expiring_count = 0;
   report_all_keys_changed();
   record_key_creation();  // WATCH must treat the swapped keys as newly created
-  machine_state_.creation_before_flush = machine_state_.last_creation;
+  machine_state_.creation_index_before_flush = machine_state_.last_key_creation_index;
   machine_state_.databases[first_database] = second_state;
   machine_state_.databases[second_database] = first_state;
   select(selected_database_);
@@ -805,13 +808,13 @@ inline Index Keyspace::last_removal_index() {
   return has_read_failed_ ? Index{} : Index{read_big_endian(value_buffer_)};
 }
 
-// Records the removal of the currently loaded key, so that WATCH can detect it. `index` is a log
+// Records the removal of the currently loaded key, so that WATCH can detect it. `removal_index` is a log
 // entry at which the key still existed.
-inline void Keyspace::record_key_removal(Index index) {
-  if (machine_state_.removals_since == Index{}) return;
-  if (index != entry_index_ && last_removal_index() >= index) return;
+inline void Keyspace::record_key_removal(Index removal_index) {
+  if (machine_state_.removal_tracking_start_index == Index{}) return;
+  if (removal_index != entry_index_ && last_removal_index() >= removal_index) return;
   value_buffer_.clear();
-  append_big_endian(value_buffer_, index.value, 8);
+  append_big_endian(value_buffer_, removal_index.value, 8);
   unbudgeted_rows_.put(last_removal_row_key(database_storage_number_, loaded_row_key_),
                        value_buffer_);
 }
@@ -822,19 +825,20 @@ inline void Keyspace::record_key_removal(Index index) {
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_flushed_or_swapped = database_storage_number_ != token.storage_number;
-  if (was_flushed_or_swapped &&
-      (token.is_present || machine_state_.creation_before_flush > token.watch_index))
+  if (was_flushed_or_swapped && (token.key_existed || machine_state_.creation_index_before_flush >
+                                                          token.applied_index_at_watch))
     return false;
   const bool is_present = get(key) != nullptr;
   const Index mod_index = loaded_row_exists_ ? loaded_value_.mod_index : Index{};
-  if (is_present != token.is_present) return false;
+  if (is_present != token.key_existed) return false;
   // An expired hash field counts as a change, because it may have expired after WATCH. The field is
   // removed here, so that the client's retry can succeed.
   if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
   const bool are_removals_tracked =
-      token.watch_index != Index{} && machine_state_.removals_since <= token.watch_index;
-  return are_removals_tracked && mod_index <= token.watch_index &&
-         last_removal_index() <= token.watch_index;
+      token.applied_index_at_watch != Index{} &&
+      machine_state_.removal_tracking_start_index <= token.applied_index_at_watch;
+  return are_removals_tracked && mod_index <= token.applied_index_at_watch &&
+         last_removal_index() <= token.applied_index_at_watch;
 }
 
 }  // namespace seshat

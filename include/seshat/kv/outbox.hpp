@@ -90,7 +90,7 @@ struct CommandBatch {
 [[nodiscard]] inline std::optional<CommandBatch> decode_command_batch(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
-  const auto source_table_args = in.take_arguments(1);
+  const auto source_table_argument = in.take_arguments(1);
   CommandBatch batch;
   batch.batch_number = in.take_number();
   while (!in.failed() && !in.at_end()) {
@@ -100,7 +100,7 @@ struct CommandBatch {
     row.args = in.take_arguments(in.take_number());
   }
   if (in.failed()) return std::nullopt;
-  batch.source_table = source_table_args[0];
+  batch.source_table = source_table_argument[0];
   return batch;
 }
 

@@ -75,8 +75,8 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   const auto has_flag = [&](CommandFlag flag) { return command.has_flag(flag); };
   const std::string_view group = command.group;
   const bool is_sort = detail::is_one_of(command, detail::kSortCommands);
-  const bool is_generic = group == "generic" && !has_flag(kConnectionCategory) && !is_sort;
-  const bool may_be_read_or_write =
+  const bool is_keyspace_command = group == "generic" && !has_flag(kConnectionCategory) && !is_sort;
+  const bool allows_read_write_categories =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
       detail::is_one_of(command, detail::kFunctionWriteCommands);
   const bool is_admin_command =
@@ -85,9 +85,10 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   const auto add_if = [&](bool condition, std::string_view category) {
     if (condition) categories.push_back(category);
   };
-  add_if(is_generic || detail::is_one_of(command, detail::kWholeDatabaseCommands), "@keyspace");
-  add_if(has_flag(kReadOnly) && may_be_read_or_write, "@read");
-  add_if(has_flag(kWrite) && may_be_read_or_write, "@write");
+  add_if(is_keyspace_command || detail::is_one_of(command, detail::kWholeDatabaseCommands),
+         "@keyspace");
+  add_if(has_flag(kReadOnly) && allows_read_write_categories, "@read");
+  add_if(has_flag(kWrite) && allows_read_write_categories, "@write");
   add_if(group == "set" || is_sort, "@set");
   add_if(group == "sorted-set" || is_sort, "@sortedset");
   add_if(group == "list" || is_sort, "@list");
@@ -100,7 +101,7 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   add_if(group == "pubsub", "@pubsub");
   add_if(is_admin_command, "@admin");
   categories.push_back(has_flag(kFast) ? "@fast" : "@slow");
-  add_if(command.block_timeout != nullptr, "@blocking");
+  add_if(command.block_timeout_of != nullptr, "@blocking");
   add_if(is_admin_command || has_flag(kDangerous), "@dangerous");
   add_if(has_flag(kConnectionCategory), "@connection");
   add_if(group == "transactions", "@transaction");
@@ -131,7 +132,7 @@ struct AclCheckResult {
 struct KeyAccess {
   bool reads = false;
   bool writes = false;
-  bool is_pattern = false;  // the argument is a SORT pattern, which may read any key
+  bool is_sort_pattern = false;  // the argument is a SORT pattern, which may read any key
 };
 
 // A user's ACL rules, prepared for checking whether the user may run a request.
@@ -244,27 +245,27 @@ inline KeyAccess key_access_of(std::string_view access_flags) {
           has_access_flag("insert") || has_access_flag("update") || has_access_flag("delete")};
 }
 
-// Returns how the command accesses the key args[position]. The command table has one set of flags
+// Returns how the command accesses args[argument_index]. The command table has one set of flags
 // per command. This function handles the commands whose access differs by key or by option.
-inline KeyAccess key_access_of(const Command& command, Args args, std::size_t position) {
+inline KeyAccess key_access_of(const Command& command, Args args, std::size_t argument_index) {
   const KeyPositions& keys = command.keys;
-  if (position == store_option_key_position(keys, args)) return {false, true};
+  if (argument_index == store_option_key_position(keys, args)) return {false, true};
   const bool is_after_first_key =
-      keys.first != 0 && keys.step == 1 && position != static_cast<std::size_t>(keys.first);
+      keys.first != 0 && keys.step == 1 && argument_index != static_cast<std::size_t>(keys.first);
   // In ZUNIONSTORE, SDIFFSTORE or PFMERGE, the keys after the first are sources and are only read.
-  const bool has_source_keys = keys.numkeys_position != 0 || keys.access.starts_with("OW");
+  const bool has_source_keys = keys.numkeys_position != 0 || keys.key_spec_flags.starts_with("OW");
   if (is_after_first_key && (has_source_keys || command.name == "pfmerge")) return {true, false};
   // In COPY, LMOVE or RENAME, the second key is the destination and is only written.
   if (is_after_first_key && keys.last == 2 && command.is_write()) return {false, true};
   if (command.name == "rename" || command.name == "renamenx") return {true, true};
-  const auto has_option = [&](std::size_t first_position, std::string_view option) {
-    const Args options = args.subspan(std::min(first_position, args.size()));
+  const auto has_option = [&](std::size_t first_argument_index, std::string_view option) {
+    const Args options = args.subspan(std::min(first_argument_index, args.size()));
     return std::ranges::any_of(
         options, [&](std::string_view word) { return equals_ignoring_case(word, option); });
   };
   if (command.name == "bitfield") return {true, has_option(2, "set") || has_option(2, "incrby")};
   if (command.name == "set") return {has_option(3, "get"), true};
-  return key_access_of(keys.access);
+  return key_access_of(keys.key_spec_flags);
 }
 
 // Calls visit(position, KeyAccess) for each BY or GET pattern of SORT, until visit() returns false.
@@ -279,17 +280,17 @@ void visit_sort_patterns(Args args, Visit visit) {
     } else if (is_option("store")) {
       ++i;
     } else if (is_option("by") || is_option("get")) {
-      const bool has_star = args[++i].find('*') != std::string_view::npos;
-      if (has_star && !visit(i, KeyAccess{true, false, true})) return;
+      const bool is_key_pattern = args[++i].find('*') != std::string_view::npos;
+      if (is_key_pattern && !visit(i, KeyAccess{true, false, true})) return;
     }
   }
 }
 
 // The range of a request's arguments that name Pub/Sub channels.
 struct ChannelArguments {
-  // The channels are the arguments at the positions [first, end).
-  std::size_t first = 0;
-  std::size_t end = 0;
+  // The channels are the arguments at the indexes [first_index, end_index).
+  std::size_t first_index = 0;
+  std::size_t end_index = 0;
   bool are_patterns = false;
 };
 
@@ -298,9 +299,9 @@ inline ChannelArguments channel_arguments_of(const Command& command, Args args) 
   if (command.group != "pubsub") return {};
   if (command.name == "publish" || command.name == "spublish") return {1, 2};
   const bool are_patterns = command.name == "psubscribe";
-  const bool subscribes =
+  const bool is_subscribe_command =
       are_patterns || command.name == "subscribe" || command.name == "ssubscribe";
-  return subscribes ? ChannelArguments{1, args.size(), are_patterns} : ChannelArguments{};
+  return is_subscribe_command ? ChannelArguments{1, args.size(), are_patterns} : ChannelArguments{};
 }
 
 // Calls `visit` for each command in `table`, and for each of its subcommands.
@@ -319,11 +320,12 @@ void for_each_command(CommandTable table, Visit visit) {
 template <class Visit>
 void for_each_key_access(const Command& command, Args args, Visit visit) {
   namespace detail = permissions_detail;
-  if (command.keys.access == "not_key") return;  // shard channels have slots, but are not keys
+  if (command.keys.key_spec_flags == "not_key")
+    return;  // shard channels have slots, but are not keys
   bool should_continue = true;
-  for_each_key_position(command, args, [&](std::size_t position) {
-    should_continue =
-        should_continue && visit(position, detail::key_access_of(command, args, position));
+  for_each_key_position(command, args, [&](std::size_t argument_index) {
+    should_continue = should_continue &&
+                      visit(argument_index, detail::key_access_of(command, args, argument_index));
   });
   const bool is_sort = command.name == "sort" || command.name == "sort_ro";
   if (should_continue && is_sort) detail::visit_sort_patterns(args, visit);
@@ -347,9 +349,9 @@ inline bool is_unsupported_redis_command(std::string_view name, CommandTable com
       "memory|purge", "memory|stats", "migrate", "module|load", "module|loadex", "module|unload",
       "pfselftest", "psync", "replicaof", "restore-asking", "save", "script|debug", "slaveof"});
   // clang-format on
-  const Command* parent = find_command(commands, name.substr(0, name.find('|')));
-  const bool is_help =
-      parent != nullptr && !parent->subcommands.empty() && strip_parent_command(name) == "help";
+  const Command* parent_command = find_command(commands, name.substr(0, name.find('|')));
+  const bool is_help = parent_command != nullptr && !parent_command->subcommands.empty() &&
+                       strip_parent_command(name) == "help";
   return is_help || std::ranges::count(kUnsupportedRedisCommands, name) != 0 ||
          name.starts_with("debug|");
 }
@@ -423,9 +425,9 @@ inline void Permissions::CompiledSelector::apply_rule(std::string_view rule,
   }
   const std::size_t separator_position = name.find('|');
   const Command* command = find_command(commands, name.substr(0, separator_position));
-  const bool names_first_argument =
+  const bool is_first_argument_rule =
       command != nullptr && command->subcommands.empty() && separator_position != name.npos;
-  if (is_allow_rule && names_first_argument)
+  if (is_allow_rule && is_first_argument_rule)
     allowed_first_arguments_[command->name].emplace_back(name.substr(separator_position + 1));
 }
 
@@ -447,7 +449,8 @@ inline bool Permissions::CompiledSelector::may_use_key(std::string_view key,
     const bool has_access =
         (key_pattern.allows_read || !access.reads) && (key_pattern.allows_write || !access.writes);
     if (!has_access) return false;
-    return access.is_pattern ? key_pattern.pattern == "*" : glob.matches(key_pattern.pattern, key);
+    return access.is_sort_pattern ? key_pattern.pattern == "*"
+                                  : glob.matches(key_pattern.pattern, key);
   });
 }
 
@@ -467,17 +470,19 @@ inline AclCheckResult Permissions::CompiledSelector::check(const Command& comman
   if (!may_run(command, args)) return {DenialReason::kCommand, 0};
   AclCheckResult verdict;
   if (!selector_.allows_all_keys) {
-    for_each_key_access(command, args, [&](std::size_t position, const KeyAccess& access) {
-      if (may_use_key(args[position], access, glob)) return true;
-      verdict = {DenialReason::kKey, position};
+    for_each_key_access(command, args, [&](std::size_t argument_index, const KeyAccess& access) {
+      if (may_use_key(args[argument_index], access, glob)) return true;
+      verdict = {DenialReason::kKey, argument_index};
       return false;
     });
   }
   if (selector_.allows_all_channels || !verdict.is_allowed()) return verdict;
-  const permissions_detail::ChannelArguments channels =
+  const permissions_detail::ChannelArguments channel_arguments =
       permissions_detail::channel_arguments_of(command, args);
-  for (std::size_t i = channels.first; i < std::min(channels.end, args.size()); ++i) {
-    if (!may_use_channel(args[i], channels.are_patterns, glob)) return {DenialReason::kChannel, i};
+  for (std::size_t i = channel_arguments.first_index;
+       i < std::min(channel_arguments.end_index, args.size()); ++i) {
+    if (!may_use_channel(args[i], channel_arguments.are_patterns, glob))
+      return {DenialReason::kChannel, i};
   }
   return verdict;
 }
@@ -552,13 +557,14 @@ class ScriptPermissions {
                                                                         CommandTable commands) {
   thread_local std::string cached_rules;
   // The command table for which `cached_permissions` was built.
-  thread_local const Command* cached_table = nullptr;
+  thread_local const Command* cached_command_table = nullptr;
   thread_local std::optional<ScriptPermissions> cached_permissions;
   if (rules_text.empty()) return nullptr;
-  if (!cached_permissions || cached_rules != rules_text || cached_table != commands.data()) {
+  if (!cached_permissions || cached_rules != rules_text ||
+      cached_command_table != commands.data()) {
     cached_permissions.emplace(rules_text, commands);
     cached_rules = rules_text;
-    cached_table = commands.data();
+    cached_command_table = commands.data();
   }
   return &*cached_permissions;
 }

@@ -120,8 +120,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
   // Returns whether this node may have led the group within the last `period_ms` milliseconds. If so, a
   // Redis Cluster client whose slot map is that old may still list this node as the master.
-  [[nodiscard]] virtual bool was_announced_master_within(GroupId group,
-                                                         std::uint64_t period_ms) const = 0;
+  [[nodiscard]] virtual bool may_have_led_within(GroupId group, std::uint64_t period_ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
   // and reads must use read_remotely().
@@ -161,10 +160,11 @@ class ReplicatedStore {
   virtual void notify_when_readable(GroupId group, WriteTicket after_write, bool is_readonly_client,
                                     Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
-  // `follows_moved` means that the client understands MOVED.
-  [[nodiscard]] virtual bool should_forward_to_leader(bool follows_moved) const = 0;
+  // `client_follows_redirects` means that the client understands MOVED.
+  [[nodiscard]] virtual bool should_forward_to_leader(bool client_follows_redirects) const = 0;
   // Returns whether a client's write to `group` would be redirected to another node.
-  [[nodiscard]] virtual bool would_redirect_write(GroupId group, bool follows_moved) const = 0;
+  [[nodiscard]] virtual bool would_redirect_write(GroupId group,
+                                                  bool client_follows_redirects) const = 0;
   // Returns the ACL users that have changed since the last call.
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has

@@ -61,14 +61,14 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Returns the commands that scripts see in a cluster of this version.
 [[nodiscard]] inline const CommandIndex& commands_for_scripts(ClusterVersion version) {
-  static const auto kIndexesByVersion = [] {
+  static const auto kCommandIndexByVersion = [] {
     std::deque<CommandIndex> indexes;
     const std::initializer_list<CommandTable> tables = {kv::commands(), kKeylessCommands};
     while (indexes.size() <= static_cast<std::size_t>(ClusterVersion::kNewest))
       indexes.emplace_back(tables, static_cast<ClusterVersion>(indexes.size()));
     return indexes;
   }();
-  return kIndexesByVersion[static_cast<std::size_t>(version)];
+  return kCommandIndexByVersion[static_cast<std::size_t>(version)];
 }
 
 // Returns the error text for a command that is unknown or not available to scripts.
@@ -96,8 +96,8 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Returns the extra steps (Lua instructions) to charge when a script calls COMMAND. The charge
 // grows with the number of table entries inspected. Returns 0 for all other calls.
-[[nodiscard]] inline std::uint64_t introspection_cost_steps(const CommandIndex& known_commands,
-                                                            Args args) {
+[[nodiscard]] inline std::uint64_t extra_steps_for_introspection(const CommandIndex& known_commands,
+                                                                 Args args) {
   constexpr std::uint64_t kStepsPerInspectedCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
   if (!equals_ignoring_case(args[0], "command")) return 0;

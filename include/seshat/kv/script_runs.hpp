@@ -56,7 +56,7 @@ inline constexpr std::string_view kUnknownScriptError =
 
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct ParsedShebang {
-  std::string_view source;  // the rest of the script, after the shebang
+  std::string_view source_after_shebang;  // the rest of the script, after the shebang
   std::uint32_t flags = 0;  // bits for the shebang's flags; see script::kFunctionFlagNames
   std::string error = {};   // error text if the script is invalid, else empty
 };
@@ -84,7 +84,7 @@ inline ParsedShebang parse_shebang(std::string_view body) {
   if (!body.starts_with("#!")) return shebang;
   const std::size_t line_end = body.find('\n');
   if (line_end == body.npos) return {body, 0, "ERR Invalid script shebang"};
-  shebang.source = body.substr(line_end);
+  shebang.source_after_shebang = body.substr(line_end);
   std::string_view unparsed_text = body.substr(2, line_end - 2);
   const auto take_word = [&] {
     const std::string_view word = unparsed_text.substr(0, unparsed_text.find(' '));
@@ -285,13 +285,14 @@ class BudgetedScriptHost : public script::ScriptHost {
   }
 
  protected:
-  BudgetedScriptHost(const BudgetedRows<Rows>& rows, std::string_view permissions,
+  BudgetedScriptHost(const BudgetedRows<Rows>& rows, std::string_view acl_rules_text,
                      ScriptCallRecorder* recorder, ClusterVersion version,
-                     std::uint64_t max_uninterrupted_steps = Budget::kUnlimited)
+                     std::uint64_t max_steps_without_command = Budget::kUnlimited)
       : known_commands_(commands_for_scripts(version)),
-        user_permissions_(cached_script_permissions(permissions, known_commands_.all_commands())),
+        user_permissions_(
+            cached_script_permissions(acl_rules_text, known_commands_.all_commands())),
         rows_(rows),
-        max_steps_between_commands_(max_uninterrupted_steps),
+        max_steps_between_commands_(max_steps_without_command),
         granted_steps_(steps_left()),
         script_call_recorder_(recorder) {}
 
@@ -302,7 +303,7 @@ class BudgetedScriptHost : public script::ScriptHost {
   [[nodiscard]] virtual std::uint32_t selected_database() const = 0;
 
   // Records whether the command uses a database or slot that the script has not declared. `seshat
-  // reshard` warns about such scripts. `script` holds the arguments of EVAL or FCALL.
+  // reshard` warns about such scripts. `script_args` holds the arguments of EVAL or FCALL.
   void record_if_undeclared_access(const Command* command, Args args, Args script_args) {
     if (script_call_recorder_ == nullptr || command == nullptr ||
         !has_valid_arity(*command, args.size()))
@@ -344,16 +345,17 @@ class BudgetedScriptHost : public script::ScriptHost {
 // Executes redis.call() for a script whose log entry is being applied.
 class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
  public:
-  LogEntryScriptHost(const CommandToApply& invocation, std::uint32_t flags)
-      : BudgetedScriptHost(
-            invocation.keys.rows(), invocation.permissions, invocation.keys.script_call_recorder(),
-            invocation.keys.cluster_version(), max_steps_between_commands(invocation.keys)),
+  LogEntryScriptHost(const CommandToApply& invocation, std::uint32_t script_flags)
+      : BudgetedScriptHost(invocation.keyspace.rows(), invocation.permissions,
+                           invocation.keyspace.script_call_recorder(),
+                           invocation.keyspace.cluster_version(),
+                           max_steps_between_commands(invocation.keyspace)),
         script_invocation_(invocation),
-        per_command_budget_{invocation.keys.memory_limit_bytes(invocation.budget->max_memory_bytes,
-                                                               invocation.max_memory_bytes),
+        per_command_budget_{invocation.keyspace.memory_limit_bytes(
+                                invocation.budget->max_memory_bytes, invocation.max_memory_bytes),
                             invocation.budget->max_work_units},
-        is_read_only_((flags & script::kNoWritesFlag) != 0),
-        may_use_disk_reserve_((flags & script::kAllowOomFlag) != 0) {}
+        is_read_only_((script_flags & script::kNoWritesFlag) != 0),
+        may_use_disk_reserve_((script_flags & script::kAllowOomFlag) != 0) {}
 
   // Executes one command. Returns false if the log entry can't be applied now or has exceeded a
   // limit.
@@ -361,11 +363,11 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
                       std::string& reply) override {
     const bool may_continue = execute_command(command, args, protocol, reply);
     kv::undo_if_limit_error(script_invocation_, reply);
-    return may_continue && !script_invocation_.keys.has_exceeded_limit();
+    return may_continue && !script_invocation_.keyspace.has_exceeded_limit();
   }
   // Returns the extra steps (Lua instructions) to charge for an expensive command.
   [[nodiscard]] std::uint64_t extra_steps_for_command(Args args) const override {
-    return introspection_cost_steps(known_commands_, args);
+    return extra_steps_for_introspection(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
     return is_permitted_by_acl(known_commands_, args, user_permissions_);
@@ -379,8 +381,8 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     record_if_undeclared_access(command, args, script_invocation_.args);
     if (is_select(args)) {
       const auto database = run_select(args, user_permissions_, script_invocation_.scope,
-                                       script_invocation_.keys.selected_database(), writer);
-      if (database) script_invocation_.keys.select(*database);
+                                       script_invocation_.keyspace.selected_database(), writer);
+      if (database) script_invocation_.keyspace.select(*database);
       return true;
     }
     if (is_publish(args)) {
@@ -396,36 +398,37 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       return true;
     }
     if (!command->accesses_keys()) {
-      run_keyless_command(known_commands_, *command, args, script_invocation_.keys.now_ms(),
+      run_keyless_command(known_commands_, *command, args, script_invocation_.keyspace.now_ms(),
                           writer);
       return true;
     }
     if (command->is_write()) {
-      WriteCall validation_call{nullptr, command->name,
-                                args,    script_invocation_.max_value_size_bytes,
-                                writer,  script_invocation_.keys.selected_database()};
-      validation_call.command_to_apply = &script_invocation_;
-      command->write(validation_call);
+      WriteCall argument_check_call{nullptr, command->name,
+                                    args,    script_invocation_.max_value_size_bytes,
+                                    writer,  script_invocation_.keyspace.selected_database()};
+      argument_check_call.command_to_apply = &script_invocation_;
+      command->write(argument_check_call);
       if (!reply.empty()) return true;
     }
     if (command->has_flag(kDenyOom) &&
         script_invocation_.disk_state >=
             (may_use_disk_reserve_ ? DiskSpaceState::kFull : DiskSpaceState::kLow)) {
-      script_invocation_.keys.mark_limit_exceeded(Outcome::kOutOfDisk);
+      script_invocation_.keyspace.mark_limit_exceeded(Outcome::kOutOfDisk);
       return false;
     }
     may_use_disk_reserve_ = may_use_disk_reserve_ || command->is_write();
-    const Keyspace& keys = script_invocation_.keys;
-    (void)kv::apply_command({script_invocation_.keys, args, script_invocation_.max_value_size_bytes,
-                             reply, &per_command_budget_, true,
-                             script_invocation_.max_key_size_bytes, protocol});
-    return !keys.failed() && !keys.is_over_budget() && is_within_memory_limit();
+    const Keyspace& keyspace = script_invocation_.keyspace;
+    (void)kv::apply_command({script_invocation_.keyspace, args,
+                             script_invocation_.max_value_size_bytes, reply, &per_command_budget_,
+                             true, script_invocation_.max_key_size_bytes, protocol});
+    return !keyspace.failed() && !keyspace.is_over_budget() && is_within_memory_limit();
   }
   [[nodiscard]] std::uint32_t selected_database() const override {
-    return script_invocation_.keys.selected_database();
+    return script_invocation_.keyspace.selected_database();
   }
   [[nodiscard]] bool is_within_memory_limit() const {
-    return script_invocation_.keys.charged_memory_bytes() <= per_command_budget_.max_memory_bytes;
+    return script_invocation_.keyspace.charged_memory_bytes() <=
+           per_command_budget_.max_memory_bytes;
   }
   // Publishes a message and always reports 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
@@ -433,7 +436,8 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     const std::string_view error_text =
         validate_script_publish(args, is_read_only_, user_permissions_);
     if (!error_text.empty()) return reply.error(error_text);
-    script_invocation_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+    script_invocation_.keyspace.publish(equals_ignoring_case(args[0], "spublish"), args[1],
+                                        args[2]);
     reply.integer(0);
   }
 
@@ -447,52 +451,53 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
 
 // Charges the cost of compiling `script` to the log entry's work limit. The entry's first script is
 // free, and so are repeats of its recent scripts (see ScriptCompileTracker).
-inline void charge_compilation_work(Keyspace& keys, const script::ScriptCall& script) {
+inline void charge_compilation_work(Keyspace& keyspace, const script::ScriptCall& script) {
   const script::Interpreter::CompileResult& compilation =
       thread_local_interpreter().last_compile_result();
   const std::uint64_t work_units = compilation.steps * kWorkPerLuaInstruction;
-  const std::uint64_t script_id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
-  if (keys.script_compile_tracker().record_script_run(script_id)) {
-    (void)keys.rows().try_charge_work(work_units);
+  const std::uint64_t script_hash =
+      compilation.is_cached ? fnv1a(script.sha1) : keyspace.next_random();
+  if (keyspace.script_compile_tracker().record_script_run(script_hash)) {
+    (void)keyspace.rows().try_charge_work(work_units);
   } else if (compilation.was_cache_miss) {
-    keys.script_compile_tracker().uncharged_work_units += work_units;
+    keyspace.script_compile_tracker().uncharged_work_units += work_units;
   }
 }
 
 // Runs a script or function and appends its reply. Returns false if it could not be compiled.
 inline bool run_script_for_log_entry(const CommandToApply& invocation,
-                                     const script::ScriptCall& script, std::uint32_t flags) {
-  Keyspace& keys = invocation.keys;
+                                     const script::ScriptCall& script, std::uint32_t script_flags) {
+  Keyspace& keyspace = invocation.keyspace;
   if (!thread_local_interpreter().init_error().empty() || invocation.budget == nullptr) {
-    keys.mark_read_failed();
+    keyspace.mark_read_failed();
     return false;
   }
-  LogEntryScriptHost host(invocation, flags);
+  LogEntryScriptHost host(invocation, script_flags);
   script::Limits limits;
   limits.max_steps = host.steps_left();
-  limits.must_finish_quickly = keys.rows().budget().must_finish_quickly;
-  const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
+  limits.must_finish_quickly = keyspace.rows().budget().must_finish_quickly;
+  const bool is_version_1_0 = keyspace.cluster_version() == ClusterVersion::k1_0;
   if (!is_version_1_0 || invocation.budget->max_memory_bytes < limits.max_reply_bytes)
     limits.max_reply_bytes = invocation.budget->max_memory_bytes;
   if (invocation.max_memory_bytes != 0) limits.max_memory_bytes = invocation.max_memory_bytes;
-  limits.seed = static_cast<std::uint32_t>(keys.next_random());
+  limits.seed = static_cast<std::uint32_t>(keyspace.next_random());
   resp::Writer reply(invocation.reply, resp::Protocol::kResp3);
   const script::StopReason stop_reason =
-      thread_local_interpreter(keys.cluster_version()).run(script, limits, host, reply);
+      thread_local_interpreter(keyspace.cluster_version()).run(script, limits, host, reply);
   if (stop_reason == script::StopReason::kStepLimit && !is_version_1_0)
-    keys.mark_limit_exceeded(Outcome::kOutOfSteps);
+    keyspace.mark_limit_exceeded(Outcome::kOutOfSteps);
   if (stop_reason == script::StopReason::kReplyTooLarge && !is_version_1_0)
-    keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
-  if (stop_reason != script::StopReason::kNone) keys.mark_limit_exceeded();
-  charge_compilation_work(keys, script);
+    keyspace.mark_limit_exceeded(Outcome::kReplyTooLarge);
+  if (stop_reason != script::StopReason::kNone) keyspace.mark_limit_exceeded();
+  charge_compilation_work(keyspace, script);
   return thread_local_interpreter().last_compile_result().succeeded;
 }
 
 // Returns whether a command may compile Lua code on this thread. On the event loop, compiling would
 // take too long, so the function returns false and the log entry is retried on another thread.
-[[nodiscard]] inline bool try_begin_compile(Keyspace& keys) {
-  if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
-  return !keys.is_over_budget();
+[[nodiscard]] inline bool try_begin_compile(Keyspace& keyspace) {
+  if (keyspace.rows().budget().must_finish_quickly) keyspace.rows().mark_over_budget();
+  return !keyspace.is_over_budget();
 }
 
 // ---- Reads --------------------------------------------------------------------------------------
@@ -503,14 +508,14 @@ inline bool run_script_for_log_entry(const CommandToApply& invocation,
 class RepeatableReadMap final : public OrderedMap {
  public:
   explicit RepeatableReadMap(const ReadCall& call)
-      : base_map_(call.map), is_base_map_snapshot_(call.reads_snapshot) {}
+      : base_map_(call.rows), is_base_map_snapshot_(call.reads_snapshot) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     if (is_base_map_snapshot_) return base_map_.get(key, value);
-    auto row = read_set_.find(key);
-    if (row != read_set_.end()) {
+    auto read_set_entry = read_set_.find(key);
+    if (read_set_entry != read_set_.end()) {
       constexpr std::size_t kRereadBytesPerWorkUnit = 16;
-      const std::size_t size_bytes = row->second ? row->second->size() : 0;
+      const std::size_t size_bytes = read_set_entry->second ? read_set_entry->second->size() : 0;
       if (!try_charge_work(size_bytes / kRereadBytesPerWorkUnit)) return Lookup::kNotInMemory;
     } else {
       const Lookup lookup = base_map_.get(key, value);
@@ -519,10 +524,10 @@ class RepeatableReadMap final : public OrderedMap {
       if (lookup == Lookup::kFound) value_copy = value;
       read_set_bytes_ += key.size() + value.size();
       if (read_set_bytes_ > kMaxReadSetBytes) return Lookup::kNotInMemory;
-      row = read_set_.emplace(std::string(key), std::move(value_copy)).first;
+      read_set_entry = read_set_.emplace(std::string(key), std::move(value_copy)).first;
     }
-    if (!row->second) return Lookup::kAbsent;
-    value = *row->second;
+    if (!read_set_entry->second) return Lookup::kAbsent;
+    value = *read_set_entry->second;
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
@@ -540,11 +545,11 @@ class RepeatableReadMap final : public OrderedMap {
     std::vector<std::string> row_keys;
     row_keys.reserve(read_set_.size());
     for (const auto& [key, value] : read_set_) row_keys.push_back(key);
-    auto row = read_set_.begin();
+    auto read_set_entry = read_set_.begin();
     bool is_unchanged = true;
     const Lookup lookup =
         base_map_.get_many(row_keys, [&](Lookup row_lookup, std::string_view value) {
-          const std::optional<std::string>& earlier_value = (row++)->second;
+          const std::optional<std::string>& earlier_value = (read_set_entry++)->second;
           is_unchanged = earlier_value ? row_lookup == Lookup::kFound && value == *earlier_value
                                        : row_lookup == Lookup::kAbsent;
           return is_unchanged;
@@ -584,16 +589,17 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
               .value_or(selected_database_);
       return true;
     }
-    const bool publishes = is_publish(args);
+    const bool is_publish_call = is_publish(args);
     const std::string error_text =
-        publishes ? std::string(validate_script_publish(args, is_read_only_, user_permissions_))
-                  : validate_script_call(command, args, is_read_only_, user_permissions_,
-                                         read_call_.scope);
+        is_publish_call
+            ? std::string(validate_script_publish(args, is_read_only_, user_permissions_))
+            : validate_script_call(command, args, is_read_only_, user_permissions_,
+                                   read_call_.scope);
     if (!error_text.empty()) {
       writer.error(error_text);
       return true;
     }
-    if (publishes || command->is_write()) return stop_script(Lookup::kAbsent);
+    if (is_publish_call || command->is_write()) return stop_script(Lookup::kAbsent);
     if (!command->accesses_keys()) {
       run_keyless_command(known_commands_, *command, args, expiry_check_times_.latest_time_ms(),
                           writer);
@@ -619,7 +625,7 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
            (read_call_.budget.must_finish_quickly && stop_script(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps_for_command(Args args) const override {
-    return introspection_cost_steps(known_commands_, args);
+    return extra_steps_for_introspection(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
     return is_permitted_by_acl(known_commands_, args, user_permissions_);
@@ -665,10 +671,10 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   limits.max_reply_bytes = call.budget.max_memory_bytes;
   if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.expiry_check_times().latest_time_ms());
-  const std::size_t reply_start = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
   const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
-  if (host.stop_reason() == Lookup::kAbsent) lua.record_script_write(script);
+  if (host.stop_reason() == Lookup::kAbsent) lua.mark_as_known_to_write(script);
   if (host.stop_reason() != Lookup::kFound) return host.stop_reason();
   if (interpreter_stop_reason != script::StopReason::kNone) {
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
@@ -682,7 +688,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   if (map.is_read_set_unchanged() &&
       call.database_storage_numbers->is_unchanged_since(seqlock_version))
     return Lookup::kFound;
-  reply.cut_back(reply_start);
+  reply.cut_back(reply_start_offset);
   return Lookup::kNotInMemory;
 }
 

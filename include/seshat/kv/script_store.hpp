@@ -116,9 +116,9 @@ inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origi
     if (sha1_list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
     // A script from SCRIPT LOAD is never evicted, so remove it from the list of evictable scripts.
     std::string eval_sha1s = read_sha1_list(Origin::kEval);
-    const std::size_t position = find_sha1_offset(eval_sha1s, sha1);
-    if (position != eval_sha1s.npos) {
-      eval_sha1s.erase(position, kSha1Bytes);
+    const std::size_t sha1_offset = find_sha1_offset(eval_sha1s, sha1);
+    if (sha1_offset != eval_sha1s.npos) {
+      eval_sha1s.erase(sha1_offset, kSha1Bytes);
       batch_.put(sha1_list_key(Origin::kEval), eval_sha1s);
     }
   } else if (sha1_list.size() >= kMaxEvalScripts * kSha1Bytes) {

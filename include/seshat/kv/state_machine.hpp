@@ -66,7 +66,7 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
-  [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
+  [[nodiscard]] Result<MachineState> load_state(const OrderedMap& map) override;
   // Makes the results of the applied batch visible to other threads, and reports its key events.
   void on_batch_visible() override {
     publish_applied_state();
@@ -133,7 +133,7 @@ class KeyValueStateMachine final : public StateMachine {
   }
   // Returns the CPU cost of all log entries since startup, measured in Lua instructions. Includes
   // entries that were rolled back. Thread-safe.
-  [[nodiscard]] std::uint64_t total_work_steps() const {
+  [[nodiscard]] std::uint64_t total_work_in_lua_steps() const {
     return total_work_units_ / kWorkPerLuaInstruction;
   }
 
@@ -141,7 +141,7 @@ class KeyValueStateMachine final : public StateMachine {
   // The log entry that is being applied.
   struct EntryContext {
     const Operation& operation;
-    Keyspace& keys;
+    Keyspace& keyspace;
     const ApplyOptions& options;
     bool is_reply_awaited;          // a client waits for the entry's reply
     bool is_first_in_batch = true;  // the entry is the first of its batch
@@ -157,12 +157,12 @@ class KeyValueStateMachine final : public StateMachine {
                                                    bool is_first_in_batch);
   // Adds a log entry's memory use and work to `cost`, and decides whether more log entries fit into
   // the current batch. Also sets `outcome.was_slow`.
-  static void add_entry_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
+  static void add_entry_cost(Keyspace& keyspace, Outcome& outcome, const ApplyOptions& options,
                              BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& context);
   // Applies a SET without options.
-  [[nodiscard]] Outcome apply_set(const Operation& operation, Keyspace& keys);
-  [[nodiscard]] Outcome apply_delete(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Outcome apply_set(const Operation& operation, Keyspace& keyspace);
+  [[nodiscard]] Outcome apply_delete(const Operation& operation, Keyspace& keyspace);
   // Executes one command and appends its reply to `reply`.
   [[nodiscard]] Result<void> execute_command(const EntryContext& context,
                                              std::span<const std::string_view> args,
@@ -175,8 +175,9 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> run_outbox_commands(const EntryContext& context);
   // Applies one two-phase commit step of a multi-shard transaction.
   [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& context);
-  [[nodiscard]] Result<Outcome> remove_expired_keys(const Operation& operation, Keyspace& keys);
-  [[nodiscard]] Result<Outcome> apply_acl_user_change(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Result<Outcome> remove_expired_keys(const Operation& operation, Keyspace& keyspace);
+  [[nodiscard]] Result<Outcome> apply_acl_user_change(const Operation& operation,
+                                                      Keyspace& keyspace);
   // Rolls back the changes to key locks and key ownership, and the rows recorded for a key move.
   void roll_back_lock_and_move_state() {
     access_state_writer_.undo_batch();
@@ -197,9 +198,9 @@ class KeyValueStateMachine final : public StateMachine {
   static constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
   // Work limits (base/budget.hpp). Log entries are applied in batches, so one slow entry would
   // delay the replies to all others. An entry above kSlowEntryWorkThreshold therefore starts a new
-  // batch. An entry above kEntryWorkThatEndsBatch is the last of its batch.
+  // batch. An entry above kBatchEndingWorkThreshold is the last of its batch.
   static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
-  static constexpr std::uint64_t kEntryWorkThatEndsBatch = 2ULL << 20;
+  static constexpr std::uint64_t kBatchEndingWorkThreshold = 2ULL << 20;
   static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
   // The work limit for one entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
@@ -209,10 +210,11 @@ class KeyValueStateMachine final : public StateMachine {
   // replies after the entry is applied.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   // Returns how many values a transaction's replies may contain, given their size limit.
-  static constexpr std::uint64_t max_reply_value_count(std::uint64_t max_bytes) {
-    return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
+  static constexpr std::uint64_t max_reply_value_count(std::uint64_t max_reply_bytes) {
+    return std::max<std::uint64_t>(1 << 20, max_reply_bytes / 128);
   }
-  static constexpr std::size_t kMaxErrorBytes = 256;  // longest error reply, except from scripts
+  // Longest error reply, except from scripts.
+  static constexpr std::size_t kMaxUncountedErrorBytes = 256;
   MachineState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation decoded_operation_;
@@ -275,7 +277,7 @@ template <class ApplyEntry>
 Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raft::Entry> entries,
                                                MachineState& state,
                                                StateDigestTracker& digest_tracker,
-                                               std::string_view state_key,
+                                               std::string_view state_row_key,
                                                const ApplyOptions& options,
                                                ApplyEntry apply_entry) {
   digest_tracker.begin_batch();
@@ -306,7 +308,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
       // oversized log entry is left for the next batch.
       if (!outcomes.empty()) {
         return apply_entry_batch(batch, entries.first(outcomes.size()), state, digest_tracker,
-                                 state_key, options, apply_entry);
+                                 state_row_key, options, apply_entry);
       }
     }
     outcomes.push_back(*std::move(outcome));
@@ -316,7 +318,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     cost.is_first_entry = false;
     if (is_too_large || cost.must_end_batch) break;
   }
-  batch.put(state_key, codec::encode(state));
+  batch.put(state_row_key, codec::encode(state));
   return outcomes;
 }
 
@@ -324,7 +326,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
 
 // ---- KeyValueStateMachine -----------------------------------------------------------------------
 
-inline Result<MachineState> KeyValueStateMachine::restore(const OrderedMap& map) {
+inline Result<MachineState> KeyValueStateMachine::load_state(const OrderedMap& map) {
   Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
   if (!state) return state;
   if (Result<void> loaded = load_stored_users(map, user_change_queue_); !loaded)
@@ -348,11 +350,12 @@ inline void KeyValueStateMachine::publish_applied_state() {
   database_storage_numbers_.finish_renumbering(state_.databases);
   applied_time_ms_ = state_.time_ms;
   may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
-  const std::uint64_t batch_earliest_ms =
+  const std::uint64_t batch_earliest_expiry_ms =
       std::exchange(earliest_expiry_in_batch_ms_, Keyspace::kNeverExpires);
-  std::uint64_t published_ms = earliest_new_expiry_ms_;
-  while (batch_earliest_ms < published_ms &&
-         !earliest_new_expiry_ms_.compare_exchange_weak(published_ms, batch_earliest_ms)) {
+  std::uint64_t published_expiry_ms = earliest_new_expiry_ms_;
+  while (batch_earliest_expiry_ms < published_expiry_ms &&
+         !earliest_new_expiry_ms_.compare_exchange_weak(published_expiry_ms,
+                                                        batch_earliest_expiry_ms)) {
   }
 }
 
@@ -435,38 +438,39 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   const bool has_access_state = access_state_writer_->version != 0;
   const bool is_recording_move =
       has_access_state && access_state_writer_->ownership->role == Ownership::Role::kSending &&
-      move_change_recorder_.is_recording(access_state_writer_->ownership->move);
+      move_change_recorder_.is_recording(access_state_writer_->ownership->move_number);
   if (is_recording_move)
     move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
-  Keyspace keys(is_recording_move ? move_change_recorder_ : batch, state_, entry.index,
-                scratch_buffers_,
-                budget_for_operation(decoded_operation_, payload.size(),
-                                     options.must_finish_quickly, cost.is_first_entry));
-  if (is_recording_move) keys.attach_observer(move_change_recorder_);
-  if (has_access_state) keys.set_collection_id_prefix(access_state_writer_->ownership->id_tag);
-  keys.attach_observer(ready_key_reports_);
-  keys.attach_observer(changed_key_reports_);
-  keys.attach_observer(key_access_times_);
-  key_event_collector_.begin_log_entry(entry.index, decoded_operation_.after_message);
-  keys.attach_observer(key_event_collector_);
+  Keyspace keyspace(is_recording_move ? move_change_recorder_ : batch, state_, entry.index,
+                    scratch_buffers_,
+                    budget_for_operation(decoded_operation_, payload.size(),
+                                         options.must_finish_quickly, cost.is_first_entry));
+  if (is_recording_move) keyspace.attach_observer(move_change_recorder_);
+  if (has_access_state)
+    keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
+  keyspace.attach_observer(ready_key_reports_);
+  keyspace.attach_observer(changed_key_reports_);
+  keyspace.attach_observer(key_access_times_);
+  key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message);
+  keyspace.attach_observer(key_event_collector_);
   const bool is_reply_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
       !has_access_state || access_state_writer_.try_admit_entry(decoded_operation_, entry.index,
-                                                                keys.unbudgeted_rows())
+                                                                keyspace.unbudgeted_rows())
           ? apply_operation(
-                {decoded_operation_, keys, options, is_reply_awaited, cost.is_first_entry})
+                {decoded_operation_, keyspace, options, is_reply_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
                     .reply = std::string(is_reply_awaited ? payload : ""),
                     .detail = entry.index};
-  if (keys.is_over_budget()) {
+  if (keyspace.is_over_budget()) {
     if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
-  } else if (keys.failed()) {
+  } else if (keyspace.failed()) {
     return Error{"the disk failed"};
   }
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
-    if (keys.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
+    if (keyspace.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
     // Undo the side effects of the batch. apply_entry_batch() then applies the earlier entries
     // again.
     key_event_collector_.drop_events_from_index(entry.index);
@@ -475,34 +479,34 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
     roll_back_lock_and_move_state();
     user_change_queue_.begin_batch();
   } else {
-    digest_tracker_.set_entry_changes_hash(keys.changes_hash());
-    if (keys.written_bytes() > peak_entry_written_bytes_)
-      peak_entry_written_bytes_ = keys.written_bytes();
+    digest_tracker_.set_entry_changes_hash(keyspace.changes_hash());
+    if (keyspace.written_bytes() > peak_entry_written_bytes_)
+      peak_entry_written_bytes_ = keyspace.written_bytes();
   }
-  add_entry_cost(keys, *outcome, options, cost);
+  add_entry_cost(keyspace, *outcome, options, cost);
   if (options.must_finish_quickly && cost.must_end_batch)
     return detail::too_slow_for_event_loop_error();
   earliest_expiry_in_batch_ms_ =
-      std::min(earliest_expiry_in_batch_ms_, keys.earliest_new_expiry_ms());
-  if (keys.new_expiry_count() != 0) new_expiry_count_ += keys.new_expiry_count();
+      std::min(earliest_expiry_in_batch_ms_, keyspace.earliest_new_expiry_ms());
+  if (keyspace.new_expiry_count() != 0) new_expiry_count_ += keyspace.new_expiry_count();
   return outcome;
 }
 
-inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcome,
+inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& outcome,
                                                  const ApplyOptions& options, BatchCost& cost) {
-  const BudgetedBatch& rows = keys.rows();
+  const BudgetedBatch& rows = keyspace.rows();
   const std::uint64_t counted_work_units =
       std::min(rows.used_work_units(), rows.budget().max_work_units);
   const std::uint64_t work_units =
-      counted_work_units + keys.script_compile_tracker().uncharged_work_units;
+      counted_work_units + keyspace.script_compile_tracker().uncharged_work_units;
   outcome.was_slow = counted_work_units > kSlowEntryWorkThreshold;
   cost.size_bytes +=
-      outcome.reply.size() + outcome.called_commands.size() + keys.charged_memory_bytes();
+      outcome.reply.size() + outcome.called_commands.size() + keyspace.charged_memory_bytes();
   cost.work_units += work_units;
   const bool is_too_much_work =
       options.must_finish_quickly
           ? cost.work_units > kEventLoopBatchWorkLimit
-          : cost.work_units > kMaxBatchWork || work_units > kEntryWorkThatEndsBatch;
+          : cost.work_units > kMaxBatchWork || work_units > kBatchEndingWorkThreshold;
   cost.must_end_batch = is_too_much_work || cost.size_bytes > options.max_batch_bytes;
 }
 
@@ -534,22 +538,22 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& context) {
-  const auto& [operation, keys, options, is_reply_awaited, is_first_in_batch] = context;
+  const auto& [operation, keyspace, options, is_reply_awaited, is_first_in_batch] = context;
   switch (operation.type) {
     case OperationType::kSet:
       if (operation.arguments.size() != 2) return Error{"SET needs a key and a value"};
-      return apply_set(operation, keys);
+      return apply_set(operation, keyspace);
     case OperationType::kDelete:
-      return apply_delete(operation, keys);
+      return apply_delete(operation, keyspace);
     case OperationType::kCommand:
       if (operation.database >= kMaxDatabases) return Error{"its database does not exist"};
-      keys.select(operation.database);
+      keyspace.select(operation.database);
       return run_single_command(context);
     case OperationType::kTransaction:
       return run_transaction(context);
     case OperationType::kScripts: {
       ScriptCallRecorder recorder(operation.is_monitored, operation.tracks_keys);
-      if (is_reply_awaited) keys.attach_observer(recorder);
+      if (is_reply_awaited) keyspace.attach_observer(recorder);
       Result<Outcome> outcome = run_transaction(context);
       if (outcome) outcome->called_commands = recorder.encode_report();
       return outcome;
@@ -562,38 +566,39 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
       return apply_commit_step(context);
     case OperationType::kMoveStep:
       if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
-      return MoveStepApplier(keys, state_, access_state_writer_).apply(operation);
+      return MoveStepApplier(keyspace, state_, access_state_writer_).apply(operation);
     case OperationType::kAdvanceClock:
       return Outcome{};
     case OperationType::kRemoveExpired:
-      return remove_expired_keys(operation, keys);
+      return remove_expired_keys(operation, keyspace);
     case OperationType::kTrackRemovals:
-      if (state_.removals_since == Index{}) state_.removals_since = keys.entry_index();
+      if (state_.removal_tracking_start_index == Index{})
+        state_.removal_tracking_start_index = keyspace.entry_index();
       return Outcome{};
     case OperationType::kChangeAclUsers:
-      return apply_acl_user_change(operation, keys);
+      return apply_acl_user_change(operation, keyspace);
     default:
       return Error{"operation type " + std::to_string(static_cast<int>(operation.type)) +
                    " does not belong to a data group"};
   }
 }
 
-inline Outcome KeyValueStateMachine::apply_set(const Operation& operation, Keyspace& keys) {
-  if (keys.is_locked_by_import())
+inline Outcome KeyValueStateMachine::apply_set(const Operation& operation, Keyspace& keyspace) {
+  if (keyspace.is_locked_by_import())
     return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
   static constexpr std::array<std::string_view, 1> kSetCommandName = {"set"};
-  keys.set_event_names_for_command(kSetCommandName);
-  keys.put(operation.arguments[0], operation.arguments[1], std::nullopt);
+  keyspace.set_event_names_for_command(kSetCommandName);
+  keyspace.put(operation.arguments[0], operation.arguments[1], std::nullopt);
   return Outcome{};
 }
 
-inline Outcome KeyValueStateMachine::apply_delete(const Operation& operation, Keyspace& keys) {
-  if (keys.is_locked_by_import())
+inline Outcome KeyValueStateMachine::apply_delete(const Operation& operation, Keyspace& keyspace) {
+  if (keyspace.is_locked_by_import())
     return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   for (const std::string_view key : operation.arguments) {
-    if (keys.is_over_budget()) break;
-    outcome.integer += keys.erase(key) ? 1 : 0;
+    if (keyspace.is_over_budget()) break;
+    outcome.integer += keyspace.erase(key) ? 1 : 0;
   }
   return outcome;
 }
@@ -605,13 +610,14 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& co
   const std::uint64_t max_value_size_bytes = context.operation.max_value_size_bytes;
   const bool is_known_command =
       !args.empty() &&
-      kv::apply_command(
-          {context.keys, args, max_value_size_bytes, reply, budget,
-           context.is_reply_awaited || budget != nullptr, context.operation.max_key_size_bytes,
-           resp::Protocol::kResp3, context.operation.permissions, context.operation.has_waited,
-           context.operation.max_memory_bytes,
-           key_scope_of_command(context.operation.scope, context.keys.selected_database(), args),
-           context.operation.disk_state});
+      kv::apply_command({context.keyspace, args, max_value_size_bytes, reply, budget,
+                         context.is_reply_awaited || budget != nullptr,
+                         context.operation.max_key_size_bytes, resp::Protocol::kResp3,
+                         context.operation.permissions, context.operation.has_waited,
+                         context.operation.max_memory_bytes,
+                         key_scope_of_command(context.operation.scope,
+                                              context.keyspace.selected_database(), args),
+                         context.operation.disk_state});
   if (is_known_command) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +
@@ -630,8 +636,8 @@ inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryConte
 inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext& context) {
   const auto transaction = decode_transaction(context.operation.arguments);
   if (!transaction) return Error{"a transaction is damaged"};
-  for (const auto& [key, token] : transaction->watched) {
-    if (!context.keys.is_watched_key_unchanged(key, token))
+  for (const auto& [key, token] : transaction->watched_keys) {
+    if (!context.keyspace.is_watched_key_unchanged(key, token))
       return Outcome{Outcome::Kind::kNone, 0, {}};
   }
   return run_transaction_commands(context, *transaction);
@@ -646,50 +652,54 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
   if (context.options.must_finish_quickly)
     max_reply_bytes = std::min(max_reply_bytes, context.options.max_batch_bytes);
   const std::uint64_t max_total_bytes =
-      context.keys.memory_limit_bytes(max_reply_bytes, context.operation.max_memory_bytes);
+      context.keyspace.memory_limit_bytes(max_reply_bytes, context.operation.max_memory_bytes);
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
   std::uint64_t reply_value_count = 0;
   for (const auto& [database, args] : transaction.commands) {
-    context.keys.select(database);
+    context.keyspace.select(database);
     discarded_reply_buffer_.clear();
     std::string& reply = context.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
-    const std::size_t reply_start = reply.size();
+    const std::size_t reply_start_offset = reply.size();
     const std::uint64_t remaining_bytes = max_reply_bytes - reply_bytes;
     const Budget budget{remaining_bytes, remaining_bytes * Keyspace::kWriteToCopyCostRatio};
     const Result<void> executed = execute_command(context, args, reply, &budget);
     if (!executed) return executed.error();
-    const std::string_view new_reply = std::string_view(reply).substr(reply_start);
-    const bool is_version_1_0 = context.keys.cluster_version() == ClusterVersion::k1_0;
-    if (!new_reply.starts_with('-') || (!is_version_1_0 && new_reply.size() > kMaxErrorBytes))
+    const std::string_view new_reply = std::string_view(reply).substr(reply_start_offset);
+    const bool is_version_1_0 = context.keyspace.cluster_version() == ClusterVersion::k1_0;
+    if (!new_reply.starts_with('-') ||
+        (!is_version_1_0 && new_reply.size() > kMaxUncountedErrorBytes))
       reply_bytes += new_reply.size();
     const std::uint64_t value_count = count_resp_values(new_reply);
-    (void)context.keys.rows().try_charge_work(kWorkPerReplyValue * value_count);
+    (void)context.keyspace.rows().try_charge_work(kWorkPerReplyValue * value_count);
     reply_value_count += value_count;
     if (!is_version_1_0 && (reply_bytes > max_reply_bytes ||
                             reply_value_count > max_reply_value_count(max_reply_bytes)))
-      context.keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
-    const bool is_over_limit = context.keys.has_exceeded_limit() || context.keys.is_over_budget();
-    if (!is_over_limit && reply_bytes + context.keys.charged_memory_bytes() <= max_total_bytes)
+      context.keyspace.mark_limit_exceeded(Outcome::kReplyTooLarge);
+    const bool is_over_limit =
+        context.keyspace.has_exceeded_limit() || context.keyspace.is_over_budget();
+    if (!is_over_limit && reply_bytes + context.keyspace.charged_memory_bytes() <= max_total_bytes)
       continue;
     if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
-    return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = context.keys.exceeded_limit()};
+    return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = context.keyspace.exceeded_limit()};
   }
-  if (key_event_collector_.has_published_message()) outcome.detail = context.keys.entry_index();
+  if (key_event_collector_.has_published_message()) outcome.detail = context.keyspace.entry_index();
   return outcome;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& context) {
-  const auto run_part = [&](const Operation& operation, const DecodedTransaction& part,
-                            Keyspace& keys) {
-    return run_transaction_commands({operation, keys, context.options, context.is_reply_awaited},
-                                    part);
+  const auto run_shard_transaction = [&](const Operation& operation,
+                                         const DecodedTransaction& shard_transaction,
+                                         Keyspace& keyspace) {
+    return run_transaction_commands(
+        {operation, keyspace, context.options, context.is_reply_awaited}, shard_transaction);
   };
   const auto compute_budget = [&](const Operation& operation, std::size_t size_bytes) {
     return budget_for_operation(operation, size_bytes, context.options.must_finish_quickly,
                                 context.is_first_in_batch);
   };
-  return CommitStepApplier{context.keys, state_, access_state_writer_, run_part, compute_budget}
+  return CommitStepApplier{context.keyspace, state_, access_state_writer_, run_shard_transaction,
+                           compute_budget}
       .apply(context.operation);
 }
 
@@ -701,9 +711,9 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
   const auto load_progress = [&](const std::string& key) -> outbox::DeliveryProgress& {
     const auto [progress_entry, is_new] = progress_by_key.try_emplace(key);
     std::string row;
-    const Lookup lookup = is_new ? context.keys.rows().get(key, row) : Lookup::kAbsent;
+    const Lookup lookup = is_new ? context.keyspace.rows().get(key, row) : Lookup::kAbsent;
     if (lookup == Lookup::kFound) progress_entry->second = outbox::DeliveryProgress(row);
-    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) context.keys.mark_read_failed();
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) context.keyspace.mark_read_failed();
     return progress_entry->second;
   };
   std::uint64_t max_bytes = context.operation.max_transaction_size_bytes;
@@ -714,30 +724,30 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
   for (const auto& [id, database, args] : batch->rows) {
     outbox::DeliveryProgress& progress = load_progress(outbox::delivery_progress_key(
         outbox::key_unit_of_command(database, args), batch->source_table));
-    if (context.keys.is_over_budget() || !progress.try_mark_executed(batch->batch_number, id))
+    if (context.keyspace.is_over_budget() || !progress.try_mark_executed(batch->batch_number, id))
       continue;
     if (outbox::is_publish_command(args)) {
-      context.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+      context.keyspace.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
       continue;
     }
-    context.keys.select(database);
+    context.keyspace.select(database);
     discarded_reply_buffer_.clear();
     const Result<void> executed = execute_command(
-        {context.operation, context.keys, context.options, true}, args, discarded_reply_buffer_,
+        {context.operation, context.keyspace, context.options, true}, args, discarded_reply_buffer_,
         has_scripts(context.operation.type) ? &script_budget : nullptr);
     if (!executed) return executed.error();
-    if (context.keys.has_exceeded_limit()) {
+    if (context.keyspace.has_exceeded_limit()) {
       if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
     }
     if (has_scripts(context.operation.type))
-      (void)context.keys.rows().try_charge_work(kWorkPerReplyValue *
-                                                count_resp_values(discarded_reply_buffer_));
+      (void)context.keyspace.rows().try_charge_work(kWorkPerReplyValue *
+                                                    count_resp_values(discarded_reply_buffer_));
     progress.record_if_error(discarded_reply_buffer_);
   }
   Outcome outcome{Outcome::Kind::kReply};
   for (const auto& [key, progress] : progress_by_key) {
-    context.keys.rows().put(key, progress.serialize());
+    context.keyspace.rows().put(key, progress.serialize());
     outcome.reply += progress.errors_of_batch(batch->batch_number);
   }
   return outcome;
@@ -747,37 +757,38 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
 // database was flushed in the meantime. Stops at kMaxBatchWork and leaves the remaining keys to a
 // later entry.
 inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation& operation,
-                                                                 Keyspace& keys) {
+                                                                 Keyspace& keyspace) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
-  while (!in.at_end() && keys.rows().used_work_units() <= kMaxBatchWork) {
+  while (!in.at_end() && keyspace.rows().used_work_units() <= kMaxBatchWork) {
     const auto storage_number = in.take_number<std::uint32_t>();
-    const auto key_args = in.take_arguments(1);
+    const auto key_argument = in.take_arguments(1);
     if (in.failed()) return Error{"an expired key has no database"};
-    if (!keys.select_by_storage_number(storage_number) || keys.is_locked_by_import()) continue;
+    if (!keyspace.select_by_storage_number(storage_number) || keyspace.is_locked_by_import())
+      continue;
     constexpr std::uint64_t kAnyRoutingEpoch = ~std::uint64_t{0};
     if (access_state_writer_->version != 0 &&
         access_state_writer_->check_access(
-            {{lock_id_of(keys.selected_database(), key_args[0])}, false, true}, kAnyRoutingEpoch) !=
-            ShardAccessState::AccessDecision::kAllowed) {
-      keys.postpone_expired_key_removal(key_args[0]);
+            {{lock_id_of(keyspace.selected_database(), key_argument[0])}, false, true},
+            kAnyRoutingEpoch) != ShardAccessState::AccessDecision::kAllowed) {
+      keyspace.postpone_expired_key_removal(key_argument[0]);
       continue;
     }
-    outcome.integer += keys.remove_if_expired(key_args[0]) ? 1 : 0;
-    while (keys.rows().used_work_units() <= kMaxBatchWork &&
-           keys.remove_expired_fields(key_args[0])) {
+    outcome.integer += keyspace.remove_if_expired(key_argument[0]) ? 1 : 0;
+    while (keyspace.rows().used_work_units() <= kMaxBatchWork &&
+           keyspace.remove_expired_fields(key_argument[0])) {
     }
   }
   return outcome;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_acl_user_change(const Operation& operation,
-                                                                   Keyspace& keys) {
+                                                                   Keyspace& keyspace) {
   if (!is_valid_user_change(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
-  if (apply_user_change(keys.rows(), operation.arguments, user_change_queue_, reply,
-                        keys.cluster_version()))
+  if (apply_user_change(keyspace.rows(), operation.arguments, user_change_queue_, reply,
+                        keyspace.cluster_version()))
     return outcome;
   return Error{"the users can't be read"};
 }

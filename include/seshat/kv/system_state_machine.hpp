@@ -24,10 +24,10 @@ class SystemStateMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
-  [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
+  [[nodiscard]] Result<MachineState> load_state(const OrderedMap& map) override;
   void on_batch_visible() override { digest_tracker_.publish_batch(); }
   [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
-  // These two functions return the values that restore() has read, without later changes.
+  // These two functions return the values that load_state() has read, without later changes.
   [[nodiscard]] const std::optional<ClusterMembership>& restored_membership() const {
     return restored_membership_;
   }
@@ -37,8 +37,8 @@ class SystemStateMachine final : public StateMachine {
 
  private:
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry);
-  [[nodiscard]] Result<Outcome> set_membership(Batch& batch, std::string_view record);
-  [[nodiscard]] Result<Outcome> set_shard_map(Batch& batch, std::string_view record);
+  [[nodiscard]] Result<Outcome> set_membership(Batch& batch, std::string_view encoded_membership);
+  [[nodiscard]] Result<Outcome> set_shard_map(Batch& batch, std::string_view encoded_shard_map);
 
   MachineState state_;
   StateDigestTracker digest_tracker_;
@@ -46,7 +46,7 @@ class SystemStateMachine final : public StateMachine {
   std::optional<ShardMap> restored_shard_map_;
 };
 
-inline Result<MachineState> SystemStateMachine::restore(const OrderedMap& map) {
+inline Result<MachineState> SystemStateMachine::load_state(const OrderedMap& map) {
   Result<MachineState> state = detail::read_machine_state(map, kSystemAppliedStateKey);
   if (!state) return state;
   Result<std::optional<ClusterMembership>> membership = read_membership(map);
@@ -91,24 +91,26 @@ inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft:
 // Stores a new membership and returns 1. If the new membership's version does not directly follow
 // the stored version, stores nothing and returns 0. That happens if two leaders have each proposed
 // a change. The proposer then retries.
-inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
-  Result<ClusterMembership> new_membership = codec::decode_membership(record);
+inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch,
+                                                          std::string_view encoded_membership) {
+  Result<ClusterMembership> new_membership = codec::decode_membership(encoded_membership);
   if (!new_membership) return new_membership.error();
   Result<std::optional<ClusterMembership>> stored_membership = read_membership(batch);
   if (!stored_membership) return stored_membership.error();
   const std::uint64_t stored_version =
       *stored_membership ? (*stored_membership)->membership_version : 0;
   const bool is_next_version = new_membership->membership_version == stored_version + 1;
-  if (is_next_version) batch.put(kMembershipKey, record);
+  if (is_next_version) batch.put(kMembershipKey, encoded_membership);
   return Outcome{Outcome::Kind::kInteger, is_next_version ? 1 : 0, {}};
 }
 
 // Stores a new shard map. Checks first that the record can be decoded, because a node can't restart
 // with an unreadable shard map.
-inline Result<Outcome> SystemStateMachine::set_shard_map(Batch& batch, std::string_view record) {
-  const Result<ShardMap> shard_map = codec::decode_shard_map(record);
+inline Result<Outcome> SystemStateMachine::set_shard_map(Batch& batch,
+                                                         std::string_view encoded_shard_map) {
+  const Result<ShardMap> shard_map = codec::decode_shard_map(encoded_shard_map);
   if (!shard_map) return shard_map.error();
-  batch.put(kShardMapKey, record);
+  batch.put(kShardMapKey, encoded_shard_map);
   return Outcome{};
 }
 

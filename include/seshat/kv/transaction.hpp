@@ -138,7 +138,7 @@ struct DecodedTransaction {
     std::uint32_t database;
     std::span<const std::string_view> args;
   };
-  std::vector<std::pair<std::string_view, WatchToken>> watched;
+  std::vector<std::pair<std::string_view, WatchToken>> watched_keys;
   std::vector<Command> commands;
 };
 
@@ -164,8 +164,8 @@ class ArgumentReader {
   // Reads the next argument as a decimal number. On failure, sets failed() and returns 0.
   template <class Number = std::uint64_t>
   [[nodiscard]] Number take_number() {
-    const auto number_args = take_arguments(1);
-    const auto number = failed_ ? std::nullopt : parse_number<Number>(number_args[0]);
+    const auto number_argument = take_arguments(1);
+    const auto number = failed_ ? std::nullopt : parse_number<Number>(number_argument[0]);
     failed_ = !number;
     return number.value_or(0);
   }
@@ -197,8 +197,8 @@ class ArgumentReader {
   for (const WatchedKey& key : watched_keys) {
     arguments.push_back(key.key);
     append_number(key.token.mod_index.value);
-    append_number(key.token.is_present ? 1 : 0);
-    append_number(key.token.watch_index.value);
+    append_number(key.token.key_existed ? 1 : 0);
+    append_number(key.token.applied_index_at_watch.value);
     append_number(key.token.database);
     append_number(key.token.storage_number);
   }
@@ -217,14 +217,14 @@ class ArgumentReader {
   DecodedTransaction transaction;
   const std::uint64_t watched_key_count = in.take_number();
   for (std::uint64_t i = 0; i < watched_key_count && !in.failed(); ++i) {
-    const auto key_args = in.take_arguments(1);
+    const auto key_argument = in.take_arguments(1);
     WatchToken token;
     token.mod_index.value = in.take_number();
-    token.is_present = in.take_number() != 0;
-    token.watch_index.value = in.take_number();
+    token.key_existed = in.take_number() != 0;
+    token.applied_index_at_watch.value = in.take_number();
     token.database = in.take_database_index();
     token.storage_number = in.take_number<std::uint32_t>();
-    if (!in.failed()) transaction.watched.emplace_back(key_args[0], token);
+    if (!in.failed()) transaction.watched_keys.emplace_back(key_argument[0], token);
   }
   while (!in.failed() && !in.at_end()) {
     const std::uint32_t database = in.take_database_index();
@@ -247,9 +247,9 @@ class ArgumentReader {
   const std::vector<resp::Value>& token_fields = parser.value().elements;
   std::vector<WatchedKey> watched_keys;
   for (std::size_t i = 1; i < args.size(); ++i) {
-    const auto token_field = [&](std::size_t at) {
+    const auto token_field = [&](std::size_t field_index) {
       return static_cast<std::uint64_t>(
-          token_fields.at(kNumbersPerWatchedKey * (i - 1) + at).integer);
+          token_fields.at(kNumbersPerWatchedKey * (i - 1) + field_index).integer);
     };
     watched_keys.push_back({args[i],
                             {Index{token_field(0)}, token_field(1) != 0, Index{token_field(2)},
@@ -261,24 +261,24 @@ class ArgumentReader {
 // Removes the first RESP reply from `replies`, and returns it. The length of a bulk string is read
 // directly, because the RESP parser would copy the string, which may be many MB long.
 [[nodiscard]] inline std::string_view take_first_reply(std::string_view& replies) {
-  std::size_t size_bytes = 0;
-  const std::size_t end_of_line = replies.find("\r\n");
+  std::size_t first_reply_bytes = 0;
+  const std::size_t line_end_offset = replies.find("\r\n");
   if (replies.starts_with('$') && !replies.starts_with("$-") &&
-      end_of_line != std::string_view::npos) {
-    const auto value_size_bytes = resp::parse_integer(replies.substr(1, end_of_line - 1));
-    const std::size_t remaining_bytes = replies.size() - end_of_line;
+      line_end_offset != std::string_view::npos) {
+    const auto value_size_bytes = resp::parse_integer(replies.substr(1, line_end_offset - 1));
+    const std::size_t remaining_bytes = replies.size() - line_end_offset;
     raft::require(value_size_bytes && *value_size_bytes >= 0 &&
                       static_cast<std::size_t>(*value_size_bytes) + 4 <= remaining_bytes,
                   "the reply of a transaction is incomplete");
-    size_bytes = end_of_line + 2 + static_cast<std::size_t>(*value_size_bytes) + 2;
+    first_reply_bytes = line_end_offset + 2 + static_cast<std::size_t>(*value_size_bytes) + 2;
   } else {
     resp::ReplyParser parser(resp::Limits::none());
     const resp::Status status = parser.parse(replies);
     raft::require(status == resp::Status::kComplete, "a transaction has too few replies");
-    size_bytes = parser.consumed();
+    first_reply_bytes = parser.consumed();
   }
-  const std::string_view first_reply = replies.substr(0, size_bytes);
-  replies.remove_prefix(size_bytes);
+  const std::string_view first_reply = replies.substr(0, first_reply_bytes);
+  replies.remove_prefix(first_reply_bytes);
   return first_reply;
 }
 
@@ -289,9 +289,9 @@ class ArgumentReader {
   for (std::size_t offset = 0; offset < replies.size(); ++count) {
     const std::size_t line_end = std::min(replies.find('\r', offset), replies.size());
     const bool has_payload = replies[offset] == '$' || replies[offset] == '=';
-    const auto size =
+    const auto payload_bytes =
         has_payload ? resp::parse_integer(replies.substr(offset + 1, line_end - offset - 1)) : -1;
-    offset = line_end + 2 + (size >= 0 ? static_cast<std::size_t>(*size) + 2 : 0);
+    offset = line_end + 2 + (payload_bytes >= 0 ? static_cast<std::size_t>(*payload_bytes) + 2 : 0);
   }
   return count;
 }

@@ -194,26 +194,25 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
   const std::size_t tilde_position = rule.find('~');
   if (tilde_position == rule.npos) return kSyntaxError;
   for (const char c : rule.substr(1, tilde_position == 0 ? 0 : tilde_position - 1)) {
-    bool& is_access_allowed =
-        to_lower(c) == 'r' ? new_pattern.allows_read : new_pattern.allows_write;
-    if ((to_lower(c) != 'r' && to_lower(c) != 'w') || is_access_allowed) return kSyntaxError;
-    is_access_allowed = true;
+    bool& access_flag = to_lower(c) == 'r' ? new_pattern.allows_read : new_pattern.allows_write;
+    if ((to_lower(c) != 'r' && to_lower(c) != 'w') || access_flag) return kSyntaxError;
+    access_flag = true;
   }
   if (tilde_position == 0) new_pattern.allows_read = new_pattern.allows_write = true;
   new_pattern.pattern = rule.substr(tilde_position + 1);
   if (has_whitespace_or_nul(new_pattern.pattern) ||
       (!new_pattern.allows_read && !new_pattern.allows_write))
     return kSyntaxError;
-  const auto existing =
+  const auto existing_pattern =
       std::ranges::find(selector.key_patterns, new_pattern.pattern, &KeyPattern::pattern);
-  if (existing == selector.key_patterns.end()) {
+  if (existing_pattern == selector.key_patterns.end()) {
     const std::string_view error =
         validate_pattern_limits(new_pattern.pattern, selector.key_patterns.size());
     if (!error.empty()) return error;
     selector.key_patterns.push_back(new_pattern);
   } else {
-    existing->allows_read = existing->allows_read || new_pattern.allows_read;
-    existing->allows_write = existing->allows_write || new_pattern.allows_write;
+    existing_pattern->allows_read = existing_pattern->allows_read || new_pattern.allows_read;
+    existing_pattern->allows_write = existing_pattern->allows_write || new_pattern.allows_write;
   }
   return {};
 }
@@ -537,9 +536,9 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
 // Removes duplicate selectors. Otherwise every repetition of an ACL SETUSER would add its selectors
 // again.
 inline void drop_repeated_selectors(acl::User& user) {
-  std::set<std::vector<std::string>> seen_rules;
+  std::set<std::vector<std::string>> seen_selector_rules;
   const auto is_repeated = [&](const acl::Selector& selector) {
-    return !seen_rules.insert(acl::rules_of(selector)).second;
+    return !seen_selector_rules.insert(acl::rules_of(selector)).second;
   };
   user.selectors.erase(
       std::remove_if(user.selectors.begin() + 1, user.selectors.end(), is_repeated),

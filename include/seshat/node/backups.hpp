@@ -83,8 +83,8 @@ class BackupRecordReader {
     databases_ = state->databases;
     if (!read_ownership(*snapshot_, key_ownership_)) return Error{"ERR storage failure"};
     backup::BackupInfo info;
-    info.index = state->applied_index.value;
-    info.term = state->applied_term.value;
+    info.last_included_index = state->applied_index.value;
+    info.last_included_term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
     databases_.for_each([&](std::uint32_t database, const DatabaseState& database_state) {
@@ -93,25 +93,25 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent enough for a backup. With several shards, `write_hold_id` is
+  // Returns whether the snapshot is consistent enough for a backup. With several shards, `write_pause_transaction_id` is
   // the transaction that blocks writes to all of them. That transaction must still be open in the
-  // snapshot. With one shard, `write_hold_id` is empty, and the shard must own all keys. Call
+  // snapshot. With one shard, `write_pause_transaction_id` is empty, and the shard must own all keys. Call
   // load_snapshot_info() first.
-  [[nodiscard]] bool is_snapshot_consistent(TransactionId write_hold_id) const {
+  [[nodiscard]] bool is_snapshot_consistent(TransactionId write_pause_transaction_id) const {
     std::string row;
-    if (write_hold_id == TransactionId{})
-      return key_ownership_.absent.empty() && !key_ownership_.is_closed;
-    return snapshot_->get(transaction_row_key(write_hold_id), row) == Lookup::kFound;
+    if (write_pause_transaction_id == TransactionId{})
+      return key_ownership_.unowned_keys.empty() && !key_ownership_.is_closed;
+    return snapshot_->get(transaction_row_key(write_pause_transaction_id), row) == Lookup::kFound;
   }
   // Makes read_next_chunk() also return the ACL users.
-  void include_acl_users() { must_load_users_ = true; }
+  void include_acl_users() { must_load_acl_users_ = true; }
 
-  // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
+  // Returns about `target_bytes` of encoded backup records, and at least one record if any are left.
   // Skips keys that had expired by the time of the snapshot's last write.
-  [[nodiscard]] Result<std::string> read_next_chunk(std::size_t size_bytes) {
+  [[nodiscard]] Result<std::string> read_next_chunk(std::size_t target_bytes) {
     std::string records;
-    bool is_damaged = !append_user_records(size_bytes, records) ||
-                      (includes_functions_ && !append_library_records(size_bytes, records));
+    bool is_damaged = !append_user_records(target_bytes, records) ||
+                      (includes_functions_ && !append_library_records(target_bytes, records));
     bool has_more = false;
     std::string_view unsupported_type;
     const std::string end_row_key(1, kDatabaseValueRowPrefix + 1);
@@ -122,7 +122,7 @@ class BackupRecordReader {
             has_more = true;
             return false;
           };
-          if (records.size() >= size_bytes) return pause_scan_here();
+          if (records.size() >= target_bytes) return pause_scan_here();
           const Result<StoredValue> value = codec::decode_stored_value(encoded_value);
           const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
           is_damaged = is_damaged || !value || !key_parts;
@@ -131,7 +131,7 @@ class BackupRecordReader {
           const std::optional<std::uint32_t> database =
               databases_.find_by_storage_number(key_parts->storage_number);
           if (!database) return true;  // the row's database was flushed
-          if (key_ownership_.absent.contains(key_unit_of(*database, slot_of(key_parts->key))))
+          if (key_ownership_.unowned_keys.contains(key_unit_of(*database, slot_of(key_parts->key))))
             return true;
           const auto type = has_field_expiry_times(*value) ? backup::RecordType::kExpiringHash
                                                            : backup_record_type_of(value->type);
@@ -143,7 +143,7 @@ class BackupRecordReader {
             is_damaged = !append_string_record(record, value->type, records);
             return !is_damaged;
           }
-          while (records.size() < size_bytes) {
+          while (records.size() < target_bytes) {
             const Result<bool> has_more_elements =
                 append_collection_record(record, value->type, records);
             is_damaged = !has_more_elements;
@@ -166,15 +166,15 @@ class BackupRecordReader {
   }
 
  private:
-  // Appends a record per remaining ACL user, up to `size_bytes`. Returns false on a read error.
-  [[nodiscard]] bool append_user_records(std::size_t size_bytes, std::string& records) {
-    if (std::exchange(must_load_users_, false)) {
+  // Appends a record per remaining ACL user, up to `target_bytes`. Returns false on a read error.
+  [[nodiscard]] bool append_user_records(std::size_t target_bytes, std::string& records) {
+    if (std::exchange(must_load_acl_users_, false)) {
       UserChangeQueue stored_users;
       if (!load_stored_users(*snapshot_, stored_users)) return false;
       stored_users.publish();
       unsent_acl_users_ = stored_users.take_changes();
     }
-    while (!unsent_acl_users_.users.empty() && records.size() < size_bytes) {
+    while (!unsent_acl_users_.users.empty() && records.size() < target_bytes) {
       const auto user = unsent_acl_users_.users.extract(unsent_acl_users_.users.begin());
       backup::append_record({0, backup::RecordType::kUser, user.key(),
                              join_strings(acl::rules_of(*user.mapped()), "\n")},
@@ -183,12 +183,12 @@ class BackupRecordReader {
     return true;
   }
 
-  // Appends the remaining function libraries, up to `size_bytes`. Returns false on a read error.
-  [[nodiscard]] bool append_library_records(std::size_t size_bytes, std::string& records) {
+  // Appends the remaining function libraries, up to `target_bytes`. Returns false on a read error.
+  [[nodiscard]] bool append_library_records(std::size_t target_bytes, std::string& records) {
     std::vector<FunctionLibrary> libraries;
     const Lookup lookup = read_libraries(*snapshot_, libraries);
     if (lookup == Lookup::kAbsent) return true;
-    for (; next_library_index_ < libraries.size() && records.size() < size_bytes;
+    for (; next_library_index_ < libraries.size() && records.size() < target_bytes;
          ++next_library_index_) {
       std::string code;
       const std::string& sha1 = libraries[next_library_index_].sha1;
@@ -231,10 +231,10 @@ class BackupRecordReader {
                                        collections::element_order_of(type));
     std::optional<Hash> hash;  // the backup includes expired fields and their expiry times
     if (record.type == backup::RecordType::kExpiringHash) hash.emplace(*snapshot_, record.value, 0);
-    const std::uint64_t size = collection.size();
+    const std::uint64_t element_count = collection.size();
     std::string value;
-    backup::append_elements_header(next_element_index_, size, value);
-    collection.visit(next_element_index_, size - next_element_index_,
+    backup::append_elements_header(next_element_index_, element_count, value);
+    collection.visit(next_element_index_, element_count - next_element_index_,
                      collections::Direction::kForward, [&](const collections::Element& element) {
                        backup::append_element(record.type,
                                               hash ? field_to_backup_element(*hash, element)
@@ -246,14 +246,14 @@ class BackupRecordReader {
     if (collection.failed() || (hash && hash->failed())) return Error{"a page can't be read"};
     record.value = value;
     backup::append_record(record, records);
-    if (next_element_index_ < size) return true;
+    if (next_element_index_ < element_count) return true;
     next_element_index_ = 0;
     return false;
   }
 
   std::shared_ptr<const OrderedMap> snapshot_;
   const bool includes_functions_;
-  bool must_load_users_ = false;
+  bool must_load_acl_users_ = false;
   ChangedUsers unsent_acl_users_;  // users that read_next_chunk() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
@@ -272,11 +272,12 @@ struct BackupStep {
   std::uint64_t id = 0;
   std::vector<GroupId> shards = {};  // in a kBegin request: the shards to take snapshots of
   // The next four fields are set only in replies.
-  std::string problem = {};  // error text; empty on success
-  std::vector<backup::ShardLogPosition> positions = {};
+  std::string error_text = {};  // error text; empty on success
+  std::vector<backup::ShardLogPosition> shard_log_positions = {};
   std::uint64_t key_count = 0;
-  std::string piece = {};   // the next chunk of backup records
-  TransactionId hold = {};  // in a kBegin request: the transaction that blocks writes
+  std::string chunk = {};  // the next chunk of backup records
+  // In a kBegin request: the transaction that blocks writes.
+  TransactionId write_pause_transaction_id = {};
 };
 
 // Manages the backups that clients are reading from this node.
@@ -323,36 +324,38 @@ class BackupService final : public BackupSource {
           Error{"ERR busy: " + std::to_string(kMaxConcurrentBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
-    begin_full_backup(done, 1, environment_.clock.now_ms());
+    begin_backup_attempt(done, 1, environment_.clock.now_ms());
   }
   void begin_backup_of_groups(const std::vector<GroupId>& groups, const StartCallback& done,
-                              TransactionId write_hold_id = {}) {
+                              TransactionId write_pause_transaction_id = {}) {
     const std::uint64_t id = ++last_backup_id_;
     ActiveBackup& job = active_backups_.try_emplace(id, *this, id, done).first->second;
-    job.write_hold_id = write_hold_id;
+    job.write_pause_transaction_id = write_pause_transaction_id;
     job.first_shard_has_keys = environment_.routing.find_group(kFirstDataGroup)->owns_keys();
     std::map<NodeId, std::vector<GroupId>> shards_by_leader;
     for (const GroupId group : groups) {
       const std::optional<Leadership> remote_leadership = environment_.find_remote_leader(group);
       if (remote_leadership) shards_by_leader[remote_leadership->leader].push_back(group);
-      if (!remote_leadership) job.groups.emplace_back(job, group);
+      if (!remote_leadership) job.local_groups.emplace_back(job, group);
     }
     // The extra 1 keeps the count above zero until all requests are sent, even if some complete
     // immediately.
-    job.pending_step_count = job.groups.size() + shards_by_leader.size() + 1;
+    job.pending_start_step_count = job.local_groups.size() + shards_by_leader.size() + 1;
     for (const auto& [node, shards] : shards_by_leader) begin_remote_backup(node, shards, job);
-    for (LocalGroupBackup& group : job.groups) environment_.notify_when_caught_up(group.id, group);
+    for (LocalGroupBackup& group : job.local_groups)
+      environment_.notify_when_caught_up(group.id, group);
     on_group_or_peer_ready(job);
   }
   void read_next_records(std::uint64_t id, const ReadCallback& done) override {
     const auto found = active_backups_.find(id);
-    if (found == active_backups_.end() || found->second.is_busy || found->second.has_ended) {
+    if (found == active_backups_.end() || found->second.has_operation_in_flight ||
+        found->second.has_ended) {
       return done(
           Error{"ERR this connection has no backup under way: it was not begun, or idle for " +
                 std::to_string(kClientIdleTimeoutMs / 1000) + " s"});
     }
     ActiveBackup& job = found->second;
-    job.is_busy = true;
+    job.has_operation_in_flight = true;
     run_on_backup_thread([this, &job, done] {
       Result<std::string> chunk = read_local_chunk(job);
       environment_.post([this, &job, done, chunk = std::move(chunk)]() mutable {
@@ -364,8 +367,8 @@ class BackupService final : public BackupSource {
   }
   void include_acl_users(std::uint64_t id) override {
     const auto found = active_backups_.find(id);
-    if (found != active_backups_.end() && !found->second.is_busy)
-      found->second.groups.front().record_reader->include_acl_users();
+    if (found != active_backups_.end() && !found->second.has_operation_in_flight)
+      found->second.local_groups.front().record_reader->include_acl_users();
   }
   // Refuses new backups from now on, because the node is shutting down.
   void refuse_new_backups() { is_stopping_ = true; }
@@ -374,7 +377,7 @@ class BackupService final : public BackupSource {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end()) return;
     found->second.has_ended = true;
-    if (!found->second.is_busy) mark_idle_and_delete_if_ended(found->second);
+    if (!found->second.has_operation_in_flight) mark_idle_and_delete_if_ended(found->second);
   }
   // Runs pending retries, sends keepalives to other nodes that serve a backup, and ends idle
   // backups.
@@ -385,10 +388,11 @@ class BackupService final : public BackupSource {
       auto& [id, job] = *it++;
       if (now_ms - job.keepalive_sent_at_ms > kClientIdleTimeoutMs / 4) {
         job.keepalive_sent_at_ms = now_ms;
-        for (const auto& [node, remote_id] : job.remote_backup_ids)
+        for (const auto& [node, remote_id] : job.backup_id_by_peer)
           send_backup_request(node, {StepKind::kKeepAlive, remote_id});
       }
-      if (!job.is_busy && now_ms - job.last_used_at_ms > kClientIdleTimeoutMs) end_backup(id);
+      if (!job.has_operation_in_flight && now_ms - job.last_used_at_ms > kClientIdleTimeoutMs)
+        end_backup(id);
     }
   }
   // Handles an encoded BackupStep from another node, and passes the reply to `waiter`.
@@ -425,18 +429,20 @@ class BackupService final : public BackupSource {
     BackupService& backup_service;
     const std::uint64_t id;
     StartCallback on_started;
-    TransactionId write_hold_id;  // the transaction that blocks writes during the snapshots, if any
+    // The transaction that blocks writes during the snapshots, if any.
+    TransactionId write_pause_transaction_id;
     bool first_shard_has_keys = true;
-    std::deque<LocalGroupBackup> groups;
-    std::size_t pending_step_count = 0;  // catch-ups, RPCs or snapshots that have not completed yet
+    std::deque<LocalGroupBackup> local_groups;
+    // catch-ups, RPCs or snapshots that have not completed yet.
+    std::size_t pending_start_step_count = 0;
     std::size_t next_group_index = 0;
     // The peers that still have shard data to send. Each value is that peer's id for this backup.
-    std::map<NodeId, std::uint64_t> remote_backup_ids;
-    backup::BackupInfo remote_info;
+    std::map<NodeId, std::uint64_t> backup_id_by_peer;
+    backup::BackupInfo remote_shards_info;
     std::uint64_t keepalive_sent_at_ms = 0;
     std::string start_error;  // why the backup failed to start; empty on success
     std::uint64_t last_used_at_ms = 0;
-    bool is_busy = true;  // an operation in flight refers to this object
+    bool has_operation_in_flight = true;  // an operation in flight refers to this object
     bool has_ended = false;
   };
 
@@ -444,23 +450,25 @@ class BackupService final : public BackupSource {
   static constexpr std::string_view kInconsistentSnapshotError =
       "TRYAGAIN the shards could not be frozen at one moment";
 
-  void begin_full_backup(const StartCallback& done, int attempt, std::uint64_t started_at_ms) {
+  void begin_backup_attempt(const StartCallback& done, int attempt_number,
+                            std::uint64_t started_at_ms) {
     constexpr int kMaxAttempts = 8;
     // How long to retry while a shard has no leader, as happens after its replicas have moved.
     constexpr std::uint64_t kLeaderWaitTimeoutMs = 2'000;
-    const auto finish_or_retry = [=, this](Result<StartedBackup> started) {
-      if (started || is_stopping_) return done(std::move(started));
-      const bool awaits_leader = started.error().text.starts_with("CLUSTERDOWN") &&
+    const auto finish_or_retry = [=, this](Result<StartedBackup> start_result) {
+      if (start_result || is_stopping_) return done(std::move(start_result));
+      const bool awaits_leader = start_result.error().text.starts_with("CLUSTERDOWN") &&
                                  !environment_.routing.is_unsharded_cluster() &&
                                  environment_.clock.now_ms() < started_at_ms + kLeaderWaitTimeoutMs;
       const bool should_retry =
-          awaits_leader ||
-          (started.error().text == kInconsistentSnapshotError && attempt < kMaxAttempts);
-      if (!should_retry) return done(std::move(started));
+          awaits_leader || (start_result.error().text == kInconsistentSnapshotError &&
+                            attempt_number < kMaxAttempts);
+      if (!should_retry) return done(std::move(start_result));
       ++starting_backup_count_;
       retries_for_next_tick_.emplace_back([=, this] {
         --starting_backup_count_;
-        begin_full_backup(done, awaits_leader ? attempt : attempt + 1, started_at_ms);
+        begin_backup_attempt(done, awaits_leader ? attempt_number : attempt_number + 1,
+                             started_at_ms);
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
@@ -469,15 +477,16 @@ class BackupService final : public BackupSource {
     // Start flushing the applied changes to RocksDB now. Taking the snapshots requires that flush,
     // so an early start shortens the time for which writes are blocked.
     for (const GroupId group : groups) environment_.storage.request_flush(group);
-    const TransactionId write_hold_id = environment_.coordinator->next_transaction_id();
+    const TransactionId write_pause_transaction_id =
+        environment_.coordinator->next_transaction_id();
     const auto on_snapshots_taken =
-        [=, this, shards = environment_.routing.shards()](Result<StartedBackup> started) {
-          environment_.coordinator->release_locks(write_hold_id, shards);
-          finish_or_retry(std::move(started));
+        [=, this, shards = environment_.routing.shards()](Result<StartedBackup> start_result) {
+          environment_.coordinator->release_locks(write_pause_transaction_id, shards);
+          finish_or_retry(std::move(start_result));
         };
     ++starting_backup_count_;
     environment_.coordinator->block_all_writes(
-        write_hold_id,
+        write_pause_transaction_id,
         waiters_.create_waiter([=, this, routing_epoch = environment_.routing.routing_epoch()](
                                    const Outcome* outcome) {
           --starting_backup_count_;
@@ -487,30 +496,30 @@ class BackupService final : public BackupSource {
           if (outcome->kind != Outcome::Kind::kOk)
             return finish_or_retry(Error{std::string(kInconsistentSnapshotError)});
           routing_epoch == environment_.routing.routing_epoch()
-              ? begin_backup_of_groups(groups, on_snapshots_taken, write_hold_id)
+              ? begin_backup_of_groups(groups, on_snapshots_taken, write_pause_transaction_id)
               : on_snapshots_taken(Error{std::string(kInconsistentSnapshotError)});
         }));
   }
   [[nodiscard]] bool is_group_on_subset_of_nodes(GroupId id) const {
     const GroupInfo* group = environment_.routing.find_group(id);
-    return group != nullptr && group->is_placed;
+    return group != nullptr && group->is_on_selected_nodes;
   }
   // Returns how many running backups were requested by other nodes. Such a backup is recognized by
   // its groups: unlike a client's backup, it never includes the first data group.
   [[nodiscard]] std::size_t count_backups_served_to_peers() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
-      return job.second.groups.front().id != kFirstDataGroup;
+      return job.second.local_groups.front().id != kFirstDataGroup;
     }));
   }
   // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets a BackupStep whose
-  // `problem` is set.
+  // `error_text` is set.
   void send_backup_request(NodeId node, const BackupStep& step,
                            const ReplyCallback& on_reply = {}) {
     Waiter& waiter = waiters_.create_waiter([node, on_reply](const Outcome* outcome) {
       BackupStep reply;
       if (outcome == nullptr || !protobuf::decode<proto::BackupStep>(outcome->reply, reply)) {
-        reply.problem = "ERR node " + std::to_string(node.value) +
-                        ", which has some shards of the backup, does not answer; try again";
+        reply.error_text = "ERR node " + std::to_string(node.value) +
+                           ", which has some shards of the backup, does not answer; try again";
       }
       if (on_reply) on_reply(std::move(reply));
     });
@@ -521,10 +530,10 @@ class BackupService final : public BackupSource {
   // Counts one local group or remote node as ready for the backup. Once all are ready, takes
   // snapshots of the local groups. May delete `job`.
   void on_group_or_peer_ready(ActiveBackup& job) {
-    if (--job.pending_step_count != 0) return;
+    if (--job.pending_start_step_count != 0) return;
     if (!job.start_error.empty()) return report_start_result(job);
-    job.pending_step_count = job.groups.size();
-    for (LocalGroupBackup& group : job.groups) take_group_snapshot(group);
+    job.pending_start_step_count = job.local_groups.size();
+    for (LocalGroupBackup& group : job.local_groups) take_group_snapshot(group);
   }
   // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
   // first data group, because the other shards store the same libraries.
@@ -533,13 +542,14 @@ class BackupService final : public BackupSource {
       auto reader = std::make_shared<BackupRecordReader>(snapshot, group.id == kFirstDataGroup);
       Result<backup::BackupInfo> info =
           snapshot != nullptr ? reader->load_snapshot_info() : Error{"ERR storage failure"};
-      if (info && group.has_keys() && !reader->is_snapshot_consistent(group.job.write_hold_id))
+      if (info && group.has_keys() &&
+          !reader->is_snapshot_consistent(group.job.write_pause_transaction_id))
         info = Error{std::string(kInconsistentSnapshotError)};
       environment_.post([this, &group, reader = std::move(reader), info = std::move(info)] {
         group.record_reader = reader;
         if (info) group.info = *info;
         if (!info) group.job.start_error = info.error().text;
-        if (--group.job.pending_step_count == 0) report_start_result(group.job);
+        if (--group.job.pending_start_step_count == 0) report_start_result(group.job);
       });
     });
   }
@@ -554,12 +564,13 @@ class BackupService final : public BackupSource {
   }
   // Returns the metadata of the whole backup, combined from its local and remote shards.
   [[nodiscard]] backup::BackupInfo combined_backup_info(const ActiveBackup& job) const {
-    backup::BackupInfo info = job.remote_info;
-    for (const LocalGroupBackup& group : job.groups) {
-      if (job.write_hold_id == TransactionId{}) info = group.info;
-      if (job.write_hold_id == TransactionId{} || !group.has_keys()) continue;
+    backup::BackupInfo info = job.remote_shards_info;
+    for (const LocalGroupBackup& group : job.local_groups) {
+      if (job.write_pause_transaction_id == TransactionId{}) info = group.info;
+      if (job.write_pause_transaction_id == TransactionId{} || !group.has_keys()) continue;
       info.key_count += group.info.key_count;
-      info.shard_log_positions.push_back({group.id.value, group.info.index, group.info.term});
+      info.shard_log_positions.push_back(
+          {group.id.value, group.info.last_included_index, group.info.last_included_term});
     }
     std::ranges::sort(info.shard_log_positions, {},
                       [](const auto& position) { return position.shard; });
@@ -567,15 +578,15 @@ class BackupService final : public BackupSource {
         !info.shard_log_positions.empty() && !environment_.routing.is_database_sharded(0);
     info.cluster_id = environment_.cluster_id();
     info.taken_at_ms = environment_.clock.wall_clock_ms();
-    info.version = kVersion;
+    info.server_version = kVersion;
     return info;
   }
   // Returns the next chunk of records from the local groups, or "" at the end. Runs on
   // `backup_thread_`.
   [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
-    for (; job.next_group_index < job.groups.size(); ++job.next_group_index) {
+    for (; job.next_group_index < job.local_groups.size(); ++job.next_group_index) {
       Result<std::string> chunk =
-          job.groups[job.next_group_index].record_reader->read_next_chunk(kChunkSizeBytes);
+          job.local_groups[job.next_group_index].record_reader->read_next_chunk(kChunkSizeBytes);
       if (!chunk || !chunk->empty()) return chunk;
     }
     return std::string();
@@ -583,13 +594,13 @@ class BackupService final : public BackupSource {
   // Marks the backup as idle, and deletes it if it has ended. Call this only after all operations
   // on `job` have finished.
   void mark_idle_and_delete_if_ended(ActiveBackup& job) {
-    job.is_busy = false;
+    job.has_operation_in_flight = false;
     job.last_used_at_ms = environment_.clock.now_ms();
     if (!job.has_ended) return;
-    for (const auto& [node, remote_id] : job.remote_backup_ids)
+    for (const auto& [node, remote_id] : job.backup_id_by_peer)
       send_backup_request(node, {StepKind::kEnd, remote_id});
     // Release the snapshots on the backup thread, because releasing one may delete files.
-    for (LocalGroupBackup& group : job.groups) {
+    for (LocalGroupBackup& group : job.local_groups) {
       if (group.record_reader != nullptr)
         run_on_backup_thread([reader = std::move(group.record_reader)] {});
     }
@@ -625,35 +636,36 @@ inline void BackupService::begin_remote_backup(NodeId node, const std::vector<Gr
     job.start_error = environment_.format_refusal_error(shards.front(), Refusal::kNotLeader);
     return on_group_or_peer_ready(job);
   }
-  send_backup_request(node, {.shards = shards, .hold = job.write_hold_id},
-                      [this, node, &job](const BackupStep& reply) {
-                        if (!reply.problem.empty()) job.start_error = reply.problem;
-                        if (reply.problem.empty()) job.remote_backup_ids[node] = reply.id;
-                        job.remote_info.key_count += reply.key_count;
-                        std::ranges::copy(reply.positions,
-                                          std::back_inserter(job.remote_info.shard_log_positions));
-                        on_group_or_peer_ready(job);
-                      });
+  send_backup_request(
+      node, {.shards = shards, .write_pause_transaction_id = job.write_pause_transaction_id},
+      [this, node, &job](const BackupStep& reply) {
+        if (!reply.error_text.empty()) job.start_error = reply.error_text;
+        if (reply.error_text.empty()) job.backup_id_by_peer[node] = reply.id;
+        job.remote_shards_info.key_count += reply.key_count;
+        std::ranges::copy(reply.shard_log_positions,
+                          std::back_inserter(job.remote_shards_info.shard_log_positions));
+        on_group_or_peer_ready(job);
+      });
 }
 
 // Reads the next chunk of records from shards on another node. An error ends the backup, because a
 // retry could skip a chunk whose reply was lost.
 inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallback& done) {
-  if (job.remote_backup_ids.empty()) {
+  if (job.backup_id_by_peer.empty()) {
     mark_idle_and_delete_if_ended(job);
     return done(std::string());
   }
-  const NodeId node = job.remote_backup_ids.begin()->first;
+  const NodeId node = job.backup_id_by_peer.begin()->first;
   send_backup_request(
-      node, {StepKind::kRead, job.remote_backup_ids.at(node)},
+      node, {StepKind::kRead, job.backup_id_by_peer.at(node)},
       [this, node, &job, done](BackupStep reply) {
-        if (reply.problem.empty() && reply.piece.empty()) {
-          send_backup_request(node, {StepKind::kEnd, job.remote_backup_ids.extract(node).mapped()});
+        if (reply.error_text.empty() && reply.chunk.empty()) {
+          send_backup_request(node, {StepKind::kEnd, job.backup_id_by_peer.extract(node).mapped()});
           return read_remote_chunk(job, done);
         }
-        job.has_ended = job.has_ended || !reply.problem.empty();
+        job.has_ended = job.has_ended || !reply.error_text.empty();
         mark_idle_and_delete_if_ended(job);
-        reply.problem.empty() ? done(std::move(reply.piece)) : done(Error{reply.problem});
+        reply.error_text.empty() ? done(std::move(reply.chunk)) : done(Error{reply.error_text});
       });
 }
 
@@ -667,26 +679,27 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
   BackupStep step;
   if (!protobuf::decode<proto::BackupStep>(request, step) ||
       !std::ranges::all_of(step.shards, has_local_replica)) {
-    return send_reply({.problem = "ERR a replica was just moved away; try again"});
+    return send_reply({.error_text = "ERR a replica was just moved away; try again"});
   }
   if (step.kind == StepKind::kBegin) {
     if (step.shards.empty() || count_backups_served_to_peers() >= kMaxBackupsServedToPeers) {
-      return send_reply({.problem = "ERR busy: too many backups are being read from this cluster"});
+      return send_reply(
+          {.error_text = "ERR busy: too many backups are being read from this cluster"});
     }
     return begin_backup_of_groups(
         step.shards,
-        [send_reply](const Result<StartedBackup>& started) {
-          if (!started) return send_reply({.problem = started.error().text});
-          send_reply({.id = started->id,
-                      .positions = started->info.shard_log_positions,
-                      .key_count = started->info.key_count});
+        [send_reply](const Result<StartedBackup>& start_result) {
+          if (!start_result) return send_reply({.error_text = start_result.error().text});
+          send_reply({.id = start_result->id,
+                      .shard_log_positions = start_result->info.shard_log_positions,
+                      .key_count = start_result->info.key_count});
         },
-        step.hold);
+        step.write_pause_transaction_id);
   }
   if (step.kind == StepKind::kRead) {
-    return read_next_records(step.id, [send_reply](Result<std::string> piece) {
-      piece ? send_reply({.piece = *std::move(piece)})
-            : send_reply({.problem = piece.error().text});
+    return read_next_records(step.id, [send_reply](Result<std::string> chunk) {
+      chunk ? send_reply({.chunk = *std::move(chunk)})
+            : send_reply({.error_text = chunk.error().text});
     });
   }
   const auto found = active_backups_.find(step.id);
@@ -727,9 +740,9 @@ class BackgroundSave {
   void begin() {
     status_.is_running = true;
     status_.started_at_ms = environment_.clock.now_ms();
-    backup_service_.begin_backup([this](const Result<StartedBackup>& started) {
-      if (!started) return finish_save(started.error());
-      backup_ = *started;
+    backup_service_.begin_backup([this](const Result<StartedBackup>& start_result) {
+      if (!start_result) return finish_save(start_result.error());
+      backup_ = *start_result;
       save_next_chunk();
     });
   }

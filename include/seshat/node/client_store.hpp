@@ -26,11 +26,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     const Config& config;
     const NodeClock& clock;
     const NodeLifecycle& lifecycle;
-    const WriteLimits& limits;
+    const WriteLimits& write_limits;
     const LocalGroups& groups;
     const PubSubRelay& pubsub_relay;
     Storage& storage;
-    ClusterMember& cluster;
+    ClusterMember& local_member;
     SnapshotExchange& snapshot_exchange;
     KeyChangeTracker& key_change_tracker;
     // Runs a function on the event loop. Any thread may call it.
@@ -39,13 +39,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
 
   // Creates the store. `coordinator_id` becomes part of transaction ids, and `first_request_id` is the id of the
   // first forwarded request. Both must be random, so that ids differ in each process.
-  ClientStore(Environment environment, RaftListener& listener, std::uint64_t coordinator_id,
+  ClientStore(Environment environment, RaftListener& raft_listener, std::uint64_t coordinator_id,
               std::uint64_t first_request_id)
       : environment_(std::move(environment)),
-        coordinator_(*this, environment_.clock, coordinator_id),
+        transaction_coordinator_(*this, environment_.clock, coordinator_id),
         request_forwarder_(environment_.groups.replicas(), environment_.clock,
-                           environment_.limits.forwarding_timeout_ms(), first_request_id, *this,
-                           &listener) {
+                           environment_.write_limits.forwarding_timeout_ms(), first_request_id,
+                           *this, &raft_listener) {
     request_forwarder_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs *
                                                   1000);
   }
@@ -56,18 +56,20 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return pending_elections_.update(environment_.groups, environment_.lifecycle.is_serving());
   }
   // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
-  void close() { backup_service_.reset(); }
+  void release_backups() { backup_service_.reset(); }
   // Returns the number of reads by this node's clients.
-  [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
+  [[nodiscard]] std::uint64_t client_read_count() const { return client_read_count_; }
   [[nodiscard]] bool is_idle() const {
-    return shard_change_waiters_.empty() && coordinator_.is_idle();
+    return shard_change_waiters_.empty() && transaction_coordinator_.is_idle();
   }
   void tick() {
     std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards_with_transactions;
     for (const Shard* shard : environment_.groups.shards()) {
       const std::shared_ptr<const ShardAccessState>& shard_access_state =
           shard->access_state().current();
-      if (shard_access_state->prepared.empty() && shard_access_state->committed.empty()) continue;
+      if (shard_access_state->prepared_transactions.empty() &&
+          shard_access_state->committed_transactions.empty())
+        continue;
       const bool is_caught_up =
           shard->raft().leader() != NodeId{} &&
           shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
@@ -75,7 +77,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
           {shard->id(), shard_access_state, shard->raft().is_leader(), is_caught_up});
     }
     wake_shard_change_waiters(true);
-    coordinator_.tick(shards_with_transactions);
+    transaction_coordinator_.tick(shards_with_transactions);
   }
 
   // Schedules the callbacks that were registered with run_on_shard_change_or_tick(). If `is_tick`
@@ -84,7 +86,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (shard_change_waiters_.empty()) return;
     std::erase_if(shard_change_waiters_, [&](ShardChangeWaiter& waiter) {
       if (!is_tick && waiter.watched_state == watched_state_of(waiter.group)) return false;
-      post(std::move(waiter.work));
+      post(std::move(waiter.callback));
       return true;
     });
   }
@@ -95,7 +97,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                                                : std::vector<GroupInfo>())) {
       const GroupInfo* current_shard = routing_table().find_group(previous_shard.id);
       if (current_shard == nullptr || current_shard->slots == previous_shard.slots ||
-          !was_announced_master_within(previous_shard.id, 0))
+          !may_have_led_within(previous_shard.id, 0))
         continue;
       recently_moved_slots_ =
           recently_moved_slots() |
@@ -107,13 +109,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Initializes the store from the state restored from disk. A restarted node treats its stored ACL
   // users as complete, unless it was still joining the cluster.
   void start() {
-    const ClusterMember& cluster = environment_.cluster;
+    const ClusterMember& local_member = environment_.local_member;
     is_version_upgrade_pending_ =
-        !cluster.membership().record() && environment_.config.cluster.auto_upgrade;
+        !local_member.membership().record() && environment_.config.cluster.auto_upgrade;
     knows_all_acl_users_ =
         environment_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
-        !cluster.is_joining() &&
-        cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
+        !local_member.is_joining() &&
+        local_member.membership().member_state(local_member.id()) != MemberState::kJoining;
   }
   void set_remote_read_handler(RemoteReadHandler* handler) { remote_read_handler_ = handler; }
   // Checks whether paused client requests still need to wait, for example for log space or an
@@ -139,7 +141,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
 
   // ---- ReplicatedStore
   [[nodiscard]] const RoutingTable& routing_table() const override {
-    return environment_.cluster.routing();
+    return environment_.local_member.routing();
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
     return environment_.key_change_tracker;
@@ -152,21 +154,20 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
   // Returns whether this node may have led the group within the last `window_ms` milliseconds. Always
   // returns true on the group's preferred leader, which may have led before it restarted.
-  [[nodiscard]] bool was_announced_master_within(GroupId group,
-                                                 std::uint64_t window_ms) const override {
-    return routing_table().find_group(group)->preferred_leader == environment_.cluster.id() ||
+  [[nodiscard]] bool may_have_led_within(GroupId group, std::uint64_t window_ms) const override {
+    return routing_table().find_group(group)->preferred_leader == environment_.local_member.id() ||
            environment_.groups[group].may_have_led_within_ms(window_ms);
   }
   [[nodiscard]] std::uint64_t replica_generation(GroupId group) const override {
     return placement().local_replica_generation(group);
   }
   // Sends an encoded read to the group's leader, which executes it.
-  void read_remotely(GroupId group, WriteTicket last_write, std::string body,
+  void read_remotely(GroupId group, WriteTicket last_write, std::string encoded_request,
                      Waiter& waiter) override {
     if (!environment_.lifecycle.is_serving() || !should_forward_request(waiter))
       return waiter.on_failed(Refusal::kNotLeader);
     request_forwarder_.forward_read_to_leader(group, last_write.forwarded_request_id,
-                                              std::move(body), waiter);
+                                              std::move(encoded_request), waiter);
   }
   [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
     return pending_elections_.is_awaiting_leader(group);
@@ -176,8 +177,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // client normally gets a MOVED redirect.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
-      operation.after_message = environment_.pubsub_relay.last_sent_message_id();
-    if (!environment_.limits.try_fit_to_cluster_limits(operation)) {
+      operation.preceding_message = environment_.pubsub_relay.last_sent_message_id();
+    if (!environment_.write_limits.try_fit_to_cluster_limits(operation)) {
       waiter.on_failed(Refusal::kRequestTooLarge);
       return {};
     }
@@ -198,25 +199,25 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
     Operation limited_operation = operation;
-    if (!environment_.limits.try_fit_to_cluster_limits(limited_operation))
+    if (!environment_.write_limits.try_fit_to_cluster_limits(limited_operation))
       return waiter.on_failed(Refusal::kRequestTooLarge);
     // Postpone a retry while this node's shard map may be stale. With a stale map, each attempt
     // would lock keys in one shard and then be refused by another shard.
-    const raft::Raft& system_raft = environment_.cluster.raft();
+    const raft::Raft& system_raft = environment_.local_member.raft();
     if (waited_ms != 0 &&
         (system_raft.last_applied() < system_raft.commit_index() || system_raft.disk_stalled()))
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
-    coordinator_.try_commit(limited_operation, waited_ms, waiter);
+    transaction_coordinator_.try_commit(limited_operation, waited_ms, waiter);
   }
   // Returns the last two-phase commit entry that this node has proposed to `group`.
   [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId group) const override {
-    return coordinator_.last_commit_step_ticket(group);
+    return transaction_coordinator_.last_commit_step_ticket(group);
   }
   // Returns the shard's key ownership and transaction locks.
   [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
     return environment_.groups[group].access_state();
   }
-  // Runs `work` when the group's WatchedState changes, or at the next tick at the latest.
+  // Runs `work` when the group's WatchedShardState changes, or at the next tick at the latest.
   void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) override {
     shard_change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
@@ -225,7 +226,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                                                    : KeyUnitBitset{};
   }
   [[nodiscard]] bool can_read_now(GroupId group, WriteTicket last_write, bool read_only) override {
-    ++read_count_;
+    ++client_read_count_;
     return environment_.groups[group].replica().can_read_now(last_write.index) ||
            (read_only && can_serve_stale_read(group, last_write));
   }
@@ -244,15 +245,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Returns whether a follower forwards a client's requests to the leader instead of replying
   // MOVED. With several shards, client.on_follower = "auto" always forwards. This is needed because
   // clients may have been told that one node serves all slots (cluster/topology.hpp).
-  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
-    using OnFollower = Config::FollowerRequestPolicy;
-    const OnFollower on_follower = environment_.config.client.on_follower;
-    return on_follower == OnFollower::kForward ||
-           (on_follower == OnFollower::kAuto &&
-            (!follows_moved || !routing_table().is_unsharded_cluster()));
+  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
+    using FollowerPolicy = Config::FollowerRequestPolicy;
+    const FollowerPolicy on_follower = environment_.config.client.on_follower;
+    return on_follower == FollowerPolicy::kForward ||
+           (on_follower == FollowerPolicy::kAuto &&
+            (!client_follows_redirects || !routing_table().is_unsharded_cluster()));
   }
-  [[nodiscard]] bool would_redirect_write(GroupId group, bool follows_moved) const override {
-    return can_forward_to_leader(group) && !should_forward_to_leader(follows_moved);
+  [[nodiscard]] bool would_redirect_write(GroupId group,
+                                          bool client_follows_redirects) const override {
+    return can_forward_to_leader(group) && !should_forward_to_leader(client_follows_redirects);
   }
   [[nodiscard]] ChangedUsers take_changed_users() override {
     return environment_.groups[kFirstDataGroup].take_changed_users();
@@ -289,30 +291,31 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
             is_stale_read ? applied_time_ms : request_forwarder_.last_seen_leader_clock_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
-    return environment_.cluster.membership().cluster_version();
+    return environment_.local_member.membership().cluster_version();
   }
   [[nodiscard]] bool all_nodes_have_lua() const override {
-    return environment_.cluster.membership().all_members_support_lua();
+    return environment_.local_member.membership().all_members_support_lua();
   }
   [[nodiscard]] std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
                                                  Refusal refusal, bool uses_tls) const override {
-    return refusals::error_text(
-        {environment_.cluster, environment_.groups.replica(group), environment_.config.client.moved,
-         environment_.snapshot_exchange.has_incoming_snapshot(group),
-         environment_.lifecycle.fatal_error.has_value()},
-        slot, refusal, uses_tls);
+    return refusals::error_text({environment_.local_member, environment_.groups.replica(group),
+                                 environment_.config.client.moved,
+                                 environment_.snapshot_exchange.has_incoming_snapshot(group),
+                                 environment_.lifecycle.fatal_error.has_value()},
+                                slot, refusal, uses_tls);
   }
   void send_admin_request(AdminRequest request,
                           std::function<void(CallReply)> send_reply) override {
     if (request.action == AdminAction::kSnapshot)
       return environment_.snapshot_exchange.snapshot_all_groups(send_reply);
     if (request.action == AdminAction::kCompact) return compact_storage(send_reply);
-    environment_.cluster.route_admin_request(request, std::move(send_reply));
+    environment_.local_member.route_admin_request(request, std::move(send_reply));
   }
   [[nodiscard]] bool has_sql() const override {
-    const auto& record = environment_.cluster.membership().record();
+    const auto& membership_record = environment_.local_member.membership().record();
     return environment_.config.sql.enabled ||
-           (record && (record->sql_founder != 0 || record->has_restored_sql));
+           (membership_record && (membership_record->sql_founder_incarnation != 0 ||
+                                  membership_record->has_restored_sql));
   }
   void read_from_disk(GroupId group, DiskReadKind read_kind,
                       std::function<void(const OrderedMap&)> work) override {
@@ -327,8 +330,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
             ? environment_.groups[group].raft().configuration().voters
             : routing_table().find_group(group)->replicas;
     const auto voter_with_space_count = std::ranges::count_if(voters, [this](NodeId voter) {
-      return voter == environment_.cluster.id() ? !environment_.storage.disk_low()
-                                                : placement().has_disk_space(voter);
+      return voter == environment_.local_member.id() ? !environment_.storage.disk_low()
+                                                     : placement().has_disk_space(voter);
     });
     return !voters.empty() &&
            static_cast<std::size_t>(voter_with_space_count) < raft::majority_of(voters.size());
@@ -356,7 +359,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
  private:
   static constexpr std::size_t kUnlimitedSize = WriteLimits::kUnlimitedSize;
 
-  [[nodiscard]] const Placement& placement() const { return environment_.cluster.placement(); }
+  [[nodiscard]] const Placement& placement() const { return environment_.local_member.placement(); }
   [[nodiscard]] std::unique_ptr<BackupService> make_backup_service() {
     return std::make_unique<BackupService>(BackupService::Environment{
         environment_.storage, environment_.clock, environment_.post,
@@ -366,15 +369,15 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
               !routing_table().is_unsharded_cluster() ? std::nullopt : std::optional<Slot>(0);
           return format_refusal_error(group, slot, refusal, false);
         },
-        [this] { return environment_.cluster.membership().cluster_id(); },
+        [this] { return environment_.local_member.membership().cluster_id(); },
         [this](GroupId group) {
-          return environment_.cluster.placement().leader_if_no_local_replica(group);
+          return environment_.local_member.placement().leader_if_no_local_replica(group);
         },
         [this](NodeId node, const std::string& encoded_request, Waiter& waiter) {
           request_forwarder_.send_backup_request(node, encoded_request,
                                                  BackupService::kClientIdleTimeoutMs, waiter);
         },
-        environment_.cluster.routing(), &coordinator_});
+        environment_.local_member.routing(), &transaction_coordinator_});
   }
   // Releases unused snapshots, compacts this node's storage, and passes the result to `send_reply`.
   void compact_storage(const std::function<void(CallReply)>& send_reply) {
@@ -389,14 +392,14 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
 
   // What run_on_shard_change_or_tick() watches: the routing epoch, the version of the group's locks
   // and key ownership, the group's leader, and whether requests wait for an election.
-  using WatchedState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
+  using WatchedShardState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   // A callback that waits until the state of `group` differs from `watched_state`.
   struct ShardChangeWaiter {
     GroupId group;
-    WatchedState watched_state;
-    std::function<void()> work;
+    WatchedShardState watched_state;
+    std::function<void()> callback;
   };
-  [[nodiscard]] WatchedState watched_state_of(GroupId group) const {
+  [[nodiscard]] WatchedShardState watched_state_of(GroupId group) const {
     return {routing_table().routing_epoch(), access_state(group).current()->version,
             placement().leader(group), should_wait_for_election(group)};
   }
@@ -404,21 +407,22 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // ---- RequestForwarder::Host
   RequestForwarder::SendResult send_forwarding_message(NodeId to,
                                                        ForwardedMessage message) override {
-    if (environment_.cluster.network() == nullptr ||
-        !environment_.cluster.membership().peer_hello(to))
+    if (environment_.local_member.network() == nullptr ||
+        !environment_.local_member.membership().peer_hello(to))
       return RequestForwarder::SendResult::kNotSent;
-    return to_send_result(environment_.cluster.network()->send_forwarded(to, std::move(message)));
+    return to_send_result(
+        environment_.local_member.network()->send_forwarded(to, std::move(message)));
   }
   // Decodes and proposes a write that another node has forwarded.
   Index propose_forwarded_write(GroupId group, const std::string& encoded_operation,
                                 Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(encoded_operation);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
-    const kv::Limits limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
-                            routing_table().database_count()};
+    const kv::Limits no_size_limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
+                                    routing_table().database_count()};
     const bool is_valid_operation = operation &&
                                     (!has_scripts(operation->type) || all_nodes_have_lua()) &&
-                                    kv::is_proposable(*operation, limits);
+                                    kv::is_proposable(*operation, no_size_limits);
     if (!is_valid_operation) {
       waiter.on_failed(Refusal::kNotLeader);
       return {};
@@ -435,18 +439,19 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return placement().leader_if_no_local_replica(group);
   }
   RequestForwarder::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
-    return to_send_result(environment_.cluster.send(to, std::move(message)));
+    return to_send_result(environment_.local_member.send(to, std::move(message)));
   }
   // Answers a backup request or a remote read from another node.
-  void serve_rpc(EncodedMessageKind kind, GroupId group, const std::string& body,
+  void serve_rpc(EncodedMessageKind kind, GroupId group, const std::string& encoded_request,
                  Waiter& waiter) override {
     if (kind == EncodedMessageKind::kBackupRequest)
-      return backup_service_->handle_peer_request(body, waiter);
-    remote_read_handler_ != nullptr ? remote_read_handler_->execute_read(group, body, waiter)
-                                    : waiter.on_failed(Refusal::kNotLeader);
+      return backup_service_->handle_peer_request(encoded_request, waiter);
+    remote_read_handler_ != nullptr
+        ? remote_read_handler_->execute_read(group, encoded_request, waiter)
+        : waiter.on_failed(Refusal::kNotLeader);
   }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
-    return environment_.cluster.network()->queued_bytes(to, EncodedMessageKind::kRemoteReply) <
+    return environment_.local_member.network()->queued_bytes(to, EncodedMessageKind::kRemoteReply) <
            8 << 20;
   }
 
@@ -459,22 +464,22 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Adds the CPU and memory limits to `operation` and proposes it. For a script, also records how
   // full the disks are.
   Index propose_locally(GroupId group, Operation&& operation, Waiter& waiter) {
-    environment_.limits.attach_resource_limits(operation);
+    environment_.write_limits.attach_resource_limits(operation);
     if (has_scripts(operation.type))
       operation.disk_state = operation.type == OperationType::kOutboxScripts
                                  ? DiskSpaceState::kHasRoom
-                                 : disk_state(group);
+                                 : disk_space_state(group);
     return environment_.groups[group].propose(std::move(operation), waiter);
   }
   // Returns how full the group's disks are, which limits what a script may write. kLow means nearly
   // full: scripts that drain a queue may still run.
-  [[nodiscard]] DiskSpaceState disk_state(GroupId group) const {
+  [[nodiscard]] DiskSpaceState disk_space_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !is_disk_full(group))
       return DiskSpaceState::kHasRoom;
     const std::uint64_t free_mb = environment_.storage.stats().free_disk_bytes >> 20;
-    const std::uint64_t reserve_mb = environment_.config.limits.min_free_disk_mb;
-    return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskSpaceState::kLow
-                                                                 : DiskSpaceState::kFull;
+    const std::uint64_t min_free_mb = environment_.config.limits.min_free_disk_mb;
+    return free_mb >= min_free_mb / 2 && free_mb < 2 * min_free_mb ? DiskSpaceState::kLow
+                                                                   : DiskSpaceState::kFull;
   }
   [[nodiscard]] bool allows_stale_reads() const {
     return environment_.config.client.follower_reads == Config::FollowerReadMode::kStale;
@@ -485,12 +490,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (!allows_stale_reads()) return false;
     // Serve no stale reads until this replica has applied the latest move of keys between shards.
     // Before that, the moved keys may be incomplete here.
-    if (access_state(group).current()->ownership->changed_in <
-        routing_table().find_group(group)->changed_in)
+    if (access_state(group).current()->ownership->keys_changed_epoch <
+        routing_table().find_group(group)->keys_changed_epoch)
       return false;
     const raft::Raft& raft = environment_.groups.replica(group).raft();
     const bool has_usable_replica = !environment_.lifecycle.fatal_error &&
-                                    !environment_.cluster.is_joining() &&
+                                    !environment_.local_member.is_joining() &&
                                     !environment_.snapshot_exchange.has_incoming_snapshot(group) &&
                                     placement().has_local_replica(group);
     const bool was_write_forwarded = last_write.forwarded_request_id != 0;
@@ -518,15 +523,15 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
 
   const Environment environment_;
-  TransactionCoordinator coordinator_;
+  TransactionCoordinator transaction_coordinator_;
   RequestForwarder request_forwarder_;
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
   PendingElections pending_elections_{environment_.config, environment_.clock,
-                                      environment_.cluster};
+                                      environment_.local_member};
   std::unique_ptr<BackupService> backup_service_ = make_backup_service();
   // The pending calls of run_on_shard_change_or_tick().
   std::vector<ShardChangeWaiter> shard_change_waiters_;
-  std::uint64_t read_count_ = 0;
+  std::uint64_t client_read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
   // The hash slots that have recently moved away from this node's shards.
   KeyUnitBitset recently_moved_slots_;

@@ -77,7 +77,7 @@ class ClusterMember final : public Group,
 
   // ---- starting: call these in this order
   // Restores the system group.
-  [[nodiscard]] Result<raft::Restored> restore();
+  [[nodiscard]] Result<raft::Restored> restore_system_group();
   // Determines how this node first started: alone, as an initial cluster member, or by joining.
   // Call it before opening the peer port, because handshakes depend on the result.
   [[nodiscard]] Result<void> resolve_origin();
@@ -92,7 +92,7 @@ class ClusterMember final : public Group,
   // Returns an error if this node has peers but no peer port.
   [[nodiscard]] Result<void> check_peer_port() const;
   // Starts to join a cluster. If this node is a member already, only verifies cluster.join_addr.
-  void join();
+  void join_cluster();
 
   // ---- the event loop
   void tick() override;
@@ -114,7 +114,7 @@ class ClusterMember final : public Group,
   // not accept the peer in return.
   void on_peer_up(NodeId peer, const Hello& hello);
   // Handles a peer's refusal of this node's handshake.
-  void on_peer_refused(NodeId peer, const HelloReply& refusal);
+  void on_peer_refused(NodeId peer, const HelloReply& refusal_reply);
   // Handles a join or admin request from another node.
   void handle_rpc(const CallRequest& request, std::function<void(CallReply)> send_reply);
   void on_peer_status(NodeId peer, NodeStatus status) {
@@ -123,7 +123,7 @@ class ClusterMember final : public Group,
   }
   // Handles an operator's request, such as removing a node, and passes the reply to `send_reply`.
   void route_admin_request(const AdminRequest& request, std::function<void(CallReply)> send_reply) {
-    cluster_changes_->route_admin_request(request, std::move(send_reply));
+    change_coordinator_->route_admin_request(request, std::move(send_reply));
   }
 
   // ---- state
@@ -173,7 +173,7 @@ class ClusterMember final : public Group,
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
   // Returns whether this node may vote in the system group.
-  [[nodiscard]] bool may_vote() const { return may_vote_; }
+  [[nodiscard]] bool may_vote_in_system_group() const { return may_vote_in_system_group_; }
   // Returns the address to dial for `member`. cluster.dial overrides the advertised address.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
     const auto override_addr = dial_overrides_.find(member.value);
@@ -189,8 +189,8 @@ class ClusterMember final : public Group,
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override {
     return peer_statuses_.peer_addrs();
   }
-  void send_pubsub_message(NodeId to, Published published) override {
-    if (network_ != nullptr) network_->send_pubsub_message(to, std::move(published));
+  void send_pubsub_message(NodeId to, PubSubMessage message) override {
+    if (network_ != nullptr) network_->send_pubsub_message(to, std::move(message));
   }
   PeerLink::PushResult send(NodeId to, EncodedMessage message) {
     return network_ != nullptr ? network_->send_encoded(to, std::move(message))
@@ -211,15 +211,15 @@ class ClusterMember final : public Group,
 
   // What this node's handshake (Hello) says about its Raft logs and votes, over all groups.
   struct LogAndVoteSummary {
-    bool log_is_empty = true;
-    bool voted_for_another = false;
+    bool are_all_logs_empty = true;
+    bool has_voted_for_other_node = false;
     friend bool operator==(const LogAndVoteSummary&, const LogAndVoteSummary&) = default;
   };
   // The parts of this node's state that its handshake message (Hello) depends on.
   struct HelloInputs {
     LogAndVoteSummary log_and_vote;
     std::uint64_t membership_version = 0;
-    bool knows_cluster = false;
+    bool knows_cluster_id = false;
     bool knows_shard_map = false;
     friend bool operator==(const HelloInputs&, const HelloInputs&) = default;
   };
@@ -251,16 +251,16 @@ class ClusterMember final : public Group,
     LogAndVoteSummary summary;
     for (const auto& [group, replica] : replicas_) {
       const raft::Raft& raft = replica->raft();
-      summary.log_is_empty = summary.log_is_empty && raft.log().last_index() == Index{};
-      summary.voted_for_another =
-          summary.voted_for_another || (raft.voted_for() != NodeId{} && raft.voted_for() != id());
+      summary.are_all_logs_empty = summary.are_all_logs_empty && raft.log().last_index() == Index{};
+      summary.has_voted_for_other_node = summary.has_voted_for_other_node ||
+                                         (raft.voted_for() != NodeId{} && raft.voted_for() != id());
     }
     return summary;
   }
   // Returns this node's handshake message for its peers.
   [[nodiscard]] Hello make_local_hello() const {
     const LogAndVoteSummary summary = log_and_vote_summary();
-    return membership_.make_hello(summary.log_is_empty, summary.voted_for_another);
+    return membership_.make_hello(summary.are_all_logs_empty, summary.has_voted_for_other_node);
   }
   // Returns the groups in `shard_map`. Omits the SQL group if SQL is disabled. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
@@ -276,9 +276,9 @@ class ClusterMember final : public Group,
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& shard_map) {
     if (shard_map.epoch < routing_.shard_map().epoch) return {};
     const RoutingTable previous_routing = std::exchange(routing_, RoutingTable(shard_map));
-    Result<void> opened = open_groups();
-    if (!opened) routing_ = previous_routing;
-    return opened;
+    Result<void> open_result = open_groups();
+    if (!open_result) routing_ = previous_routing;
+    return open_result;
   }
   // Makes this node the only voter of the shards named by `seshat recover --shards`.
   void recover_shards();
@@ -307,7 +307,7 @@ class ClusterMember final : public Group,
   // Forgets the handshakes of peers that are neither connected nor sending status reports. Does
   // nothing once this node has stored data.
   void forget_silent_peers() {
-    if (!make_local_hello().empty) return;
+    if (!make_local_hello().has_no_log_or_vote) return;
     const std::uint64_t silence_cutoff_ms =
         environment_.clock.now_ms() - 2 * kStatusReportIntervalMs;
     membership_.forget_silent_peers([this, silence_cutoff_ms](NodeId peer) {
@@ -316,15 +316,17 @@ class ClusterMember final : public Group,
              (report != nullptr && report->received_at_ms > silence_cutoff_ms);
     });
   }
-  void log_refused_peer(const Hello& peer, const std::string& refusal_reason) {
-    if (membership_.is_from_unlisted_new_member(peer)) {
-      return logger_.debug("a peer is not in the list of members yet", {{"peer", peer.node_id}});
+  void log_refused_peer(const Hello& peer_hello, const std::string& refusal_reason) {
+    if (membership_.is_from_unlisted_new_member(peer_hello)) {
+      return logger_.debug("a peer is not in the list of members yet",
+                           {{"peer", peer_hello.node_id}});
     }
-    if (!peer_statuses_.record_refusal_reason_if_new(peer.node_id, refusal_reason)) return;
-    if (membership_.is_from_removed_member(peer)) {
-      return logger_.info("told a node that it has left the cluster", {{"peer", peer.node_id}});
+    if (!peer_statuses_.record_refusal_reason_if_new(peer_hello.node_id, refusal_reason)) return;
+    if (membership_.is_from_removed_member(peer_hello)) {
+      return logger_.info("told a node that it has left the cluster",
+                          {{"peer", peer_hello.node_id}});
     }
-    logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", refusal_reason}});
+    logger_.warn("refused a peer", {{"peer", peer_hello.node_id}, {"reason", refusal_reason}});
   }
   void check_join_addr();
   // Creates a new cluster with the members in `origin`, and stops trying to join one.
@@ -340,8 +342,8 @@ class ClusterMember final : public Group,
         decider != nullptr && decider->node_origin())
       return bootstrap_cluster(*decider->node_origin());
     if (!joiner_->membership()) return;
-    if (Result<void> opened = adopt_shard_map(joiner_->shard_map()); !opened)
-      return environment_.stop_on_fatal_error(opened.error().text, kJoinFailedMessage);
+    if (Result<void> open_result = adopt_shard_map(joiner_->shard_map()); !open_result)
+      return environment_.stop_on_fatal_error(open_result.error().text, kJoinFailedMessage);
     membership_.on_join_accepted(*joiner_->membership());
     environment_.storage.set_cluster_id(membership_.cluster_id());
     logger_.info("joined the cluster, as a learner until it has caught up",
@@ -352,7 +354,8 @@ class ClusterMember final : public Group,
     joiner_.reset();
     refresh_hello_and_voting();  // update the handshake before dialing the new peers
     refresh_peers();
-    for (const auto& [node, answer_hello] : std::exchange(deferred_handshakes_, {})) answer_hello();
+    for (const auto& [node, answer_handshake] : std::exchange(deferred_handshakes_, {}))
+      answer_handshake();
   }
 
   Environment environment_;
@@ -366,7 +369,7 @@ class ClusterMember final : public Group,
   // Time of the first tick. It may be seconds after `started_at_ms_`, because opening groups is
   // slow.
   std::optional<std::uint64_t> first_tick_at_ms_;
-  std::unique_ptr<ClusterChangeCoordinator> cluster_changes_;
+  std::unique_ptr<ClusterChangeCoordinator> change_coordinator_;
   Network* network_ = nullptr;
 
   std::unique_ptr<ClusterJoiner> joiner_;  // null unless this node is joining
@@ -374,7 +377,7 @@ class ClusterMember final : public Group,
   // them.
   std::map<NodeId, std::function<void()>> deferred_handshakes_;
 
-  std::string new_cluster_id_;  // random id to use if this node creates the cluster
+  std::string candidate_cluster_id_;  // random id to use if this node creates the cluster
   std::optional<ClusterMetadataWriter> metadata_writer_;
   bool is_reading_metadata_ = false;
   // The membership or shard map changed while being read from disk.
@@ -391,7 +394,7 @@ class ClusterMember final : public Group,
   std::optional<HelloInputs> last_hello_inputs_;
   bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_ = false;
-  bool may_vote_ = false;
+  bool may_vote_in_system_group_ = false;
   bool was_removed_ = false;
 };
 
@@ -418,11 +421,11 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .blocks_version_upgrade = !environment_.config.cluster.auto_upgrade},
                    environment_.storage.is_new_node()},
                   {}),
-      new_cluster_id_(to_padded_hex(environment_.random())) {
-  new_cluster_id_ += to_padded_hex(environment_.random());  // a cluster id has 32 hex digits
+      candidate_cluster_id_(to_padded_hex(environment_.random())) {
+  candidate_cluster_id_ += to_padded_hex(environment_.random());  // a cluster id has 32 hex digits
 }
 
-inline Result<raft::Restored> ClusterMember::restore() {
+inline Result<raft::Restored> ClusterMember::restore_system_group() {
   Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, state_machine_);
   if (!restored) return restored;
   if (state_machine_.restored_membership())
@@ -433,14 +436,15 @@ inline Result<raft::Restored> ClusterMember::restore() {
   if (state_machine_.restored_shard_map())
     placement_.set_shard_map(upgrade_legacy_shard_map(*state_machine_.restored_shard_map()));
   if (placement_.shard_map() || !identity.origin.has_join_address())
-    routing_ = RoutingTable(placement_.shard_map().value_or(initial_shard_map(identity.shards)));
+    routing_ =
+        RoutingTable(placement_.shard_map().value_or(initial_shard_map(identity.shard_count)));
   return restored;
 }
 
 inline Result<void> ClusterMember::resolve_origin() {
   Storage& storage = environment_.storage;
   const NodeIdentity& identity = storage.identity();
-  if (identity.removed) {
+  if (identity.was_removed) {
     return Error{"this node was removed from its cluster (" + identity.cluster_id +
                  "). The cluster no longer uses " + environment_.config.node.data_dir +
                  ": to return, start with an empty data directory (node.data_dir) and join again "
@@ -449,17 +453,19 @@ inline Result<void> ClusterMember::resolve_origin() {
   const StoredFoundingState stored_state{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new_node(),
       routing_.has_shard_map() ? initial_shard_count(routing_.shard_map()) : 0};
-  const Result<ReconciledOrigin> reconciled = seshat::reconcile_origin_with_settings(
+  const Result<ReconciledOrigin> reconciled_origin = seshat::reconcile_origin_with_settings(
       stored_state, make_founding_settings(environment_.config));
-  if (!reconciled) return reconciled.error();
-  if (!reconciled->warning.empty()) logger_.warn(reconciled->warning);
-  if (Result<void> recorded = storage.record_origin(reconciled->origin); !recorded) return recorded;
-  membership_.set_founders(reconciled->origin.founders, reconciled->origin.incarnations);
+  if (!reconciled_origin) return reconciled_origin.error();
+  if (!reconciled_origin->warning.empty()) logger_.warn(reconciled_origin->warning);
+  if (Result<void> record_result = storage.record_origin(reconciled_origin->origin); !record_result)
+    return record_result;
+  membership_.set_founders(reconciled_origin->origin.founders,
+                           reconciled_origin->origin.incarnations);
   // Corrupt data should stop this node only if other nodes have a copy. Without a membership
   // record, check whether the node began as a cluster of one. Use its recorded origin for that,
   // because its settings may have changed since the first start.
-  const bool was_alone =
-      !reconciled->origin.has_join_address() && reconciled->origin.founders.size() == 1;
+  const bool was_alone = !reconciled_origin->origin.has_join_address() &&
+                         reconciled_origin->origin.founders.size() == 1;
   storage.set_stops_on_corruption(
       membership_.record() ? membership_.desired_configuration().voters.size() > 1 : !was_alone);
   return {};
@@ -468,27 +474,29 @@ inline Result<void> ClusterMember::resolve_origin() {
 inline void ClusterMember::start(StartOptions options) {
   Group::start(std::move(options));
   ClusterChangeCoordinator::OtherNodes& other_nodes = *this;
-  cluster_changes_ = std::make_unique<ClusterChangeCoordinator>(
+  change_coordinator_ = std::make_unique<ClusterChangeCoordinator>(
       ClusterChangeCoordinator::Options{.auto_promote = environment_.config.cluster.auto_promote},
       membership_, replicas_, environment_.clock, other_nodes, &placement_);
   metadata_writer_.emplace(ClusterMetadataWriter::Environment{
       environment_.config, environment_.clock, membership_, placement_, other_nodes,
-      *cluster_changes_, *replica_, [this](NodeId node) { return can_reach(node); },
-      new_cluster_id_});
+      *change_coordinator_, *replica_, [this](NodeId node) { return can_reach(node); },
+      candidate_cluster_id_});
   peer_statuses_.set_peer_addrs(peer_dial_addrs());
 }
 
 inline void ClusterMember::add_replica(Replica& replica) {
   replicas_[replica.group()] = &replica;
   if (replica.group_kind() == GroupKind::kSql) metadata_writer_->set_sql_replica(replica);
-  cluster_changes_->add_replica(replica);
+  change_coordinator_->add_replica(replica);
   placement_.add_replica(replica);
 }
 
 inline Result<void> ClusterMember::open_groups() {
   const std::vector<GroupInfo> groups = enabled_groups(routing_.shard_map());
-  if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
-  if (Result<void> started = environment_.start_groups(groups); !started) return started;
+  if (Result<void> open_result = environment_.storage.open_groups(groups); !open_result)
+    return open_result;
+  if (Result<void> start_result = environment_.start_groups(groups); !start_result)
+    return start_result;
   if (routing_.has_shard_map()) membership_.update_from_shard_map(routing_.shard_map());
   refresh_hello_and_voting();  // decide whether to vote before any Raft message arrives
   return {};
@@ -507,19 +515,20 @@ inline Result<void> ClusterMember::check_peer_port() const {
   other_members.erase(id());
   if (other_members.empty() && !environment_.storage.identity().origin.has_join_address())
     return {};
-  std::string peer_list;
+  std::string peer_list_text;
   for (const NodeId other_member : other_members) {
-    peer_list += (peer_list.empty() ? " with node " : ", ") + std::to_string(other_member.value);
+    peer_list_text +=
+        (peer_list_text.empty() ? " with node " : ", ") + std::to_string(other_member.value);
   }
   const std::string advertised_addr = membership_.peer_addr(id());
-  return Error{"this node is in a cluster" + peer_list + ", but has no port for other nodes: set " +
-               "node.internal_addr (--internal-addr)" +
+  return Error{"this node is in a cluster" + peer_list_text +
+               ", but has no port for other nodes: set " + "node.internal_addr (--internal-addr)" +
                (advertised_addr.empty() ? "" : "; the other nodes connect to " + advertised_addr) +
                ". To run it alone again, start the cluster and remove the others (seshat leave), "
                "or use seshat recover if they are gone"};
 }
 
-inline void ClusterMember::join() {
+inline void ClusterMember::join_cluster() {
   if (network_ == nullptr) return;
   if (membership_.record()) return check_join_addr();
   const NodeOrigin& origin = environment_.storage.identity().origin;
@@ -551,14 +560,14 @@ inline void ClusterMember::join() {
 }
 
 inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
-  const auto shards = static_cast<std::uint32_t>(environment_.config.cluster.shards);
-  environment_.storage.set_founding_config(origin, shards);
+  const auto shard_count = static_cast<std::uint32_t>(environment_.config.cluster.shards);
+  environment_.storage.set_founding_config(origin, shard_count);
   membership_.set_founders(origin.founders, origin.incarnations);
   std::vector<NodeId> voters;
   for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
-  if (Result<void> opened = adopt_shard_map(initial_shard_map(shards)); !opened)
-    return environment_.stop_on_fatal_error(opened.error().text, kJoinFailedMessage);
+  if (Result<void> open_result = adopt_shard_map(initial_shard_map(shard_count)); !open_result)
+    return environment_.stop_on_fatal_error(open_result.error().text, kJoinFailedMessage);
   logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
   end_joining();
 }
@@ -568,7 +577,7 @@ inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
 // The check is skipped after `seshat recover`, because the setting still points to the old cluster.
 inline void ClusterMember::check_join_addr() {
   const Config& config = environment_.config;
-  const bool was_recovered = !membership_.record()->recovered_from.empty();
+  const bool was_recovered = !membership_.record()->previous_cluster_id.empty();
   if (!config.has_join_address() ||
       (was_recovered && !environment_.storage.identity().origin.has_join_address()))
     return;
@@ -593,7 +602,7 @@ inline void ClusterMember::tick() {
   continue_joining();
   // Propose no cluster changes while a newer membership or shard map is being read from disk. A
   // change based on the old record could overwrite the new one.
-  if (!is_reading_metadata_) cluster_changes_->tick();
+  if (!is_reading_metadata_) change_coordinator_->tick();
   if (raft().is_leader() && !is_reading_metadata_ && !is_stopping_)
     metadata_writer_->propose_next_change();
   metadata_writer_->maybe_bootstrap_sql_group();
@@ -608,7 +617,7 @@ inline void ClusterMember::tick() {
 // that has a leader again, for example because its missing nodes have returned.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
-  std::vector<GroupId> shards_to_recover = environment_.storage.identity().recovers;
+  std::vector<GroupId> shards_to_recover = environment_.storage.identity().shards_to_recover;
   const auto has_leader = [this](GroupId id) {
     return placement_.is_on_selected_nodes(id) && placement_.leader(id) != NodeId{};
   };
@@ -628,15 +637,17 @@ inline void ClusterMember::recover_shards() {
 // then elect a second leader.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
-    has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
+    has_voted_ =
+        has_voted_ || (may_vote_in_system_group_ && replica->raft().voted_for() != NodeId{});
   }
   has_contacted_majority_ = has_contacted_majority_ || can_reach_majority(*replica_);
-  may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
+  may_vote_in_system_group_ = membership_.may_vote(kSystemGroup, has_voted_);
   const bool may_vote_in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
-    const bool may_vote_in_group = group == kSystemGroup ? may_vote_ : may_vote_in_data_groups;
-    const bool may_be_fenced = replica->is_on_selected_nodes() && !has_contacted_majority_;
-    replica->set_may_vote(may_vote_in_group && !may_be_fenced &&
+    const bool may_vote_in_group =
+        group == kSystemGroup ? may_vote_in_system_group_ : may_vote_in_data_groups;
+    const bool may_have_been_removed = replica->is_on_selected_nodes() && !has_contacted_majority_;
+    replica->set_may_vote(may_vote_in_group && !may_have_been_removed &&
                           !placement_.is_self_removed_from(group));
   }
   if (network_ == nullptr) return;
@@ -654,7 +665,7 @@ inline bool ClusterMember::has_lost_entries(NodeId node, const Replica& replica)
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
   const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
   return report != nullptr && std::ranges::any_of(report->status.groups, [&](const auto& status) {
-           return status.group == replica.group() && status.has_forgotten;
+           return status.group == replica.group() && status.has_forgotten_entries;
          });
 }
 
@@ -670,45 +681,47 @@ inline std::map<NodeId, std::string> ClusterMember::peer_dial_addrs() const {
 
 inline void ClusterMember::handle_rpc(const CallRequest& request,
                                       std::function<void(CallReply)> send_reply) {
-  const bool is_automatic = request.join && request.join->is_automatic;
+  const bool is_auto_join = request.join && request.join->is_automatic;
   const std::function<void(CallReply)> complete_and_send_reply =
-      [this, is_automatic, from = request.from,
+      [this, is_auto_join, from = request.from,
        send_reply = std::move(send_reply)](CallReply reply) {
         if (reply.membership) reply.map = routing_.shard_map();
         FoundingDecider* decider = joiner_ ? joiner_->founding_decider() : nullptr;
-        if (is_automatic)
-          reply.founder = decider != nullptr ? decider->make_report_for(from)
-                                             : make_founder_report(environment_.storage.identity());
+        if (is_auto_join)
+          reply.founder_report = decider != nullptr
+                                     ? decider->make_report_for(from)
+                                     : make_founder_report(environment_.storage.identity());
         send_reply(std::move(reply));
       };
   const bool has_lost_disk =
-      is_automatic && raft().is_leader() &&
+      is_auto_join && raft().is_leader() &&
       membership_.make_join_reply(request.join->hello).status == CallStatus::kDuplicateId &&
       membership_.peer_addr(request.from) == request.join->hello.addr;
   if (has_lost_disk) return remove_member_for_rejoin(request.from, complete_and_send_reply);
-  cluster_changes_->handle_peer_request(request, complete_and_send_reply);
+  change_coordinator_->handle_peer_request(request, complete_and_send_reply);
 }
 
 // Removes a member that has lost its disk. That node then repeats its join request and is added.
 inline void ClusterMember::remove_member_for_rejoin(
     NodeId node, const std::function<void(CallReply)>& send_reply) {
-  const bool is_current = raft().is_current() && !is_reading_metadata_ &&
-                          raft().last_applied() == raft().log().last_index();
-  if (!is_current)
+  const bool is_metadata_up_to_date = raft().is_current() && !is_reading_metadata_ &&
+                                      raft().last_applied() == raft().log().last_index();
+  if (!is_metadata_up_to_date)
     return send_reply({CallStatus::kNotReady, "the leader is busy with another change"});
   const auto is_self_or_connected = [this](NodeId member) {
     return member == id() || is_connected(member);
   };
   if (const auto refusal_reason = why_cannot_replace_member(node, is_self_or_connected, placement_))
     return send_reply({CallStatus::kNotReady, *refusal_reason});
-  cluster_changes_->route_admin_request({AdminAction::kLeave, node}, [this, node, send_reply](
-                                                                         const CallReply& reply) {
-    if (reply.status == CallStatus::kAccepted)
-      logger_.warn("removed a member that has lost its disk; it will join again", {{"peer", node}});
-    send_reply({CallStatus::kNotReady, "it first removes the former node " +
-                                           std::to_string(node.value) +
-                                           (reply.reason.empty() ? "" : ": " + reply.reason)});
-  });
+  change_coordinator_->route_admin_request(
+      {AdminAction::kLeave, node}, [this, node, send_reply](const CallReply& reply) {
+        if (reply.status == CallStatus::kAccepted)
+          logger_.warn("removed a member that has lost its disk; it will join again",
+                       {{"peer", node}});
+        send_reply({CallStatus::kNotReady, "it first removes the former node " +
+                                               std::to_string(node.value) +
+                                               (reply.reason.empty() ? "" : ": " + reply.reason)});
+      });
 }
 
 inline void ClusterMember::answer_hello(const Hello& hello,
@@ -731,8 +744,8 @@ inline void ClusterMember::answer_hello(const Hello& hello,
   const auto refusal_reason = membership_.why_peer_is_refused(hello);
   reply.accepted = !refusal_reason.has_value();
   reply.reason = refusal_reason.value_or("");
-  reply.self = make_local_hello();
-  reply.removed = membership_.is_from_removed_member(hello);
+  reply.receiver_hello = make_local_hello();
+  reply.is_dialer_removed = membership_.is_from_removed_member(hello);
   if (refusal_reason) log_refused_peer(hello, *refusal_reason);
   if (!refusal_reason) membership_.on_peer_accepted(hello);
   refresh_peers();  // the peer may be a new member that this node does not dial yet
@@ -752,22 +765,26 @@ inline void ClusterMember::on_peer_up(NodeId peer, const Hello& hello) {
   logger_.debug("peer is up", {{"peer", peer}});
 }
 
-inline void ClusterMember::on_peer_refused(NodeId peer, const HelloReply& refusal) {
-  if (refusal.self.node_id == peer) membership_.on_refused_by_peer(refusal.self);
-  if (refusal.removed && !was_removed_) {
+inline void ClusterMember::on_peer_refused(NodeId peer, const HelloReply& refusal_reply) {
+  if (refusal_reply.receiver_hello.node_id == peer)
+    membership_.on_refused_by_peer(refusal_reply.receiver_hello);
+  if (refusal_reply.is_dialer_removed && !was_removed_) {
     was_removed_ = true;
     environment_.storage.mark_node_removed();
     logger_.info(
         "stopping: this node was removed from its cluster, which no longer needs its data "
         "directory",
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
-    cluster_changes_->on_self_removed();
+    change_coordinator_->on_self_removed();
   }
-  if (!refusal.removed && membership_.peer_record_predates_our_join(refusal.self)) {
+  if (!refusal_reply.is_dialer_removed &&
+      membership_.peer_record_predates_our_join(refusal_reply.receiver_hello)) {
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
   }
-  if (refusal.removed || !peer_statuses_.record_refusal_reason_if_new(peer, refusal.reason)) return;
-  logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal.reason}});
+  if (refusal_reply.is_dialer_removed ||
+      !peer_statuses_.record_refusal_reason_if_new(peer, refusal_reply.reason))
+    return;
+  logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal_reply.reason}});
 }
 
 // ---- The system group's records -----------------------------------------------------------------
@@ -786,8 +803,9 @@ inline void ClusterMember::read_membership_and_shard_map() {
         // Open new groups on this thread, so that the event loop does not wait for the disk.
         if (shard_map && *shard_map) {
           *shard_map = upgrade_legacy_shard_map(**shard_map);
-          const Result<void> opened = environment_.storage.open_groups(enabled_groups(**shard_map));
-          if (!opened) shard_map = opened.error();
+          const Result<void> open_result =
+              environment_.storage.open_groups(enabled_groups(**shard_map));
+          if (!open_result) shard_map = open_result.error();
         }
         environment_.post([this, membership = read_membership(system_rows), shard_map] {
           on_metadata_read(membership, shard_map);
@@ -807,7 +825,7 @@ inline void ClusterMember::on_metadata_read(
   if (*shard_map && *shard_map != placement_.shard_map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
       const GroupInfo* previous_shard = routing_.find_group(shard.id);
-      if (!shard.is_placed || previous_shard == nullptr || !raft().is_leader()) continue;
+      if (!shard.is_on_selected_nodes || previous_shard == nullptr || !raft().is_leader()) continue;
       if (shard.is_abandoned && !previous_shard->is_abandoned)
         logger_.warn("abandons a shard that has neither keys nor a leader", {{"group", shard.id}});
       for (const NodeId node : previous_shard->replicas) {
@@ -815,22 +833,23 @@ inline void ClusterMember::on_metadata_read(
           logger_.info("replaces a dead replica", {{"group", shard.id}, {"peer", node}});
       }
     }
-    if (Result<void> opened = adopt_shard_map(**shard_map); !opened)
-      return environment_.stop_on_fatal_error(opened.error().text, kDataUnsafeMessage);
+    if (Result<void> open_result = adopt_shard_map(**shard_map); !open_result)
+      return environment_.stop_on_fatal_error(open_result.error().text, kDataUnsafeMessage);
     placement_.set_shard_map(routing_.shard_map());
   }
   if (!*membership) return;
-  const ClusterMembership& record = **membership;
-  if (!membership_.cluster_id().empty() && membership_.cluster_id() != record.cluster_id) {
+  const ClusterMembership& membership_record = **membership;
+  if (!membership_.cluster_id().empty() &&
+      membership_.cluster_id() != membership_record.cluster_id) {
     return environment_.stop_on_fatal_error(
-        "the system group belongs to cluster " + record.cluster_id +
+        "the system group belongs to cluster " + membership_record.cluster_id +
             ", but the data directory belongs to " + membership_.cluster_id() +
             ": check cluster.initial_members and node.data_dir",
         kDataUnsafeMessage);
   }
   Storage& storage = environment_.storage;
-  if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
-  membership_.set_record(record);
+  if (storage.identity().cluster_id.empty()) storage.set_cluster_id(membership_record.cluster_id);
+  membership_.set_record(membership_record);
   refresh_hello_and_voting();  // update the handshake before dialing the new peers
   storage.set_stops_on_corruption(membership_.desired_configuration().voters.size() > 1);
   if (joiner_ && membership_.is_self_recorded_as_member()) end_joining();

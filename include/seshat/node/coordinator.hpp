@@ -3,7 +3,7 @@
 //
 // The client's node is the coordinator. Take MSET a 1 b 2, with key `a` in shard 2 and key `b` in
 // shard 5. The shard with the highest id stores the commit decision. It is the "decision shard"
-// (CommitStep::home), and the other shards are "participants".
+// (CommitStep::decision_shard), and the other shards are "participants".
 //
 //   state       shard  log entry                    if the entry is refused or its reply is lost
 //   kPreparing  2      kPrepare: check, lock `a`    abort: send a kFinish that only unlocks `a`
@@ -130,18 +130,20 @@ class TransactionCoordinator {
   }
   // Returns a new transaction id. Its timestamp follows the wall clock, and always rises.
   [[nodiscard]] TransactionId next_transaction_id() {
-    return {last_id_timestamp_ = std::max(last_id_timestamp_ + 1, clock_.wall_clock_ms() << 10),
+    return {last_transaction_timestamp_ =
+                std::max(last_transaction_timestamp_ + 1, clock_.wall_clock_ms() << 10),
             coordinator_id_};
   }
 
   void tick(const std::vector<ShardWithOpenTransactions>& shards) {
-    for (auto& [decision_shard, transaction_ids] : std::exchange(finished_transactions_, {}))
+    for (auto& [decision_shard, transaction_ids] :
+         std::exchange(finished_ids_by_decision_shard_, {}))
       propose_with_retries(decision_shard,
-                           {.kind = Kind::kForget, .forgotten = std::move(transaction_ids)});
+                           {.kind = Kind::kForget, .forgotten_ids = std::move(transaction_ids)});
     resolve_stalled_transactions(shards);
   }
   [[nodiscard]] bool is_idle() const {
-    return finished_transactions_.empty() && transaction_seen_at_ms_.empty();
+    return finished_ids_by_decision_shard_.empty() && timer_started_at_ms_.empty();
   }
 
  private:
@@ -155,10 +157,10 @@ class TransactionCoordinator {
                   const RoutingTable& routing, Waiter& result_waiter)
         : id(transaction_id),
           encoded_operation(codec::encode(original_operation)),
-          operation(*codec::decode_operation(encoded_operation)),
+          operation_without_arguments(*codec::decode_operation(encoded_operation)),
           split_operation(original_operation, routing),
           waiter(result_waiter) {
-      operation.arguments.clear();
+      operation_without_arguments.arguments.clear();
     }
 
     [[nodiscard]] bool are_participants_prepared() {
@@ -174,14 +176,14 @@ class TransactionCoordinator {
 
     const TransactionId id;
     const std::string encoded_operation;
-    Operation operation;  // the original operation, without its arguments
+    Operation operation_without_arguments;  // the original operation, without its arguments
     SplitTransaction split_operation;
     Waiter& waiter;
     CommitPhase phase = CommitPhase::kPreparing;
     GroupId decision_shard;              // 0 if the attempt only takes locks
     std::uint64_t lock_priority = 0;     // see node/lock_queue.hpp
     std::vector<GroupId> locked_shards;  // participants that may hold locks for this attempt
-    std::size_t reply_bytes = 0;
+    std::size_t total_reply_bytes = 0;
   };
   using AttemptPtr = std::shared_ptr<CommitAttempt>;
 
@@ -190,7 +192,7 @@ class TransactionCoordinator {
   // Locks all keys of each participating shard. First checks that every shard responds, because a
   // hung shard would keep the other shards locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
-    attempt->operation.awaits_locks = true;
+    attempt->operation_without_arguments.awaits_locks = true;
     attempt->lock_priority = waited_ms + kTransactionTimeoutMs;
     const auto pending_reply_count =
         std::make_shared<std::size_t>(attempt->split_operation.parts_by_shard().size());
@@ -219,7 +221,7 @@ class TransactionCoordinator {
         abort(*attempt, refusal);
       };
       propose_shard_commands(*attempt, shard,
-                             {.kind = Kind::kPrepare, .home = attempt->decision_shard},
+                             {.kind = Kind::kPrepare, .decision_shard = attempt->decision_shard},
                              proposal_waiters_.create_waiter(on_prepare_done, on_prepare_failed));
     }
   }
@@ -233,8 +235,9 @@ class TransactionCoordinator {
       return abort(*attempt, outcome_after_abort(*attempt, outcome));
     if (attempt->split_operation.should_abort_all_shards(outcome.reply))
       return abort(*attempt, outcome);
-    attempt->reply_bytes += outcome.reply.size();
-    if (attempt->reply_bytes > attempt->operation.max_transaction_size_bytes)
+    attempt->total_reply_bytes += outcome.reply.size();
+    if (attempt->total_reply_bytes >
+        attempt->operation_without_arguments.max_transaction_size_bytes)
       return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
     if (attempt->are_participants_prepared()) propose_commit(attempt);
   }
@@ -264,7 +267,7 @@ class TransactionCoordinator {
     record_commit_step_ticket(
         attempt->decision_shard,
         propose_shard_commands(*attempt, attempt->decision_shard,
-                               {.kind = Kind::kCommit, .others = attempt->locked_shards},
+                               {.kind = Kind::kCommit, .other_shards = attempt->locked_shards},
                                proposal_waiters_.create_waiter(on_commit_done, on_commit_failed)));
   }
 
@@ -294,7 +297,7 @@ class TransactionCoordinator {
                                      Waiter& waiter) {
     const SplitTransaction::ShardPart& part = attempt.split_operation.parts_by_shard().at(shard);
     step.id = attempt.id;
-    step.rank = attempt.lock_priority;
+    step.lock_priority = attempt.lock_priority;
     step.is_broadcast = attempt.split_operation.is_broadcast();
     step.needs_absent_keys = attempt.split_operation.is_msetnx();
     std::vector<CommandInDatabase> commands;
@@ -302,10 +305,10 @@ class TransactionCoordinator {
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
     std::vector<std::string> number_buffers;
     const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
-    Operation operation = attempt.operation;
+    Operation operation = attempt.operation_without_arguments;
     operation.type =
         has_scripts(operation.type) ? OperationType::kCommitScripts : OperationType::kCommitStep;
-    operation.arguments = encode_transaction(part.watched, commands, number_buffers);
+    operation.arguments = encode_transaction(part.watched_keys, commands, number_buffers);
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
     operation.awaits_locks = operation.awaits_locks || shard == attempt.decision_shard;
     return store_.propose(shard, std::move(operation), waiter);
@@ -324,20 +327,20 @@ class TransactionCoordinator {
     if (outcome.kind != Outcome::Kind::kReply ||
         !kv::is_valid_outcome(outcome, true, part.commands.size()))
       return false;
-    part.replies = outcome.reply;
+    part.encoded_replies = outcome.reply;
     return true;
   }
 
-  // Returns the outcome to report for an aborted multi-shard operation. `part_outcome` is the
+  // Returns the outcome to report for an aborted multi-shard operation. `shard_outcome` is the
   // outcome from the shard that did not execute its commands, and so caused the abort.
   [[nodiscard]] Outcome outcome_after_abort(const CommitAttempt& attempt,
-                                            const Outcome& part_outcome) {
-    if (part_outcome.kind == Outcome::Kind::kNone)
-      return attempt.split_operation.make_abort_outcome(part_outcome);
-    if (part_outcome.kind == Outcome::Kind::kTooLarge) return part_outcome;
-    last_id_timestamp_ = std::max(
-        last_id_timestamp_,
-        static_cast<std::uint64_t>(part_outcome.detail_as<Outcome::AbortCutoffTimestamp>()));
+                                            const Outcome& shard_outcome) {
+    if (shard_outcome.kind == Outcome::Kind::kNone)
+      return attempt.split_operation.make_abort_outcome(shard_outcome);
+    if (shard_outcome.kind == Outcome::Kind::kTooLarge) return shard_outcome;
+    last_transaction_timestamp_ = std::max(
+        last_transaction_timestamp_,
+        static_cast<std::uint64_t>(shard_outcome.detail_as<Outcome::AbortCutoffTimestamp>()));
     return {Outcome::Kind::kRetry, 0, attempt.encoded_operation};
   }
 
@@ -360,8 +363,8 @@ class TransactionCoordinator {
 
   // ---- After the decision. Any node may take these steps, and repeat them.
 
-  // Tells all participants of a committed transaction to apply it and release their locks. `decision_shard`
-  // is the decision shard, and `shard_has_writes` says whether a participant has changes to apply. Calls
+  // Tells all participants of a committed transaction to apply it and release their locks.
+  // `shard_has_writes` says whether a participant has changes to apply. Calls
   // `on_finished` with true if all participants have finished, and otherwise with false.
   void finish_participants(
       TransactionId id, GroupId decision_shard, const std::vector<GroupId>& participants,
@@ -370,15 +373,15 @@ class TransactionCoordinator {
     // Counts the outstanding replies of the participants, and records whether all succeeded.
     struct ParticipantReplyTally {
       std::size_t pending_reply_count;
-      bool ok = true;
+      bool have_all_succeeded = true;
     };
     const auto tally =
         std::make_shared<ParticipantReplyTally>(ParticipantReplyTally{participants.size() + 1});
     const auto on_participant_done = [=, this](bool ok) {
-      tally->ok = tally->ok && ok;
+      tally->have_all_succeeded = tally->have_all_succeeded && ok;
       if (--tally->pending_reply_count != 0) return;
-      if (tally->ok) finished_transactions_[decision_shard].push_back(id);
-      on_finished(tally->ok);
+      if (tally->have_all_succeeded) finished_ids_by_decision_shard_[decision_shard].push_back(id);
+      on_finished(tally->have_all_succeeded);
     };
     for (const GroupId shard : participants) {
       propose_with_retries(
@@ -390,18 +393,19 @@ class TransactionCoordinator {
     on_participant_done(true);
   }
 
-  // Resolves an in-doubt transaction. Proposes kAbort to the decision shard (`decision_shard`). The reply
+  // Resolves an in-doubt transaction. Proposes kAbort to the decision shard. The reply
   // says whether the transaction had already committed. The participants then commit or abort
   // accordingly.
   void resolve_in_doubt(TransactionId id, GroupId decision_shard,
                         const std::vector<GroupId>& participants) {
     if (decision_shard == GroupId{}) return release_locks(id, participants);
     propose_with_retries(
-        decision_shard, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* decision) {
-          if (decision == nullptr) return;
+        decision_shard, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* abort_outcome) {
+          if (abort_outcome == nullptr) return;
           for (const GroupId shard : participants)
             propose_with_retries(
-                shard, {.kind = Kind::kFinish, .id = id, .is_committed = decision->integer == 1});
+                shard,
+                {.kind = Kind::kFinish, .id = id, .is_committed = abort_outcome->integer == 1});
         });
   }
 
@@ -409,14 +413,14 @@ class TransactionCoordinator {
   // Calls `on_result` with the outcome, or with null if no attempt has succeeded.
   void propose_with_retries(
       GroupId shard, const CommitStep& step,
-      const CallbackWaiters::Callback& on_result = [](const Outcome*) {},
+      const CallbackWaiters::OutcomeOrNullCallback& on_result = [](const Outcome*) {},
       std::uint64_t deadline_ms = 0) {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
     if (store_.routing_table().find_group(shard) == nullptr)
       return on_result(nullptr);  // the shard map is stale
     // A shard that the cluster no longer uses has nothing to commit or unlock, so report success.
-    if (const Outcome success; store_.routing_table().find_group(shard)->is_abandoned)
-      return on_result(&success);
+    if (const Outcome success_outcome; store_.routing_table().find_group(shard)->is_abandoned)
+      return on_result(&success_outcome);
     Waiter& waiter = proposal_waiters_.create_waiter(
         [on_result](const Outcome& outcome) { on_result(&outcome); },
         [=, this](Refusal) {
@@ -438,26 +442,26 @@ class TransactionCoordinator {
   // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const auto previous_seen_at_ms = std::exchange(transaction_seen_at_ms_, {});
+    const auto previous_timers = std::exchange(timer_started_at_ms_, {});
     for (const ShardWithOpenTransactions& shard : shards) {
       const auto restart_timer_if_expired = [&](TransactionId id) {
-        const auto found = previous_seen_at_ms.find({shard.id, id});
-        const std::uint64_t seen_at_ms =
-            found == previous_seen_at_ms.end() ? now_ms : found->second;
+        const auto found = previous_timers.find({shard.id, id});
+        const std::uint64_t timer_started_at_ms =
+            found == previous_timers.end() ? now_ms : found->second;
         const bool has_timed_out =
-            shard.is_leader
-                ? now_ms >= seen_at_ms + kTransactionTimeoutMs
-                : shard.is_caught_up && now_ms >= seen_at_ms + kTransactionTimeoutMs * 3 / 2;
-        transaction_seen_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : seen_at_ms;
+            shard.is_leader ? now_ms >= timer_started_at_ms + kTransactionTimeoutMs
+                            : shard.is_caught_up &&
+                                  now_ms >= timer_started_at_ms + kTransactionTimeoutMs * 3 / 2;
+        timer_started_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : timer_started_at_ms;
         return has_timed_out;
       };
-      for (const auto& transaction : shard.access_state->prepared) {
+      for (const auto& transaction : shard.access_state->prepared_transactions) {
         if (restart_timer_if_expired(transaction->step.id))
-          resolve_in_doubt(transaction->step.id, transaction->step.home, {shard.id});
+          resolve_in_doubt(transaction->step.id, transaction->step.decision_shard, {shard.id});
       }
-      for (const auto& transaction : shard.access_state->committed) {
+      for (const auto& transaction : shard.access_state->committed_transactions) {
         if (restart_timer_if_expired(transaction->step.id))
-          finish_participants(transaction->step.id, shard.id, transaction->step.others,
+          finish_participants(transaction->step.id, shard.id, transaction->step.other_shards,
                               [](GroupId) { return true; });
       }
     }
@@ -466,16 +470,16 @@ class TransactionCoordinator {
   ReplicatedStore& store_;
   const NodeClock& clock_;
   const std::uint64_t coordinator_id_;
-  std::uint64_t last_id_timestamp_ = 0;
+  std::uint64_t last_transaction_timestamp_ = 0;
   // Holds the callbacks that wait for the outcomes of this coordinator's proposals.
   CallbackWaiters proposal_waiters_;
   // The last two-phase commit entry that this coordinator has proposed to each shard.
   std::array<WriteTicket, kMaxGroups> last_commit_step_tickets_{};
   // Finished transactions, by decision shard. The next tick() tells the shards to delete the commit
   // decisions of these transactions.
-  std::map<GroupId, std::vector<TransactionId>> finished_transactions_;
+  std::map<GroupId, std::vector<TransactionId>> finished_ids_by_decision_shard_;
   // When this node first saw each open transaction, or last tried to complete it.
-  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> transaction_seen_at_ms_;
+  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> timer_started_at_ms_;
 };
 
 }  // namespace seshat

@@ -98,35 +98,38 @@ class CommitStallDetector {
 //          <── reply of round 7 ──────┘            the time in between is added to the histogram
 //
 // A follower may send several replies with the same round number. Only the first is measured.
-class RoundTripTimes {
+class RoundTripTracker {
  public:
-  using Time = std::chrono::steady_clock::time_point;
+  using TimePoint = std::chrono::steady_clock::time_point;
 
   // Records when the group's leader sent a round of heartbeats. `round` is 0 before the first one.
-  // Calls now() only if the round is new.
-  template <class Now>
-  void on_heartbeat_sent(GroupId id, Term term, std::uint64_t round, Now now) {
+  // Calls get_now() only if the round is new.
+  template <class GetNow>
+  void on_heartbeat_sent(GroupId id, Term term, std::uint64_t round, GetNow get_now) {
     GroupHeartbeats& heartbeats = heartbeats_by_group_[id];
     if (heartbeats.term != term) heartbeats = GroupHeartbeats{.term = term};
     if (heartbeats.last_sent_round == round) return;
     heartbeats.last_sent_round = round;
-    heartbeats.recent_rounds[round % heartbeats.recent_rounds.size()] = {round, now()};
+    heartbeats.recent_rounds[round % heartbeats.recent_rounds.size()] = {round, get_now()};
   }
   // Records a round-trip time if `message` is the peer's first reply to a heartbeat round.
-  template <class Now>
-  void on_message_received(NodeId from, const PeerMessage& message, Now now) {
+  template <class GetNow>
+  void on_message_received(NodeId from, const PeerMessage& message, GetNow get_now) {
     const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
     if (reply == nullptr || reply->round == 0) return;
-    const auto group = heartbeats_by_group_.find(message.group);
-    if (group == heartbeats_by_group_.end() || group->second.term != message.message.term) return;
-    std::uint64_t& last_answered_round = group->second.last_answered_round[from];
+    const auto heartbeats_entry = heartbeats_by_group_.find(message.group);
+    if (heartbeats_entry == heartbeats_by_group_.end() ||
+        heartbeats_entry->second.term != message.message.term)
+      return;
+    std::uint64_t& last_answered_round = heartbeats_entry->second.last_answered_round_by_peer[from];
     if (reply->round <= last_answered_round) return;
     last_answered_round = reply->round;
     const HeartbeatRound& round =
-        group->second.recent_rounds[reply->round % group->second.recent_rounds.size()];
+        heartbeats_entry->second
+            .recent_rounds[reply->round % heartbeats_entry->second.recent_rounds.size()];
     if (round.number != reply->round) return;
     const auto round_trip_time =
-        std::chrono::duration_cast<std::chrono::microseconds>(now() - round.sent_at);
+        std::chrono::duration_cast<std::chrono::microseconds>(get_now() - round.sent_at);
     histograms_by_peer_[from].add(static_cast<std::uint64_t>(round_trip_time.count()));
   }
 
@@ -139,7 +142,7 @@ class RoundTripTimes {
   // A heartbeat round, and when the leader sent it.
   struct HeartbeatRound {
     std::uint64_t number = 0;
-    Time sent_at;
+    TimePoint sent_at;
   };
   // The recent heartbeats of one Raft group, kept to measure round-trip times.
   struct GroupHeartbeats {
@@ -147,7 +150,7 @@ class RoundTripTimes {
     std::uint64_t last_sent_round = 0;
     // Ring buffer of recent heartbeat rounds. Replies to older rounds are not measured.
     std::array<HeartbeatRound, 64> recent_rounds{};
-    std::map<NodeId, std::uint64_t> last_answered_round = {};
+    std::map<NodeId, std::uint64_t> last_answered_round_by_peer = {};
   };
 
   std::map<GroupId, GroupHeartbeats> heartbeats_by_group_;
@@ -194,7 +197,7 @@ class BatchingPolicy {
     const std::uint64_t waiting_write_count =
         log_indexes.last_index - log_indexes.last_dispatched_index;
     if (waiting_write_count == 0) {
-      deadline_.reset();
+      send_deadline_.reset();
       return false;
     }
     expected_batch_size_ =
@@ -202,9 +205,10 @@ class BatchingPolicy {
     const bool is_batch_full =
         expected_batch_size_ < kMinConcurrentWrites ||
         waiting_write_count >= expected_batch_size_ - expected_batch_size_ / 16;
-    const bool is_new_wait = !deadline_;
-    if (is_new_wait) deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
-    if (is_enabled_ && !is_batch_full && now < *deadline_) {
+    const bool is_new_wait = !send_deadline_;
+    if (is_new_wait)
+      send_deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
+    if (is_enabled_ && !is_batch_full && now < *send_deadline_) {
       if (is_new_wait) ++delayed_round_count_;
       return true;
     }
@@ -212,10 +216,10 @@ class BatchingPolicy {
     return false;
   }
   // Returns the time at which the held-back entries must be sent, or nullopt if there are none.
-  [[nodiscard]] std::optional<Clock::time_point> deadline() const { return deadline_; }
+  [[nodiscard]] std::optional<Clock::time_point> deadline() const { return send_deadline_; }
   // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {
-    deadline_.reset();
+    send_deadline_.reset();
     round_being_timed_.reset();
     expected_batch_size_ = 0;
     average_round_time_ = {};  // a stale average would delay the next term's first write
@@ -242,13 +246,13 @@ class BatchingPolicy {
   void begin_replication_round(const LogIndexes& log_indexes, Clock::time_point now) {
     const std::uint64_t uncommitted_count = log_indexes.last_index - log_indexes.commit_index;
     expected_batch_size_ -= (expected_batch_size_ - uncommitted_count + 7) / 8;
-    deadline_.reset();
+    send_deadline_.reset();
     if (!round_being_timed_) round_being_timed_ = {log_indexes.last_index, now};
   }
 
   bool is_enabled_ = false;
   // When to send the delayed writes; unset if no write is delayed.
-  std::optional<Clock::time_point> deadline_;
+  std::optional<Clock::time_point> send_deadline_;
   std::uint64_t expected_batch_size_ = 0;  // recent peak number of uncommitted writes
   Clock::duration average_round_time_{};   // moving average of the time to replicate a batch
   // The batch whose replication time is being measured, if any.

@@ -102,8 +102,8 @@ class DivergenceDetector {
           status.digests,
           fresh_peer_digests(status.group, configuration.voters, local_member, now_ms),
           configuration.voters.size(), configuration.is_voter(local_member.id()));
-      ComparisonProgress& group = progress_by_group_[status.group];
-      group.confirmed_index = std::max(group.confirmed_index, comparison.confirmed_index);
+      ComparisonProgress& progress = progress_by_group_[status.group];
+      progress.confirmed_index = std::max(progress.confirmed_index, comparison.confirmed_index);
       if (!comparison.mismatch) continue;
       record_mismatch(status.group, *comparison.mismatch, now_ms);
       if (!comparison.mismatch->is_outvoted) continue;
@@ -130,7 +130,8 @@ class DivergenceDetector {
   // How far one Raft group's state digests have been compared with those of other voters.
   struct ComparisonProgress {
     Index confirmed_index;
-    Index last_counted_index;  // the end of the last range of entries counted in mismatch_count_
+    // The end of the last range of entries counted in mismatch_count_.
+    Index last_counted_mismatch_index;
   };
 
   // Returns the recent digests of the other connected voters. Old reports are left out, because a
@@ -138,22 +139,22 @@ class DivergenceDetector {
   [[nodiscard]] static std::vector<ReportedDigests> fresh_peer_digests(
       GroupId group, const std::vector<NodeId>& voters, const ClusterMember& local_member,
       std::uint64_t now_ms) {
-    std::vector<ReportedDigests> recent_digests;
+    std::vector<ReportedDigests> peer_digests;
     for (const NodeId voter : voters) {
       if (voter == local_member.id() || !local_member.is_connected(voter)) continue;
       const std::optional<NodeStatus> status =
           local_member.peer_statuses().recent_status_of(voter, now_ms);
       if (!status) continue;
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
-      if (found != status->groups.end()) recent_digests.push_back({voter, found->digests});
+      if (found != status->groups.end()) peer_digests.push_back({voter, found->digests});
     }
-    return recent_digests;
+    return peer_digests;
   }
   // Counts a mismatch between the data of replicas. Also logs a rate-limited warning. If this node
   // is outvoted, the caller reports an error instead.
   void record_mismatch(GroupId group, const DigestMismatch& mismatch, std::uint64_t now_ms) {
-    if (mismatch.own_digest.last <= progress_by_group_[group].last_counted_index) return;
-    progress_by_group_[group].last_counted_index = mismatch.own_digest.last;
+    if (mismatch.own_digest.last <= progress_by_group_[group].last_counted_mismatch_index) return;
+    progress_by_group_[group].last_counted_mismatch_index = mismatch.own_digest.last;
     ++mismatch_count_;
     if (mismatch.is_outvoted || now_ms < next_warning_at_ms_) return;
     next_warning_at_ms_ = now_ms + kWarningIntervalMs;

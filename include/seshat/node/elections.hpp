@@ -30,11 +30,11 @@ class PendingElections {
       : config_(config), clock_(clock), local_member_(local_member) {}
 
   // Finds the groups whose requests should wait for an election. Returns true if there is such a
-  // group. `may_wait` is false if the node is stopping.
-  [[nodiscard]] bool update(const LocalGroups& groups, bool may_wait) {
+  // group. `may_requests_wait` is false if the node is stopping.
+  [[nodiscard]] bool update(const LocalGroups& groups, bool may_requests_wait) {
     // Check each leader's connection only once: this runs in every iteration of the event loop.
     connected_leaders_.assign(1, local_member_.id());
-    std::uint64_t electing_mask = 0;
+    std::uint64_t electing_groups_mask = 0;
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote_leadership =
@@ -45,16 +45,17 @@ class PendingElections {
       if (remote_leadership ? remote_leadership->leader != NodeId{}
                             : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
-      } else if (may_wait && expects_leader_soon(replica, remote_leadership)) {
-        electing_mask |= group_mask_bit(shard->id());
+      } else if (may_requests_wait && expects_leader_soon(replica, remote_leadership)) {
+        electing_groups_mask |= group_mask_bit(shard->id());
       }
     }
     // When all groups stop waiting, the return value tells the caller to resume their requests.
     // When only some groups stop waiting, the return value stays true, so set a flag instead.
-    has_leader_wait_ended_ = has_leader_wait_ended_ ||
-                             (electing_mask != 0 && (electing_groups_mask_ & ~electing_mask) != 0);
-    electing_groups_mask_ = electing_mask;
-    return electing_mask != 0;
+    has_leader_wait_ended_ =
+        has_leader_wait_ended_ ||
+        (electing_groups_mask != 0 && (electing_groups_mask_ & ~electing_groups_mask) != 0);
+    electing_groups_mask_ = electing_groups_mask;
+    return electing_groups_mask != 0;
   }
   // Returns whether requests for `group` are waiting for an election.
   [[nodiscard]] bool is_awaiting_leader(GroupId group) const {

@@ -53,17 +53,17 @@ class SystemClock final : public NodeClock {
 
 // The dependencies that a Node receives from its creator, such as storage, network and clock.
 struct NodeEnvironment {
-  using OpenNetwork =
+  using OpenNetworkFunction =
       std::function<Result<std::unique_ptr<Network>>(const NetworkSettings&, PeerEvents&)>;
 
   std::unique_ptr<Storage> storage;  // must be open, but not started yet
   // Opens the peer port. If this function is empty, the node has no peer port and must be the only
   // member of its cluster.
-  OpenNetwork open_network;
+  OpenNetworkFunction open_network;
   const NodeClock& clock;  // must outlive the node
   std::function<std::uint64_t()> random = &system_random;
   // Raft settings for all groups. The node sets `id`, `voters` and `seed` itself.
-  raft::Config raft;
+  raft::Config raft_config;
   std::string http_addr = {};  // HTTP address advertised to peers; empty if there is none
   // Reserves address space for Lua scripts. The argument is the number of additional threads that
   // apply log entries, and may therefore run scripts.

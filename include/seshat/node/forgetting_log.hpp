@@ -30,21 +30,21 @@ class LostEntriesLogger {
         groups_with_pending_warning_.insert(group);
         continue;
       }
-      std::vector<NodeId> members_with_loss = raft.members_that_forgot();
+      std::vector<NodeId> members_with_lost_entries = raft.members_that_forgot();
       // This node's own warning was postponed above, until the loss was on disk. Log that warning
       // even if the node has caught up by now. The next call then reports the catch-up.
       if (groups_with_pending_warning_.erase(group) != 0 && !raft.has_forgotten())
-        members_with_loss.push_back(raft.id());
-      if (members_with_loss.empty() && members_with_logged_loss_.empty()) continue;
-      const std::vector<NodeId> previously_logged_members =
-          std::exchange(members_with_logged_loss_[group], members_with_loss);
-      if (members_with_loss.empty()) members_with_logged_loss_.erase(group);
-      for (const NodeId member : members_with_loss) {
-        if (std::ranges::count(previously_logged_members, member) == 0)
+        members_with_lost_entries.push_back(raft.id());
+      if (members_with_lost_entries.empty() && warned_members_by_group_.empty()) continue;
+      const std::vector<NodeId> previously_warned_members =
+          std::exchange(warned_members_by_group_[group], members_with_lost_entries);
+      if (members_with_lost_entries.empty()) warned_members_by_group_.erase(group);
+      for (const NodeId member : members_with_lost_entries) {
+        if (std::ranges::count(previously_warned_members, member) == 0)
           warn_of_lost_entries(group, member, raft);
       }
-      for (const NodeId member : previously_logged_members) {
-        if (std::ranges::count(members_with_loss, member) != 0) continue;
+      for (const NodeId member : previously_warned_members) {
+        if (std::ranges::count(members_with_lost_entries, member) != 0) continue;
         if (member == raft.id()) {
           logger_.info("this node has caught up, and votes again", {{"group", group}});
         } else if (raft.is_leader() && raft.configuration().has(member)) {
@@ -74,7 +74,7 @@ class LostEntriesLogger {
   const Logger& logger_;
   const std::string& data_dir_;
   // Members that have lost entries, and for which the warning is already logged.
-  std::map<GroupId, std::vector<NodeId>> members_with_logged_loss_;
+  std::map<GroupId, std::vector<NodeId>> warned_members_by_group_;
   // Groups in which this node has lost entries but has not logged the warning yet.
   std::set<GroupId> groups_with_pending_warning_;
 };

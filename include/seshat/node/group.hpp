@@ -28,7 +28,7 @@ class Group {
   struct StartOptions {
     GroupId id;
     raft::Config config;
-    raft::Restored restored;
+    raft::Restored restored_raft_state;
     std::uint64_t request_timeout_ms;
     Replica::Dependencies dependencies;
     bool is_joining = false;  // this node is not one of the group's initial voters
@@ -43,7 +43,8 @@ class Group {
   // other function may be called before that.
   [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
-    replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
+    replica_ = std::make_unique<Replica>(options.id, options.config,
+                                         std::move(options.restored_raft_state),
                                          options.request_timeout_ms, options.dependencies);
   }
   // Does the group's periodic work.

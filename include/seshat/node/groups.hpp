@@ -52,7 +52,7 @@ class LocalGroups final : public LogStore {
   [[nodiscard]] Shard& operator[](GroupId id) const {
     return static_cast<Shard&>(*groups_by_id_.at(id.value));
   }
-  // Returns the sum of the getter `getter` over all shards.
+  // Returns the sum of `getter` over all shards.
   [[nodiscard]] std::uint64_t sum_over_shards(std::uint64_t (Shard::*getter)() const) const {
     std::uint64_t sum = 0;
     for (const auto& shard : shards_) sum += (*shard.*getter)();
@@ -73,15 +73,14 @@ class LocalGroups final : public LogStore {
   void probe_disk_if_stalled(bool is_reading_metadata) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool has_pending_disk_work = is_reading_metadata;
-    std::uint64_t progress_total = 0;
+    std::uint64_t index_sum = 0;
     for (const Group* group : groups_) {
       const raft::Raft& raft = group->raft();
       has_pending_disk_work =
           has_pending_disk_work || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
-      progress_total += raft.last_applied().value + raft.durable_index().value;
+      index_sum += raft.last_applied().value + raft.durable_index().value;
     }
-    if (std::exchange(previous_progress_total_, progress_total) != progress_total ||
-        !has_pending_disk_work)
+    if (std::exchange(previous_index_sum_, index_sum) != index_sum || !has_pending_disk_work)
       last_disk_progress_at_ms_ = clock_.now_ms();
     if (clock_.now_ms() < last_disk_progress_at_ms_ + kStallBeforeProbeMs) return;
     last_disk_progress_at_ms_ = clock_.now_ms();
@@ -116,20 +115,20 @@ class LocalGroups final : public LogStore {
   // Returns whether new proposals should wait for a larger batch. The decision uses the combined
   // entry counts of all shards that this node leads.
   [[nodiscard]] bool should_delay_proposals() {
-    BatchingPolicy::LogIndexes log{};
+    BatchingPolicy::LogIndexes summed_indexes{};
     std::uint64_t led_shards_mask = 0;  // bit mask of the shards that this node leads
     for (const auto& shard : shards_) {
       const raft::Raft& raft = shard->raft();
       if (!raft.is_leader() || is_stopping_) continue;
       led_shards_mask |= std::uint64_t{1} << shard->id().value;
-      log.commit_index += raft.commit_index().value;
-      log.last_dispatched_index += raft.handed_out_index().value;
-      log.last_index += raft.log().last_index().value;
+      summed_indexes.commit_index += raft.commit_index().value;
+      summed_indexes.last_dispatched_index += raft.handed_out_index().value;
+      summed_indexes.last_index += raft.log().last_index().value;
     }
     if (std::exchange(locally_led_shards_mask_, led_shards_mask) != led_shards_mask)
       batching_policy_.reset();
     return led_shards_mask != 0 &&
-           batching_policy_.should_wait_for_more_writes(log, clock_.steady_now());
+           batching_policy_.should_wait_for_more_writes(summed_indexes, clock_.steady_now());
   }
   // Warns the groups of a large write, so that they do not mistake the busy disk for a stalled one.
   // `skipped_group` names a group to skip.
@@ -151,7 +150,7 @@ class LocalGroups final : public LogStore {
   BatchingPolicy batching_policy_;
   std::uint64_t locally_led_shards_mask_ = 0;
   // Sum of all applied and durable indexes at the last tick.
-  std::uint64_t previous_progress_total_ = 0;
+  std::uint64_t previous_index_sum_ = 0;
   std::uint64_t last_disk_progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };

@@ -25,16 +25,16 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // The components of the node to which the inbox passes events.
   struct Environment {
     Mailbox<std::function<void()>>& mailbox;
-    const LocalNode::EventLoopCallbacks& callbacks;
+    const LocalNode::EventLoopCallbacks& event_loop_callbacks;
     const NodeClock& clock;
     const NodeLifecycle& lifecycle;
     const LocalGroups& groups;
-    ClusterMember& cluster;
+    ClusterMember& local_member;
     SnapshotExchange& snapshot_exchange;
-    RequestForwarder& forwarding;
+    RequestForwarder& request_forwarder;
     PubSubRelay& pubsub_relay;
     ShardChangeNotifier& shard_change_notifier;
-    RoundTripTimes& round_trip_times;
+    RoundTripTracker& round_trip_tracker;
     SqlGroup* sql_group;  // null if SQL is disabled
     Logger logger;
     std::function<void()> refresh_placement;
@@ -61,7 +61,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // thread.
   void on_batch_end(bool may_run_long) override {
     if (environment_.mailbox.try_claim_wake_up())
-      may_run_long ? environment_.callbacks.run_loop_iteration() : environment_.callbacks.wake();
+      may_run_long ? environment_.event_loop_callbacks.run_loop_iteration()
+                   : environment_.event_loop_callbacks.wake();
   }
   void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
                           std::vector<raft::Entry> entries) override {
@@ -101,7 +102,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
         continue;
       environment_.mailbox.push_without_wake(
           [this, from, incarnation, message = std::move(message)] {
-            if (environment_.cluster.membership().peer_incarnation_matches(from, incarnation))
+            if (environment_.local_member.membership().peer_incarnation_matches(from, incarnation))
               dispatch(from, message);
           });
     }
@@ -118,25 +119,27 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.logger.warn(
           "disconnecting a peer that forwards more requests than this node can process",
           {{"peer", from}});
-      environment_.cluster.network()->disconnect(
+      environment_.local_member.network()->disconnect(
           from, "it forwarded more requests than this node can process");
     });
   }
-  void on_batch_end() override {
-    if (environment_.mailbox.try_claim_wake_up()) environment_.callbacks.run_loop_iteration();
+  void on_frame_batch_end() override {
+    if (environment_.mailbox.try_claim_wake_up())
+      environment_.event_loop_callbacks.run_loop_iteration();
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> send_reply) override {
     environment_.mailbox.push([this, hello = std::move(hello), send_reply = std::move(send_reply)] {
-      environment_.cluster.answer_hello(hello, send_reply);
+      environment_.local_member.answer_hello(hello, send_reply);
     });
   }
   void on_peer_up(NodeId peer, Hello hello) override {
-    environment_.mailbox.push(
-        [this, peer, hello = std::move(hello)] { environment_.cluster.on_peer_up(peer, hello); });
+    environment_.mailbox.push([this, peer, hello = std::move(hello)] {
+      environment_.local_member.on_peer_up(peer, hello);
+    });
   }
-  void on_peer_refused(NodeId peer, HelloReply refusal) override {
-    environment_.mailbox.push([this, peer, refusal = std::move(refusal)] {
-      environment_.cluster.on_peer_refused(peer, refusal);
+  void on_peer_refused(NodeId peer, HelloReply refusal_reply) override {
+    environment_.mailbox.push([this, peer, refusal_reply = std::move(refusal_reply)] {
+      environment_.local_member.on_peer_refused(peer, refusal_reply);
     });
   }
   void on_peer_down(NodeId peer, std::string reason) override {
@@ -146,7 +149,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   void on_call(CallRequest request, std::function<void(CallReply)> send_reply) override {
     environment_.mailbox.push(
         [this, request = std::move(request), send_reply = std::move(send_reply)] {
-          environment_.cluster.handle_rpc(request, send_reply);
+          environment_.local_member.handle_rpc(request, send_reply);
         });
   }
   void on_snapshot_offer(SnapshotOffer offer,
@@ -186,25 +189,25 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // the old incarnation are ignored, because they may acknowledge entries that were lost with the
   // disk.
   void dispatch(NodeId from, std::uint64_t incarnation, Frame& frame) {
-    if (!environment_.cluster.membership().peer_incarnation_matches(from, incarnation)) return;
+    if (!environment_.local_member.membership().peer_incarnation_matches(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {
-      environment_.round_trip_times.on_message_received(
+      environment_.round_trip_tracker.on_message_received(
           from, message, [this] { return environment_.clock.steady_now(); });
       if (const Group* group = environment_.groups.find(message.group))
         group->replica().receive(message.message);
     }
     for (const ForwardedRequest& request : frame.forwarded) {
-      environment_.forwarding.receive(from, request);
+      environment_.request_forwarder.receive(from, request);
     }
     for (ForwardedReply& reply : frame.forwarded_replies) {
-      environment_.forwarding.receive(from, std::move(reply));
+      environment_.request_forwarder.receive(from, std::move(reply));
     }
-    for (Published& message : frame.published)
+    for (PubSubMessage& message : frame.published)
       environment_.pubsub_relay.receive(from, std::move(message));
     for (const EncodedMessage& message : frame.encoded) dispatch(from, message);
     if (!frame.status) return;
     environment_.shard_change_notifier.update_listening_nodes(from, *frame.status);
-    environment_.cluster.on_peer_status(from, *std::move(frame.status));
+    environment_.local_member.on_peer_status(from, *std::move(frame.status));
     environment_.refresh_placement();
   }
   // Tells the replicas and other components that the connection to `peer` is lost.
@@ -212,7 +215,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     environment_.logger.debug("peer is down", {{"peer", peer}, {"reason", reason}});
     for (const auto& [id, replica] : environment_.groups.replicas())
       replica->on_peer_unreachable(peer);
-    environment_.forwarding.on_peer_down(peer);
+    environment_.request_forwarder.on_peer_down(peer);
     environment_.pubsub_relay.on_peer_down(peer);
     if (environment_.sql_group != nullptr) environment_.sql_group->on_peer_down(peer);
     environment_.refresh_placement();
@@ -220,7 +223,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   void dispatch(NodeId from, const EncodedMessage& message) {
     if (message.kind == EncodedMessageKind::kShardReport)
       return environment_.shard_change_notifier.receive_report(message.bytes);
-    if (!is_sql_message(message)) return environment_.forwarding.receive(from, message);
+    if (!is_sql_message(message)) return environment_.request_forwarder.receive(from, message);
     if (environment_.sql_group != nullptr) environment_.sql_group->receive(from, message);
   }
   [[nodiscard]] static bool is_sql_message(const EncodedMessage& message) {

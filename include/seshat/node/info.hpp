@@ -35,23 +35,23 @@ struct NodeComponents {
   const Config& config;
   const NodeClock& clock;
   const Storage& storage;
-  const ClusterMember& cluster;
+  const ClusterMember& local_member;
   const LocalGroups& groups;
   const SnapshotExchange& snapshot_exchange;
-  const RequestForwarder& forwarding;
+  const RequestForwarder& request_forwarder;
   const BackgroundSave& background_save;
-  const RoundTripTimes& round_trip_times;
+  const RoundTripTracker& round_trip_tracker;
   const DivergenceDetector& divergence_detector;
 
   [[nodiscard]] bool has_local_replica(GroupId group) const {
-    return cluster.placement().has_local_replica(group);
+    return local_member.placement().has_local_replica(group);
   }
   // Returns whether this node has a replica of the group, and Redis clients need that group.
   // Clients need neither the SQL group nor the shards that own no keys.
   [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
-    const GroupInfo* group_info = cluster.routing().find_group(group);
+    const GroupInfo* group_info = local_member.routing().find_group(group);
     const bool is_empty_shard =
-        group_info != nullptr && group_info->is_placed && !group_info->owns_keys();
+        group_info != nullptr && group_info->is_on_selected_nodes && !group_info->owns_keys();
     return groups.replica(group).group_kind() != GroupKind::kSql && has_local_replica(group) &&
            !is_empty_shard;
   }
@@ -67,7 +67,7 @@ inline std::string format_node_ids(const std::vector<NodeId>& nodes) {
 inline void append_raft_group_fields(std::string& out, const Replica& replica,
                                      const LogStats& log_stats, std::uint64_t now_ms) {
   const raft::Raft& raft = replica.raft();
-  const bool lease = raft.has_lease(now_ms);
+  const bool has_lease = raft.has_lease(now_ms);
   const std::string prefix = "raft_group_" + std::to_string(replica.group().value) + "_";
   const auto append_group_field = [&](std::string_view key, std::uint64_t value) {
     append_field(out, prefix + std::string(key), value);
@@ -92,8 +92,8 @@ inline void append_raft_group_fields(std::string& out, const Replica& replica,
   append_group_field("log_disk_bytes", log_stats.size_bytes);
   append_group_field("log_memory_bytes", raft.log().size_bytes());
   append_group_field("waiting_requests", replica.pending_request_count());
-  append_group_field("lease", lease ? 1 : 0);
-  const bool has_lease_time_left = lease && raft.lease_until_ms() > now_ms;
+  append_group_field("lease", has_lease ? 1 : 0);
+  const bool has_lease_time_left = has_lease && raft.lease_until_ms() > now_ms;
   append_group_field("lease_left_ms", has_lease_time_left ? raft.lease_until_ms() - now_ms : 0);
   if (!raft.is_leader()) return;
   for (const raft::PeerStatus& peer : raft.peers()) {
@@ -108,22 +108,23 @@ inline void append_raft_group_fields(std::string& out, const Replica& replica,
 // first shard that this node leads. If the node leads no shard, the first shard with a local
 // replica is used.
 inline void append_replication_section(std::string& out, const NodeComponents& node) {
-  std::vector<GroupId> shards = node.cluster.routing().shards();
+  std::vector<GroupId> shards = node.local_member.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_local_replica(id); });
   if (shards.empty()) shards = {kFirstDataGroup};
   const auto led_shard =
       std::ranges::find_if(shards, [&](GroupId id) { return node.groups[id].raft().is_leader(); });
   const GroupId shard = led_shard != shards.end() ? *led_shard : shards.front();
   const raft::Raft& raft = node.groups[shard].raft();
-  const ClusterMember& cluster = node.cluster;
+  const ClusterMember& local_member = node.local_member;
   append_field(out, "role", raft.is_leader() ? "master" : "slave");
-  append_field(out, "connected_slaves", raft.is_leader() ? cluster.connected_peer_count() : 0);
+  append_field(out, "connected_slaves", raft.is_leader() ? local_member.connected_peer_count() : 0);
   append_field(out, "master_repl_offset", raft.commit_index().value);
   if (!raft.is_leader()) {
-    const auto leader = split_host_port(cluster.membership().client_addr(raft.leader()));
-    append_field(out, "master_host", leader ? leader->host : "");
-    append_field(out, "master_port", leader ? leader->port : 0);
-    append_field(out, "master_link_status", leader ? "up" : "down");
+    const auto leader_address =
+        split_host_port(local_member.membership().client_addr(raft.leader()));
+    append_field(out, "master_host", leader_address ? leader_address->host : "");
+    append_field(out, "master_port", leader_address ? leader_address->port : 0);
+    append_field(out, "master_link_status", leader_address ? "up" : "down");
     append_field(out, "master_sync_in_progress",
                  node.snapshot_exchange.has_incoming_snapshot(shard) ? 1 : 0);
     append_field(out, "slave_repl_offset", raft.last_applied().value);
@@ -133,8 +134,8 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
   // is a log index.
   std::size_t replica_number = 0;
   for (const raft::PeerStatus& peer : raft.peers()) {
-    const auto address = split_host_port(cluster.membership().client_addr(peer.id));
-    if (!address || !cluster.is_connected(peer.id)) continue;
+    const auto address = split_host_port(local_member.membership().client_addr(peer.id));
+    if (!address || !local_member.is_connected(peer.id)) continue;
     append_field(out, "slave" + std::to_string(replica_number++),
                  "ip=" + address->host + ",port=" + std::to_string(address->port) +
                      ",state=" + (peer.needs_snapshot ? "wait_bgsave" : "online") +
@@ -144,19 +145,19 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
 
 // Appends the INFO section "keyspace". It counts only shards with a replica on this node.
 inline void append_keyspace_section(std::string& out, const NodeComponents& node) {
-  std::map<std::uint32_t, DatabaseState> databases;
-  for (const GroupId shard : node.cluster.routing().shards()) {
+  std::map<std::uint32_t, DatabaseState> totals_by_database;
+  for (const GroupId shard : node.local_member.routing().shards()) {
     if (!node.has_local_replica(shard)) continue;
     const Result<MachineState> state =
         detail::read_machine_state(node.storage.nonblocking_view(shard), kMachineStateRowKey);
     if (!state) return;
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
       const DatabaseState database_state = database_state_of(*state, database);
-      databases[database].key_count += database_state.key_count;
-      databases[database].expiring_count += database_state.expiring_count;
+      totals_by_database[database].key_count += database_state.key_count;
+      totals_by_database[database].expiring_count += database_state.expiring_count;
     });
   }
-  for (const auto& [database, database_state] : databases) {
+  for (const auto& [database, database_state] : totals_by_database) {
     if (database_state.key_count == 0) continue;
     append_field(out, "db" + std::to_string(database),
                  "keys=" + std::to_string(database_state.key_count) +
@@ -204,38 +205,39 @@ inline void append_storage_fields(std::string& out, const StoreStats& stats, boo
 
 // Appends the INFO section "raft".
 inline void append_raft_section(std::string& out, const NodeComponents& node) {
-  const Membership& membership = node.cluster.membership();
-  append_field(out, "raft_node_id", node.cluster.id().value);
+  const Membership& membership = node.local_member.membership();
+  append_field(out, "raft_node_id", node.local_member.id().value);
   append_field(out, "raft_cluster_id", membership.cluster_id());
   append_field(out, "raft_cluster_version",
                cluster_version_to_string(membership.cluster_version()));
-  append_field(out, "raft_shards", node.cluster.routing().shards().size());
-  append_field(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
+  append_field(out, "raft_shards", node.local_member.routing().shards().size());
+  append_field(out, "raft_may_vote", node.local_member.may_vote_in_system_group() ? 1 : 0);
   append_field(out, "raft_wiped", membership.has_lost_own_data() ? 1 : 0);
-  append_field(out, "raft_forwarded_waiting", node.forwarding.pending_request_count());
-  const BatchingPolicy& batching = node.groups.batching_policy();
-  append_field(out, "raft_short_of_cpu", batching.is_enabled() ? 1 : 0);
-  append_field(out, "raft_delayed_batches", batching.delayed_round_count());
+  append_field(out, "raft_forwarded_waiting", node.request_forwarder.pending_request_count());
+  const BatchingPolicy& batching_policy = node.groups.batching_policy();
+  append_field(out, "raft_short_of_cpu", batching_policy.is_enabled() ? 1 : 0);
+  append_field(out, "raft_delayed_batches", batching_policy.delayed_round_count());
   for (const auto& [group, replica] : node.groups.replicas()) {
     if (!node.has_local_replica(group)) continue;
     append_raft_group_fields(out, *replica, node.storage.log_stats(group), node.clock.now_ms());
     append_field(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
                  node.divergence_detector.confirmed_index(group).value);
   }
-  append_field(out, "applied_steps", node.groups.sum_over_shards(&Shard::total_work_steps));
+  append_field(out, "applied_steps", node.groups.sum_over_shards(&Shard::total_work_in_lua_steps));
 }
 
 // Returns the Unix time of the cluster's last backup, or 0 if there was none.
 inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
-  const auto& record = node.cluster.membership().record();
-  return record ? record->last_backup_ms / 1000 : 0;
+  const auto& membership_record = node.local_member.membership().record();
+  return membership_record ? membership_record->last_backup_at_ms / 1000 : 0;
 }
 
 inline void append_persistence_section(std::string& out, const NodeComponents& node) {
-  const bool is_restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
-    return node.hosts_group_needed_by_clients(group.first) &&
-           node.snapshot_exchange.has_incoming_snapshot(group.first);
-  });
+  const bool is_restoring =
+      std::ranges::any_of(node.groups.replicas(), [&](const auto& id_and_replica) {
+        return node.hosts_group_needed_by_clients(id_and_replica.first) &&
+               node.snapshot_exchange.has_incoming_snapshot(id_and_replica.first);
+      });
   append_field(out, "loading", is_restoring ? 1 : 0);
   append_field(out, "last_backup_time", last_backup_unix_secs(node));
   append_storage_fields(out, node.storage.stats(), node.storage.disk_low());
@@ -258,7 +260,7 @@ inline void append_persistence_section(std::string& out, const NodeComponents& n
 // Returns the shard's key count, size and write rate. If this node has no replica of the shard,
 // uses the values that another node has reported.
 inline ShardUsage shard_usage(const NodeComponents& node, GroupId shard) {
-  if (!node.has_local_replica(shard)) return node.cluster.placement().reported_usage(shard);
+  if (!node.has_local_replica(shard)) return node.local_member.placement().reported_usage(shard);
   const auto state =
       detail::read_machine_state(node.storage.nonblocking_view(shard), kMachineStateRowKey);
   return {state ? state->key_count : 0, node.storage.size_bytes(shard),
@@ -272,42 +274,44 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
   status.version = kVersion;
   for (const auto& [id, replica] : node.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
-    const LogStats log = node.storage.log_stats(id);
+    const LogStats log_stats = node.storage.log_stats(id);
     const auto snapshot = node.storage.newest_snapshot(id);
-    GroupStatus& group = status.groups.emplace_back();
-    group.group = id;
-    group.role = raft.role();
-    group.term = raft.current_term();
-    group.leader = raft.leader();
-    group.commit_index = raft.commit_index();
-    group.applied_index = raft.last_applied();
-    group.first_index = log.first_index;
-    group.last_index = raft.log().last_index();
-    group.log_size_bytes = log.size_bytes;
-    if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
-    group.has_forgotten = raft.has_forgotten();
-    group.restoring = node.snapshot_exchange.has_incoming_snapshot(id);
-    node.groups.find(id)->fill_status(group);
-    if (replica->is_on_selected_nodes() && raft.is_leader()) group.usage = shard_usage(node, id);
+    GroupStatus& group_status = status.groups.emplace_back();
+    group_status.group = id;
+    group_status.role = raft.role();
+    group_status.term = raft.current_term();
+    group_status.leader = raft.leader();
+    group_status.commit_index = raft.commit_index();
+    group_status.applied_index = raft.last_applied();
+    group_status.first_index = log_stats.first_index;
+    group_status.last_index = raft.log().last_index();
+    group_status.log_size_bytes = log_stats.size_bytes;
+    if (snapshot) group_status.snapshot_index = snapshot->snapshot.last_included_index;
+    group_status.has_forgotten_entries = raft.has_forgotten();
+    group_status.is_restoring_snapshot = node.snapshot_exchange.has_incoming_snapshot(id);
+    node.groups.find(id)->fill_status(group_status);
+    if (replica->is_on_selected_nodes() && raft.is_leader())
+      group_status.usage = shard_usage(node, id);
   }
-  node.cluster.placement().add_shard_state_to(status);
+  node.local_member.placement().add_shard_state_to(status);
   return status;
 }
 
 inline ClusterStatus cluster_status_of(const NodeComponents& node) {
-  const ClusterMember& cluster = node.cluster;
+  const ClusterMember& local_member = node.local_member;
   ClusterStatus status;
-  if (!cluster.membership().record()) return status;
-  for (const auto& [member, info] : cluster.membership().record()->members) {
+  if (!local_member.membership().record()) return status;
+  for (const auto& [member, member_info] : local_member.membership().record()->members) {
     MemberStatus& member_status = status.members.emplace_back();
-    member_status.info = info;
-    const bool is_draining =
-        info.state == MemberState::kActive && cluster.placement().is_node_leaving(member);
+    member_status.info = member_info;
+    const bool is_draining = member_info.state == MemberState::kActive &&
+                             local_member.placement().is_node_leaving(member);
     if (is_draining) member_status.info.state = MemberState::kLeaving;
-    member_status.is_self = member == cluster.id();
-    member_status.is_connected = member_status.is_self || cluster.is_connected(member);
+    member_status.is_self = member == local_member.id();
+    member_status.is_connected = member_status.is_self || local_member.is_connected(member);
     if (member_status.is_self) member_status.status = node_status_of(node);
-    const PeerStatuses::StatusReport* report = cluster.peer_statuses().last_status_report(member);
+    const PeerStatuses::StatusReport* report =
+        local_member.peer_statuses().last_status_report(member);
     if (report == nullptr) continue;
     member_status.status = report->status;
     member_status.status_age_ms = node.clock.now_ms() - report->received_at_ms;
@@ -316,23 +320,24 @@ inline ClusterStatus cluster_status_of(const NodeComponents& node) {
 }
 
 // Returns the members and the leaders of all shards, for clients.
-inline Topology topology_of(const ClusterMember& cluster, const Config& config) {
+inline Topology topology_of(const ClusterMember& local_member, const Config& config) {
   Topology topology;
-  topology.self = cluster.id();
-  for (const auto& [member, addr] : cluster.membership().member_addrs()) {
+  topology.self = local_member.id();
+  for (const auto& [member, addr] : local_member.membership().member_addrs()) {
     ClusterNode node;
     node.id = member;
-    if (const auto client_address = split_host_port(cluster.membership().client_addr(member))) {
+    if (const auto client_address =
+            split_host_port(local_member.membership().client_addr(member))) {
       node.host = client_address->host;
       node.port = client_address->port;
-      node.tls_port = cluster.membership().client_tls_port(member);
+      node.tls_port = local_member.membership().client_tls_port(member);
     }
     if (const auto peer_address = split_host_port(addr)) node.peer_port = peer_address->port;
-    node.http_addr = cluster.membership().http_addr(member);
-    node.connected = cluster.is_connected(member);
+    node.http_addr = local_member.membership().http_addr(member);
+    node.connected = local_member.is_connected(member);
     topology.nodes.push_back(std::move(node));
   }
-  cluster.placement().add_shard_state_to(
+  local_member.placement().add_shard_state_to(
       topology, config.client.on_follower != Config::FollowerRequestPolicy::kRedirect);
   return topology;
 }
@@ -341,41 +346,41 @@ inline Topology topology_of(const ClusterMember& cluster, const Config& config) 
 
 inline GroupMetrics group_metrics(const NodeComponents& node, const Replica& replica) {
   const raft::Raft& raft = replica.raft();
-  GroupMetrics group;
-  group.id = replica.group();
-  group.term = raft.current_term().value;
-  group.is_leader = raft.is_leader() ? 1 : 0;
-  group.has_leader = raft.leader() != NodeId{} ? 1 : 0;
-  group.commit_index = raft.commit_index().value;
-  group.applied_index = raft.last_applied().value;
-  group.log_size_bytes = node.storage.log_stats(group.id).size_bytes;
-  group.log_memory_bytes = raft.log().size_bytes();
-  group.pending_proposal_count = replica.pending_proposal_count();
-  group.failed_proposal_count = replica.failed_proposal_count();
-  group.leader_change_count = replica.leader_change_count();
+  GroupMetrics metrics;
+  metrics.id = replica.group();
+  metrics.term = raft.current_term().value;
+  metrics.is_leader = raft.is_leader() ? 1 : 0;
+  metrics.has_leader = raft.leader() != NodeId{} ? 1 : 0;
+  metrics.commit_index = raft.commit_index().value;
+  metrics.applied_index = raft.last_applied().value;
+  metrics.log_size_bytes = node.storage.log_stats(metrics.id).size_bytes;
+  metrics.log_memory_bytes = raft.log().size_bytes();
+  metrics.pending_proposal_count = replica.pending_proposal_count();
+  metrics.failed_proposal_count = replica.failed_proposal_count();
+  metrics.leader_change_count = replica.leader_change_count();
   if (const std::uint64_t now_ms = node.clock.now_ms(); raft.has_lease(now_ms)) {
-    group.lease_left_ms = std::max(raft.lease_until_ms(), now_ms) - now_ms;
+    metrics.lease_left_ms = std::max(raft.lease_until_ms(), now_ms) - now_ms;
   }
-  if (group.id != kSystemGroup) group.key_count = shard_usage(node, group.id).keys;
-  return group;
+  if (metrics.id != kSystemGroup) metrics.key_count = shard_usage(node, metrics.id).key_count;
+  return metrics;
 }
 
 // Returns a text such as "no majority of group 1 answers; missing nodes: 2, 3", or an empty string
 // if this node reaches a majority.
-inline std::string why_no_majority(const ClusterMember& cluster, const Replica& replica) {
+inline std::string why_no_majority(const ClusterMember& local_member, const Replica& replica) {
   const raft::Configuration& configuration = replica.raft().configuration();
-  if (cluster.can_reach_majority(replica)) return {};
+  if (local_member.can_reach_majority(replica)) return {};
   std::string text = "no majority of group " + std::to_string(replica.group().value) + " answers";
   std::vector<NodeId> voters = configuration.voters;
   voters.insert(voters.end(), configuration.outgoing.begin(), configuration.outgoing.end());
   std::string_view separator = "; missing nodes: ";
   for (const NodeId voter : voters) {
-    if (cluster.can_reach(voter)) continue;
+    if (local_member.can_reach(voter)) continue;
     text.append(separator).append(std::to_string(voter.value));
     separator = ", ";
   }
   for (const NodeId voter : voters) {
-    if (!cluster.can_reach(voter) || !cluster.has_lost_entries(voter, replica)) continue;
+    if (!local_member.can_reach(voter) || !local_member.has_lost_entries(voter, replica)) continue;
     text += "; node " + std::to_string(voter.value) + " has forgotten entries and must catch up";
   }
   return text;
@@ -383,7 +388,7 @@ inline std::string why_no_majority(const ClusterMember& cluster, const Replica& 
 
 inline std::string why_not_serving(const NodeComponents& node, const Replica& replica) {
   const std::string group_name = "group " + std::to_string(replica.group().value);
-  if (node.cluster.is_joining() || !node.cluster.routing().has_shard_map())
+  if (node.local_member.is_joining() || !node.local_member.routing().has_shard_map())
     return "this node is joining the cluster";
   if (node.snapshot_exchange.has_incoming_snapshot(replica.group())) {
     return "this node is restoring a snapshot of " + group_name;
@@ -398,13 +403,14 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
   if (replica.group_kind() == GroupKind::kData &&
       node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
-      node.cluster.can_reach_majority(replica)) {
+      node.local_member.can_reach_majority(replica)) {
     return group_name + " can't commit its writes: check the disks of its nodes";
   }
   // A group can have a leader and still be unable to commit: members that have lost log entries
   // answer heartbeats, but do not count towards a commit. Check that the other members form a
   // majority.
-  if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
+  if (!replica.raft().members_that_forgot().empty())
+    return why_no_majority(node.local_member, replica);
   return {};
 }
 
@@ -413,23 +419,23 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
 // `must_reach_voters`, this node must also be connected to every voter that is up.
 inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
-  const ClusterMember& cluster = node.cluster;
-  const auto is_learner = [&](const auto& group) {
-    return !group.second->is_on_selected_nodes() &&
-           node.hosts_group_needed_by_clients(group.first) &&
-           !group.second->raft().configuration().is_voter(cluster.id());
+  const ClusterMember& local_member = node.local_member;
+  const auto is_learner = [&](const auto& id_and_replica) {
+    return !id_and_replica.second->is_on_selected_nodes() &&
+           node.hosts_group_needed_by_clients(id_and_replica.first) &&
+           !id_and_replica.second->raft().configuration().is_voter(local_member.id());
   };
-  if (node.config.cluster.auto_promote &&
-      (!cluster.may_vote() || std::ranges::any_of(node.groups.replicas(), is_learner)))
+  if (node.config.cluster.auto_promote && (!local_member.may_vote_in_system_group() ||
+                                           std::ranges::any_of(node.groups.replicas(), is_learner)))
     return "this node has no vote yet";
-  const std::vector<NodeId> voters = cluster.membership().desired_configuration().voters;
+  const std::vector<NodeId> voters = local_member.membership().desired_configuration().voters;
   for (const NodeId voter : voters) {
-    if (must_reach_voters && !cluster.can_reach(voter) &&
-        cluster.placement().can_any_node_reach(voter))
+    if (must_reach_voters && !local_member.can_reach(voter) &&
+        local_member.placement().can_any_node_reach(voter))
       return "this node does not reach node " + std::to_string(voter.value) + " yet";
   }
   const std::size_t wanted_replica_count =
-      std::min<std::size_t>(voters.size(), cluster.routing().shard_map().replication_factor);
+      std::min<std::size_t>(voters.size(), local_member.routing().shard_map().replication_factor);
   for (const ClusterShard& shard : topology.shards) {
     if (shard.is_on_selected_nodes && shard.has_leader &&
         shard.replicas.size() < wanted_replica_count)
@@ -439,19 +445,19 @@ inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const T
 }
 
 // Lists the members that this node can't reach, such as "node 2 at 127.0.0.1:7380, node 3 at ...".
-inline std::string format_unreachable_members(const ClusterMember& cluster) {
+inline std::string format_unreachable_members(const ClusterMember& local_member) {
   std::string text;
-  for (const auto& [member, addr] : cluster.peer_dial_addrs()) {
-    if (cluster.can_reach(member)) continue;
+  for (const auto& [member, addr] : local_member.peer_dial_addrs()) {
+    if (local_member.can_reach(member)) continue;
     text += (text.empty() ? "node " : ", node ") + std::to_string(member.value) + " at " + addr;
   }
   return text;
 }
 
 // Reports this node's state for INFO, metrics and status requests.
-class LiveNodeView final : public NodeView {
+class LiveNodeStatusView final : public NodeStatusView {
  public:
-  explicit LiveNodeView(const NodeComponents& node) : components_(node) {}
+  explicit LiveNodeStatusView(const NodeComponents& node) : components_(node) {}
 
   [[nodiscard]] const NodeComponents& components() const { return components_; }
 
@@ -462,7 +468,7 @@ class LiveNodeView final : public NodeView {
   }
   [[nodiscard]] const Clock& clock() const override { return components_.clock; }
   [[nodiscard]] Topology topology() const override {
-    return topology_of(components_.cluster, components_.config);
+    return topology_of(components_.local_member, components_.config);
   }
   [[nodiscard]] ClusterStatus cluster_status() const override {
     return cluster_status_of(components_);
@@ -476,7 +482,8 @@ class LiveNodeView final : public NodeView {
   void append_info_section(std::string_view section, std::string& out) const override {
     if (section == "raft") return append_raft_section(out, components_);
     if (section == "clients")
-      return append_field(out, "cluster_connections", components_.cluster.connected_peer_count());
+      return append_field(out, "cluster_connections",
+                          components_.local_member.connected_peer_count());
     if (section == "memory") return append_memory_fields(out, components_);
     if (section == "replication") return append_replication_section(out, components_);
     if (section == "persistence") return append_persistence_section(out, components_);
@@ -485,22 +492,22 @@ class LiveNodeView final : public NodeView {
   // Returns whether this node is the cluster's only member and has yet to elect itself in some
   // group. The SQL group is ignored.
   [[nodiscard]] bool is_awaiting_self_election() const override {
-    return !components_.cluster.is_joining() &&
-           components_.cluster.membership().member_addrs().size() <= 1 &&
+    return !components_.local_member.is_joining() &&
+           components_.local_member.membership().member_addrs().size() <= 1 &&
            std::any_of(components_.groups.replicas().begin(), components_.groups.replicas().end(),
-                       [](const auto& entry) {
-                         return entry.second->group_kind() != GroupKind::kSql &&
-                                entry.second->raft().leader() == NodeId{};
+                       [](const auto& id_and_replica) {
+                         return id_and_replica.second->group_kind() != GroupKind::kSql &&
+                                id_and_replica.second->raft().leader() == NodeId{};
                        });
   }
   [[nodiscard]] bool is_partitioned() const override {
-    const raft::Raft& raft = components_.cluster.raft();
+    const raft::Raft& raft = components_.local_member.raft();
     return raft.leader() == NodeId{} &&
            components_.clock.now_ms() >
                raft.leaderless_since_ms() + 5 * raft.config().election_timeout_max_ms;
   }
   [[nodiscard]] NodeId leader(GroupId group) const override {
-    return components_.cluster.placement().leader(group);
+    return components_.local_member.placement().leader(group);
   }
   [[nodiscard]] std::uint64_t expired_key_count() const override {
     return components_.groups.sum_over_shards(&Shard::expired_key_count);
@@ -508,39 +515,40 @@ class LiveNodeView final : public NodeView {
   // Describes what this node waits for before it can serve clients. Returns "" if the node is
   // ready.
   [[nodiscard]] std::string startup_wait_reason() const override {
-    const ClusterMember& cluster = components_.cluster;
-    if (cluster.is_joining()) return cluster.joiner()->wait_reason();
-    const auto lacks_leader = [&](const auto& group) {
-      return group.second->group_kind() != GroupKind::kSql &&
-             cluster.placement().leader(group.first) == NodeId{};
+    const ClusterMember& local_member = components_.local_member;
+    if (local_member.is_joining()) return local_member.joiner()->wait_reason();
+    const auto lacks_leader = [&](const auto& id_and_replica) {
+      return id_and_replica.second->group_kind() != GroupKind::kSql &&
+             local_member.placement().leader(id_and_replica.first) == NodeId{};
     };
     if (std::ranges::any_of(components_.groups.replicas(), lacks_leader)) {
-      const std::string unreachable_members = format_unreachable_members(cluster);
+      const std::string unreachable_members = format_unreachable_members(local_member);
       const bool has_majority =
-          cluster.can_reach_majority(*components_.groups.replicas().at(kSystemGroup));
+          local_member.can_reach_majority(*components_.groups.replicas().at(kSystemGroup));
       return has_majority || unreachable_members.empty()
                  ? "an election"
                  : "a majority; missing: " + unreachable_members;
     }
-    const auto state = cluster.membership().member_state(cluster.id());
+    const auto member_state = local_member.membership().member_state(local_member.id());
     const bool awaits_promotion =
-        state ? *state == MemberState::kJoining && components_.config.cluster.auto_promote
-              : components_.storage.identity().origin.has_join_address();
+        member_state
+            ? *member_state == MemberState::kJoining && components_.config.cluster.auto_promote
+            : components_.storage.identity().origin.has_join_address();
     const bool is_any_group_behind =
-        std::ranges::any_of(components_.groups.replicas(), [&](const auto& group) {
-          return components_.hosts_group_needed_by_clients(group.first) &&
-                 !why_not_serving(components_, *group.second).empty();
+        std::ranges::any_of(components_.groups.replicas(), [&](const auto& id_and_replica) {
+          return components_.hosts_group_needed_by_clients(id_and_replica.first) &&
+                 !why_not_serving(components_, *id_and_replica.second).empty();
         });
-    const std::string leader =
+    const std::string leader_name =
         "node " + std::to_string(components_.groups[kFirstDataGroup].raft().leader().value);
-    if (is_any_group_behind || (awaits_promotion && !state))
-      return "the data of " + leader + ", the leader";
-    return awaits_promotion ? leader + ", the leader, to make this node a voter" : "";
+    if (is_any_group_behind || (awaits_promotion && !member_state))
+      return "the data of " + leader_name + ", the leader";
+    return awaits_promotion ? leader_name + ", the leader, to make this node a voter" : "";
   }
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics;
-    metrics.id = components_.cluster.id();
-    const Topology topology = topology_of(components_.cluster, components_.config);
+    metrics.id = components_.local_member.id();
+    const Topology topology = topology_of(components_.local_member, components_.config);
     metrics.shard_count = topology.shards.size();
     metrics.shard_with_leader_count =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::has_leader));
@@ -558,7 +566,7 @@ class LiveNodeView final : public NodeView {
         metrics.unapplied_entry_count += shard.known_commit_index() - shard.raft().last_applied();
       }
       if (metrics.no_majority_reason.empty()) {
-        metrics.no_majority_reason = why_no_majority(components_.cluster, *replica);
+        metrics.no_majority_reason = why_no_majority(components_.local_member, *replica);
       }
       if (metrics.not_serving_reason.empty()) {
         metrics.not_serving_reason = why_not_serving(components_, *replica);
@@ -570,18 +578,19 @@ class LiveNodeView final : public NodeView {
       has_been_ready_ = metrics.not_serving_reason.empty();
     }
     metrics.member_count = topology.nodes.size();
-    metrics.move_status = topology.moves;
+    metrics.move_status = topology.move_status;
     metrics.last_backup_unix_secs = last_backup_unix_secs(components_);
     for (const Shard* shard : components_.groups.shards())
-      metrics.prepared_transaction_count += shard->access_state().current()->prepared.size();
+      metrics.prepared_transaction_count +=
+          shard->access_state().current()->prepared_transactions.size();
     metrics.reachable_member_count = static_cast<std::size_t>(std::ranges::count_if(
         topology.nodes,
-        [&](const ClusterNode& member) { return components_.cluster.can_reach(member.id); }));
+        [&](const ClusterNode& member) { return components_.local_member.can_reach(member.id); }));
     metrics.expired_key_count = components_.groups.sum_over_shards(&Shard::expired_key_count);
     metrics.digest_mismatch_count = components_.divergence_detector.mismatch_count();
     metrics.store_stats = components_.storage.stats();
     metrics.disk_low = components_.storage.disk_low();
-    metrics.round_trip_times = components_.round_trip_times.histograms_by_peer();
+    metrics.round_trip_histograms = components_.round_trip_tracker.histograms_by_peer();
     return metrics;
   }
   [[nodiscard]] std::uint64_t storage_memory_bytes() const override {

@@ -44,9 +44,9 @@ struct NodeLifecycle {
 };
 
 // Read-only information about a node and its cluster. node/info.hpp implements this interface.
-class NodeView {
+class NodeStatusView {
  public:
-  virtual ~NodeView() = default;
+  virtual ~NodeStatusView() = default;
   // Returns whether this node is the only member and is about to elect itself.
   [[nodiscard]] virtual bool is_awaiting_self_election() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
@@ -88,7 +88,7 @@ class LocalNode {
   virtual ~LocalNode() = default;
   [[nodiscard]] virtual ReplicatedStore& store() = 0;
   // Returns the read-only interface to the node's status and metrics.
-  [[nodiscard]] virtual const NodeView& view() const = 0;
+  [[nodiscard]] virtual const NodeStatusView& status_view() const = 0;
 
   // ---- the event loop
   // Returns whether some shard has no reachable leader now, but should elect one soon.
@@ -131,9 +131,9 @@ class LocalNode {
   // Applies new values of limits.max_steps_per_write and limits.max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;
   // Sets the rate limit for moving keys between shards. With 0, the rate adapts to client latency
-  // (cluster/move_throttle.hpp). `get_latencies` returns the histogram of all requests so far.
+  // (cluster/move_throttle.hpp). `get_latency_histogram` returns the histogram of all requests so far.
   virtual void set_move_rate_limit(std::uint64_t mb_per_sec,
-                                   std::function<Histogram()> get_latencies) = 0;
+                                   std::function<Histogram()> get_latency_histogram) = 0;
   // Sets cluster.dial: the addresses to dial instead of those that members advertise.
   virtual void set_dial_overrides(const config::DialOverrides& overrides) = 0;
 

@@ -5,7 +5,7 @@
 // entry that unlocks its keys. A stream of transactions therefore can't starve the operation.
 //
 // Deadlock: a transaction gives up instead of waiting for a transaction with a higher lock priority
-// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::rank) grows with
+// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::lock_priority) grows with
 // the time that a request has waited. Transactions with priority 0 may wait for each other. Their
 // waits can't form a cycle, because such a transaction never waits in one shard while it holds
 // locks in a higher-numbered one.
@@ -85,9 +85,10 @@ class LockQueue {
          !unapplied_lock_entries_.empty() && unapplied_lock_entries_.front().index <= applied_index;
          unapplied_lock_entries_.pop_front())
       have_locks_changed_ = true;
-    const std::uint64_t version = access_state_.current()->version;
-    const bool needs_recheck = std::exchange(last_access_state_version_, version) != version ||
-                               (!queue_.empty() && queue_.front().deadline_ms <= clock_.now_ms());
+    const std::uint64_t access_state_version = access_state_.current()->version;
+    const bool needs_recheck =
+        std::exchange(last_access_state_version_, access_state_version) != access_state_version ||
+        (!queue_.empty() && queue_.front().deadline_ms <= clock_.now_ms());
     if (std::exchange(have_locks_changed_, false) || needs_recheck) process_queue();
   }
 
@@ -143,14 +144,15 @@ class LockQueue {
     };
     for (const OpenTransaction& transaction : unapplied_lock_entries_)
       check_conflict(transaction.locks, &transaction.step);
-    for (const auto& transaction : access_state.prepared)
+    for (const auto& transaction : access_state.prepared_transactions)
       check_conflict(transaction->locks, &transaction->step);
     const bool takes_locks =
         queued.commit_step && queued.commit_step->kind == CommitStep::Kind::kPrepare;
-    for (auto earlier = queue_.begin(); takes_locks && earlier != position; ++earlier) {
-      if (earlier->waits_for_lock)
-        check_conflict(earlier->read_write_set,
-                       earlier->commit_step ? &*earlier->commit_step : nullptr);
+    for (auto earlier_operation = queue_.begin(); takes_locks && earlier_operation != position;
+         ++earlier_operation) {
+      if (earlier_operation->waits_for_lock)
+        check_conflict(earlier_operation->read_write_set,
+                       earlier_operation->commit_step ? &*earlier_operation->commit_step : nullptr);
     }
     if (must_give_up) return ShardAccessState::AccessDecision::kReroute;
     return queued.waits_for_lock ? ShardAccessState::AccessDecision::kWait
@@ -158,9 +160,10 @@ class LockQueue {
   }
 
   // Returns whether the first transaction has priority over the second in a lock conflict. The
-  // higher rank wins, then the lower id. Rank 0 never wins.
+  // higher lock priority wins, then the lower id. Priority 0 never wins.
   [[nodiscard]] static bool has_higher_priority(const CommitStep& first, const CommitStep& second) {
-    return first.rank != 0 && std::tie(first.rank, second.id) > std::tie(second.rank, first.id);
+    return first.lock_priority != 0 &&
+           std::tie(first.lock_priority, second.id) > std::tie(second.lock_priority, first.id);
   }
 
   // Returns whether the log has an unapplied entry that releases the locks of transaction `id`.

@@ -30,10 +30,10 @@ class ClusterMetadataWriter {
     const Membership& membership;
     const Placement& placement;
     const ClusterChangeCoordinator::OtherNodes& other_nodes;
-    ClusterChangeCoordinator& cluster_changes;
+    ClusterChangeCoordinator& change_coordinator;
     Replica& system_replica;  // this node's replica of the system group
     std::function<bool(NodeId)> can_reach;
-    std::string new_cluster_id;  // the cluster id to propose if the cluster has none yet
+    std::string candidate_cluster_id;  // the cluster id to propose if the cluster has none yet
   };
 
   explicit ClusterMetadataWriter(Environment environment) : environment_(std::move(environment)) {}
@@ -46,14 +46,14 @@ class ClusterMetadataWriter {
     const raft::Raft& raft = environment_.system_replica.raft();
     if (is_proposal_in_flight_ || raft.last_applied() != raft.log().last_index()) return;
     std::optional<ClusterMembership> next_record =
-        membership_.next_record_to_propose(environment_.new_cluster_id, next_timestamp_ms());
+        membership_.next_record_to_propose(environment_.candidate_cluster_id, next_timestamp_ms());
     if (next_record && environment_.config.sql.is_restored) next_record->has_restored_sql = true;
     // The first shard map must exist before any node joins.
     if (!next_record && !environment_.placement.shard_map()) return propose_shard_map_if_changed();
     if (!next_record)
       next_record = membership_.record_with_upgraded_version(environment_.can_reach);
     if (!next_record)
-      next_record = environment_.cluster_changes.next_membership_record(next_timestamp_ms());
+      next_record = environment_.change_coordinator.next_membership_record(next_timestamp_ms());
     if (!next_record) next_record = sql_founder_proposal();
     if (!next_record) return propose_shard_map_if_changed();
     propose_record(OperationType::kSetMembership, codec::encode(*next_record));
@@ -63,14 +63,14 @@ class ClusterMetadataWriter {
   // copy of its disk could bootstrap the group a second time. Call this function every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
-        membership_.record()->sql_founder == membership_.self().incarnation &&
+        membership_.record()->sql_founder_incarnation == membership_.self().incarnation &&
         all_peers_have_empty_sql_log())
       sql_replica_->bootstrap_as_sole_voter();
   }
 
  private:
   void propose_shard_map_if_changed() {
-    Placement::OperatorOverrides overrides = environment_.cluster_changes.placement_overrides();
+    Placement::OperatorOverrides overrides = environment_.change_coordinator.placement_overrides();
     overrides.wants_sql =
         environment_.config.sql.enabled && membership_.have_all_founders_started();
     const ShardMap desired_map = environment_.placement.desired_shard_map(overrides);
@@ -99,12 +99,12 @@ class ClusterMetadataWriter {
   [[nodiscard]] std::optional<ClusterMembership> sql_founder_proposal() const {
     if (!sql_group_lacks_voters() || !all_peers_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next_record = *membership_.record();
-    for (const auto& [member, info] : next_record.members) {
-      const bool is_founder =
-          next_record.sql_founder != 0 && info.incarnation == next_record.sql_founder;
-      if (is_founder && info.state != MemberState::kRemoved) return std::nullopt;
+    for (const auto& [member, member_info] : next_record.members) {
+      const bool is_founder = next_record.sql_founder_incarnation != 0 &&
+                              member_info.incarnation == next_record.sql_founder_incarnation;
+      if (is_founder && member_info.state != MemberState::kRemoved) return std::nullopt;
     }
-    next_record.sql_founder = membership_.self().incarnation;
+    next_record.sql_founder_incarnation = membership_.self().incarnation;
     ++next_record.membership_version;
     return next_record;
   }

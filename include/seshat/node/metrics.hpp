@@ -65,7 +65,7 @@ struct NodeMetrics {
   // Mismatches between replicas (node/divergence_detector.hpp).
   std::uint64_t digest_mismatch_count = 0;
   // The round-trip times to each peer.
-  std::map<NodeId, Histogram> round_trip_times;
+  std::map<NodeId, Histogram> round_trip_histograms;
   StoreStats store_stats;
   bool disk_low = false;
   std::uint64_t last_backup_unix_secs = 0;  // Unix time of the last backup; 0 if there was none

@@ -71,16 +71,16 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   struct Environment {
     ReplicatedStore& store;
     MoveHost& host;
-    CallbackWaiters& waiters;
+    CallbackWaiters& proposal_waiters;
     std::size_t chunk_size_bytes;  // one log entry carries about this many bytes of rows
   };
 
-  MoveTask(const Environment& environment, std::uint64_t move)
+  MoveTask(const Environment& environment, std::uint64_t move_number)
       : store_(environment.store),
         host_(environment.host),
         chunk_size_bytes_(environment.chunk_size_bytes),
-        proposal_waiters_(environment.waiters),
-        move_number_(move) {}
+        proposal_waiters_(environment.proposal_waiters),
+        move_number_(move_number) {}
   MoveTask(const MoveTask&) = delete;
   MoveTask& operator=(const MoveTask&) = delete;
   virtual ~MoveTask() = default;
@@ -90,7 +90,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // Proposes the task's next log entry, or retries the current entry. Does nothing while the task
   // is busy, paused or stopped, so the owner must call this function repeatedly.
   void run_next_step() {
-    if (is_step_in_flight_ || is_stopped_ || now_ms() < paused_until_ms_) return;
+    if (is_action_in_flight_ || is_stopped_ || now_ms() < paused_until_ms_) return;
     encoded_pending_step_.empty() ? start_next_action() : propose_pending_step();
   }
 
@@ -111,9 +111,9 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
   // Proposes `step` to the log of `shard`. The previous step must have completed.
   void propose_step(GroupId shard, MoveStep step) {
-    raft::require(!is_step_in_flight_ && encoded_pending_step_.empty(),
+    raft::require(!is_action_in_flight_ && encoded_pending_step_.empty(),
                   "a move has two steps under way");
-    step.move = move_number_;
+    step.move_number = move_number_;
     pending_step_shard_ = shard;
     step_may_wait_for_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     encoded_pending_step_ = protobuf::encode<proto::MoveStep>(step);
@@ -122,27 +122,27 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
   // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
   [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
-    std::string chunk;
-    for (; !rows.empty() &&
-           (chunk.empty() || chunk.size() + rows.front().size_bytes() <= chunk_size_bytes_);
+    std::string encoded_rows;
+    for (; !rows.empty() && (encoded_rows.empty() ||
+                             encoded_rows.size() + rows.front().size_bytes() <= chunk_size_bytes_);
          rows.pop_front())
-      rows.front().append_to(chunk);
-    return chunk;
+      rows.front().append_to(encoded_rows);
+    return encoded_rows;
   }
-  // Runs `work` on a storage thread with the shard's data, and then resumes the task. `work`
+  // Runs `read_rows` on a storage thread with the shard's data, and then resumes the task. `read_rows`
   // returns false on a read error.
   void read_in_background(GroupId shard, DiskReadKind read_kind,
-                          std::function<bool(const OrderedMap&)> work) {
-    is_step_in_flight_ = true;
-    store_.read_from_disk(
-        shard, read_kind,
-        [self = shared_from_this(), work = std::move(work)](const OrderedMap& shard_rows) {
-          self->store_.post([self, ok = work(shard_rows)] {
-            self->has_read_failed_ = !ok;
-            self->is_step_in_flight_ = false;
-            self->run_next_step();
-          });
-        });
+                          std::function<bool(const OrderedMap&)> read_rows) {
+    is_action_in_flight_ = true;
+    store_.read_from_disk(shard, read_kind,
+                          [self = shared_from_this(),
+                           read_rows = std::move(read_rows)](const OrderedMap& shard_rows) {
+                            self->store_.post([self, ok = read_rows(shard_rows)] {
+                              self->has_read_failed_ = !ok;
+                              self->is_action_in_flight_ = false;
+                              self->run_next_step();
+                            });
+                          });
   }
   // Returns whether the rate limit delays the next batch of rows. If `mb_per_sec` is 0, the limit
   // adapts to client latency.
@@ -162,10 +162,10 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   void propose_pending_step() {
     constexpr std::uint64_t kRetryDelayMs = 50;
     if (store_.replica_generation(pending_step_shard_) != 0) throttle_.count_migration_log_entry();
-    is_step_in_flight_ = true;
+    is_action_in_flight_ = true;
     Waiter& waiter =
         proposal_waiters_.create_waiter([self = shared_from_this()](const Outcome* outcome) {
-          self->is_step_in_flight_ = false;
+          self->is_action_in_flight_ = false;
           if (self->is_stopped_) return;
           if (self->try_accept_step_outcome(self->pending_step_shard_, outcome)) {
             self->encoded_pending_step_.clear();
@@ -188,7 +188,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // Whether the leader may delay `encoded_pending_step_` until key locks are released.
   bool step_may_wait_for_locks_ = false;
   // Whether a proposal or a disk read is in flight.
-  bool is_step_in_flight_ = false;
+  bool is_action_in_flight_ = false;
   bool is_stopped_ = false;
   std::uint64_t paused_until_ms_ = 0;
   // Decides when to pause the sending of keys, so that clients are not slowed too much.
@@ -205,8 +205,8 @@ class MoveSender final : public MoveTask {
         move_(move),
         process_token_(process_token),
         change_recorder_(host_.change_recorder(move.from)),
-        is_target_new_(move.to != kFirstDataGroup &&
-                       !store_.routing_table().find_group(move.to)->owns_keys()) {
+        is_target_shard_new_(move.to != kFirstDataGroup &&
+                             !store_.routing_table().find_group(move.to)->owns_keys()) {
     change_recorder_.set_move_to_record(move.number);
   }
 
@@ -218,14 +218,15 @@ class MoveSender final : public MoveTask {
     constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
     constexpr std::uint64_t kMaxStuckMs = 10'000;
     const Ownership& ownership = key_ownership_of(move_.from);
-    if (ownership.move == move_number() && ownership.token != process_token_)
+    if (ownership.move_number == move_number() && ownership.sender_token != process_token_)
       return fail("its sender has restarted");
-    const std::uint64_t stuck_ms = now_ms() - last_progress_at_ms_;
-    const bool may_keys_be_blocked = moving_keys_state_ != MovingKeysState::kOpen ||
-                                     (ownership.move == move_number() && ownership.is_closed);
-    if (may_keys_be_blocked && stuck_ms > kMaxKeysBlockedMs)
+    const std::uint64_t time_without_progress_ms = now_ms() - last_progress_at_ms_;
+    const bool may_keys_be_blocked =
+        moving_keys_state_ != MovingKeysState::kOpen ||
+        (ownership.move_number == move_number() && ownership.is_closed);
+    if (may_keys_be_blocked && time_without_progress_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
-    if (stuck_ms > kMaxStuckMs && store_.is_leader_of(move_.from) == false)
+    if (time_without_progress_ms > kMaxStuckMs && store_.is_leader_of(move_.from) == false)
       fail("its sender was stuck");
   }
 
@@ -247,19 +248,19 @@ class MoveSender final : public MoveTask {
     if (const std::string_view reason = failure_reason(); !reason.empty()) return fail(reason);
     // Before the move starts, wait for disk space on the target. The size estimate is rough, so
     // only half of it is required.
-    if (last_sequence_by_shard_[move_.to] == 0 &&
+    if (last_step_sequence_by_shard_[move_.to] == 0 &&
         pause_if_target_lacks_space(host_.estimate_keys_size_bytes(move_.from, move_.keys) / 2))
       return;
-    if (last_sequence_by_shard_[move_.to] == 0)
+    if (last_step_sequence_by_shard_[move_.to] == 0)
       return propose_sequenced_step(move_.to, {.kind = Kind::kReceive,
                                                .keys = move_.keys,
                                                .target = move_.to,
-                                               .is_new_shard = is_target_new_});
-    if (last_sequence_by_shard_[move_.from] == 0)
+                                               .is_new_shard = is_target_shard_new_});
+    if (last_step_sequence_by_shard_[move_.from] == 0)
       return propose_sequenced_step(
           move_.from, {.kind = Kind::kSend,
                        .keys = move_.keys,
-                       .routing_epoch = store_.routing_table().shard_map().rules_since});
+                       .routing_epoch = store_.routing_table().shard_map().key_scope_epoch});
     if (moving_keys_state_ == MovingKeysState::kComplete)
       return finish(MoveReport::State::kComplete, {});
     if (!is_source_caught_up()) return;
@@ -298,7 +299,7 @@ class MoveSender final : public MoveTask {
   // last keys while it still stores two-phase commit decisions. The cluster may abandon a shard
   // without keys, and the decisions would be lost with it.
   [[nodiscard]] bool can_source_release_keys() const {
-    return store_.access_state(move_.from).current()->committed.empty() ||
+    return store_.access_state(move_.from).current()->committed_transactions.empty() ||
            !(store_.routing_table().find_group(move_.from)->owned_keys() - move_.keys).empty();
   }
   // Pauses the move briefly if the target shard has no room for `needed_bytes`. Returns true if the
@@ -325,15 +326,15 @@ class MoveSender final : public MoveTask {
   // the source shard has applied the move's latest step and all writes seen by the last scan.
   [[nodiscard]] bool is_source_caught_up() const {
     const Ownership& ownership = key_ownership_of(move_.from);
-    return ownership.move == move_number() &&
-           ownership.sequence == last_sequence_by_shard_.at(move_.from) &&
+    return ownership.move_number == move_number() &&
+           ownership.last_step_sequence == last_step_sequence_by_shard_.at(move_.from) &&
            host_.applied_index(move_.from) >= row_scanner_.last_seen_applied_index();
   }
 
   // Sends `step` to `shard`, with that shard's next sequence number.
   void propose_sequenced_step(GroupId shard, MoveStep step) {
-    step.token = process_token_;
-    step.sequence = ++last_sequence_by_shard_[shard];
+    step.sender_token = process_token_;
+    step.sequence = ++last_step_sequence_by_shard_[shard];
     progress_report_.sent_bytes += step.rows.size();
     last_progress_at_ms_ = now_ms();
     propose_step(shard, std::move(step));
@@ -345,7 +346,7 @@ class MoveSender final : public MoveTask {
     if (outcome != nullptr && moving_keys_state_ != MovingKeysState::kComplete)
       last_progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
-      const char* retry_reason = last_sequence_by_shard_[shard] == 1
+      const char* retry_reason = last_step_sequence_by_shard_[shard] == 1
                                      ? " is busy with `seshat import --follow`, or deletes old keys"
                                      : " has locked keys";
       progress_report_.problem = "shard " + std::to_string(shard.value) +
@@ -393,8 +394,8 @@ class MoveSender final : public MoveTask {
     for (MovedRow& row : std::exchange(page_deletion_markers_, {}))
       unsent_rows_.push_back(std::move(row));
     if (std::exchange(has_found_all_collections_, row_scanner_.has_read_all_values())) return;
-    for (const std::string& collection : changes.renamed_collections)
-      row_scanner_.queue_renamed_collection(collection);
+    for (const std::string& collection_prefix : changes.renamed_collection_prefixes)
+      row_scanner_.queue_renamed_collection(collection_prefix);
   }
   void read_scripts_and_functions() {
     read_in_background(move_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& shard_rows) {
@@ -417,13 +418,13 @@ class MoveSender final : public MoveTask {
   const Move move_;
   const std::uint64_t process_token_;
   MoveChangeRecorder& change_recorder_;
-  const bool is_target_new_;
+  const bool is_target_shard_new_;
   MovedRowScanner row_scanner_{move_.keys};
-  ScriptAndFunctionScanner lua_code_scanner_{is_target_new_};
+  ScriptAndFunctionScanner lua_code_scanner_{is_target_shard_new_};
   MovedRows unsent_rows_;
   // Rows that tell the target shard which pages to delete; see queue_changed_rows().
   MovedRows page_deletion_markers_;
-  std::map<GroupId, std::uint64_t> last_sequence_by_shard_;
+  std::map<GroupId, std::uint64_t> last_step_sequence_by_shard_;
   // The progress of the move, and its current problem, if any.
   MoveReport progress_report_{move_.number};
   std::uint64_t last_progress_at_ms_ = now_ms();

@@ -32,19 +32,19 @@ namespace seshat {
 // keeps those rows for a lagging node, the task stops waiting after a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
-  // Creates the task for the move in `map`. Normally the system group's leader runs this task. A
+  // Creates the task for the move in `shard_map`. Normally the system group's leader runs this task. A
   // fallback task (`is_fallback`) starts a second later, and does not wait until old rows are
   // deleted.
-  MoveFinisher(const Environment& environment, const ShardMap& map, bool is_fallback)
-      : MoveTask(environment, map.move->number),
+  MoveFinisher(const Environment& environment, const ShardMap& shard_map, bool is_fallback)
+      : MoveTask(environment, shard_map.move->number),
         finish_step_{.kind = Kind::kFinish,
-                     .routing_epoch = map.routing_epoch,
-                     .has_moved = map.move->decision == Move::Decision::kMoved},
-        shards_to_notify_{map.move->from, map.move->to},
+                     .routing_epoch = shard_map.routing_epoch,
+                     .has_moved = shard_map.move->decision == Move::Decision::kMoved},
+        shards_to_notify_{shard_map.move->from, shard_map.move->to},
         is_fallback_(is_fallback) {
     if (is_fallback) pause_for_ms(1'000);
     if (finish_step_.has_moved) std::swap(shards_to_notify_[0], shards_to_notify_[1]);
-    if (store_.cluster_version() >= ClusterVersion::k1_1) finish_step_.target = map.move->to;
+    if (store_.cluster_version() >= ClusterVersion::k1_1) finish_step_.target = shard_map.move->to;
   }
 
   [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }
@@ -58,9 +58,9 @@ class MoveFinisher final : public MoveTask {
   // Handles a shard's reply to the step that finishes the move. Returns false to retry the step.
   bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) override {
     constexpr std::uint64_t kMaxLaggingNodeWaitMs = 3'000;
-    MoveStep reply;
+    MoveStep reply_step;
     if (!store_.routing_table().find_group(shard)->is_abandoned) {
-      if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
+      if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply_step))
         return false;
       const auto old_rows_state = is_fallback_ ? Outcome::UnownedRowsState::kGone
                                                : outcome->detail_as<Outcome::UnownedRowsState>();
@@ -69,7 +69,7 @@ class MoveFinisher final : public MoveTask {
            now_ms() < wait_started_at_ms_ + kMaxLaggingNodeWaitMs))
         return false;
     }
-    finish_step_.counts = reply.counts;
+    finish_step_.counts = reply_step.counts;
     shards_to_notify_.pop_front();
     return true;
   }
@@ -90,7 +90,7 @@ class MovedRowsRetentionTask final : public MoveTask {
   // moved keys in shard `target`.
   MovedRowsRetentionTask(const Environment& environment, GroupId shard, const Ownership& ownership,
                          std::function<bool(GroupId)> are_old_rows_needed)
-      : MoveTask(environment, ownership.move),
+      : MoveTask(environment, ownership.move_number),
         shard_(shard),
         are_old_rows_needed_(std::move(are_old_rows_needed)) {}
 
@@ -100,12 +100,12 @@ class MovedRowsRetentionTask final : public MoveTask {
 
   void start_next_action() override {
     const Ownership& ownership = key_ownership_of(shard_);
-    const ShardMap& map = store_.routing_table().shard_map();
+    const ShardMap& shard_map = store_.routing_table().shard_map();
     if (ownership.role == Ownership::Role::kKeeping) {
-      const bool is_in_next_move = map.move && map.move->number > move_number() &&
-                                   (map.move->from == shard_ || map.move->to == shard_);
+      const bool is_in_next_move = shard_map.move && shard_map.move->number > move_number() &&
+                                   (shard_map.move->from == shard_ || shard_map.move->to == shard_);
       if (is_in_next_move || now_ms() > wait_started_at_ms_ + kMaxRowRetentionMs ||
-          !are_old_rows_needed_(ownership.kept_for))
+          !are_old_rows_needed_(ownership.target_shard))
         propose_step(shard_, {.kind = Kind::kRelease});
       return;
     }
@@ -116,8 +116,8 @@ class MovedRowsRetentionTask final : public MoveTask {
     // After `seshat recover --shards`, this shard may still wait for a move that the shard map no
     // longer lists. Cancel that move. Its keys can't have moved, or the recovery would have refused
     // to run.
-    const bool has_move_ended =
-        map.epoch > move_number() && (!map.move || map.move->number != move_number());
+    const bool has_move_ended = shard_map.epoch > move_number() &&
+                                (!shard_map.move || shard_map.move->number != move_number());
     if (has_move_ended) propose_step(shard_, {.kind = Kind::kFinish});
   }
 
@@ -130,9 +130,9 @@ class MovedRowsRetentionTask final : public MoveTask {
                   .routing_epoch = store_.routing_table().shard_map().routing_epoch,
                   .has_moved = true};
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
-      const DatabaseState counts = database_state_of(*state, database);
-      if (counts.key_count != 0)
-        step.counts.push_back({database, counts.key_count, counts.expiring_count});
+      const DatabaseState database_state = database_state_of(*state, database);
+      if (database_state.key_count != 0)
+        step.counts.push_back({database, database_state.key_count, database_state.expiring_count});
     });
     propose_step(shard_, step);
   }
@@ -150,7 +150,7 @@ class MovedRowsRetentionTask final : public MoveTask {
 class UnownedRowsPurger final : public MoveTask {
  public:
   UnownedRowsPurger(const Environment& environment, GroupId shard, const Ownership& ownership)
-      : MoveTask(environment, ownership.move), shard_(shard), scanner_(ownership.keys) {}
+      : MoveTask(environment, ownership.move_number), shard_(shard), scanner_(ownership.keys) {}
 
  private:
   // Each disk scan reads enough rows to fill this many log entries.
@@ -166,7 +166,7 @@ class UnownedRowsPurger final : public MoveTask {
     // because deleting rows sends only their keys.
     if (is_rate_limited(0)) return;
     read_in_background(shard_,
-                       scanner_.has_read_once() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
+                       scanner_.has_started() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
                        [this](const OrderedMap& shard_rows) {
                          return scanner_.read_next_chunk(
                              shard_rows, kChunksPerScan * chunk_size_bytes_, rows_to_delete_);
@@ -188,7 +188,7 @@ class MoveRunner final : private MoveHost {
     const Clock& clock;
     const Storage& storage;
     const LocalGroups& groups;
-    ClusterMember& cluster;
+    ClusterMember& local_member;
     Logger logger;
     std::uint64_t min_free_disk_bytes;    // disk space to keep free (limits.min_free_disk_mb)
     std::size_t chunk_size_bytes;         // approximate bytes of rows per log entry
@@ -204,13 +204,13 @@ class MoveRunner final : private MoveHost {
         process_token_(process_token) {}
 
   // Sets the rate limit for moves; see LocalNode::set_move_rate_limit.
-  void set_rate_limit(std::uint64_t mb_per_sec, std::function<Histogram()> get_latencies) {
+  void set_rate_limit(std::uint64_t mb_per_sec, std::function<Histogram()> get_latency_histogram) {
     rate_limit_mb_per_sec_ = mb_per_sec;
-    get_client_latencies_ = std::move(get_latencies);
+    get_latency_histogram_ = std::move(get_latency_histogram);
   }
 
   [[nodiscard]] bool is_idle() const {
-    return !sender_ && !finisher_ && !fallback_finisher_ && purgers_.empty() &&
+    return !sender_ && !finisher_ && !fallback_finisher_ && purgers_by_shard_.empty() &&
            row_retention_tasks_.empty() && !has_pending_key_moves(shard_map());
   }
   // Returns the progress of the key move that this node is sending, or nullopt if there is none.
@@ -233,14 +233,14 @@ class MoveRunner final : private MoveHost {
       const std::shared_ptr<const ShardAccessState> access_state = shard->access_state().current();
       const Ownership& ownership = *access_state->ownership;
       const bool is_shard_leader = shard->raft().is_leader();
-      reconcile_task(purgers_, *shard,
-                     is_shard_leader && ownership.role == Ownership::Role::kPurging);
-      reconcile_task(row_retention_tasks_, *shard,
-                     is_shard_leader && (ownership.role == Ownership::Role::kKeeping ||
-                                         ownership.has_undecided_move()),
-                     [this, shard, move = ownership.move](GroupId target) {
-                       return any_node_lacks_moved_keys(*shard, target, move);
-                     });
+      run_or_stop_shard_task(purgers_by_shard_, *shard,
+                             is_shard_leader && ownership.role == Ownership::Role::kPurging);
+      run_or_stop_shard_task(row_retention_tasks_, *shard,
+                             is_shard_leader && (ownership.role == Ownership::Role::kKeeping ||
+                                                 ownership.has_undecided_move()),
+                             [this, shard, move_number = ownership.move_number](GroupId target) {
+                               return any_node_lacks_moved_keys(*shard, target, move_number);
+                             });
     }
   }
 
@@ -248,17 +248,17 @@ class MoveRunner final : private MoveHost {
   // status to its peers now. Call it in each iteration of the event loop, unless is_idle().
   [[nodiscard]] bool run_move_tasks() {
     const Move& move = shard_map().move ? *shard_map().move : default_instance<Move>();
-    const bool is_undecided = move.decision == Move::Decision::kNone;
+    const bool is_move_undecided = move.decision == Move::Decision::kNone;
     const std::uint64_t outgoing_move_number =
-        is_undecided && move.sender == environment_.cluster.id() ? move.number : 0;
+        is_move_undecided && move.sender == environment_.local_member.id() ? move.number : 0;
     if (sender_ && sender_->move_number() != outgoing_move_number)
       sender_->stop_recording_changes();
     run_or_stop_task(sender_, outgoing_move_number, move, process_token_);
-    const bool is_system_leader = environment_.cluster.raft().is_leader();
-    run_or_stop_task(finisher_, !is_undecided && is_system_leader ? move.number : 0, shard_map(),
-                     false);
+    const bool is_system_leader = environment_.local_member.raft().is_leader();
+    run_or_stop_task(finisher_, !is_move_undecided && is_system_leader ? move.number : 0,
+                     shard_map(), false);
     const bool needs_fallback_finisher =
-        !is_undecided && !is_system_leader &&
+        !is_move_undecided && !is_system_leader &&
         (is_awaiting_move_result(move.from, move) || is_awaiting_move_result(move.to, move));
     run_or_stop_task(fallback_finisher_, needs_fallback_finisher ? move.number : 0, shard_map(),
                      true);
@@ -266,8 +266,8 @@ class MoveRunner final : private MoveHost {
         std::exchange(announced_map_epoch_, shard_map().epoch) != shard_map().epoch)
       announce_shard_map(move);
     if (finisher_ && finisher_->is_done())
-      environment_.cluster.placement().on_move_finished(move.number);
-    for (const auto& [shard, purger] : purgers_) purger->run_next_step();
+      environment_.local_member.placement().on_move_finished(move.number);
+    for (const auto& [shard, purger] : purgers_by_shard_) purger->run_next_step();
     const bool has_received_keys =
         move.decision == Move::Decision::kMoved &&
         environment_.groups[move.to].last_received_move_number() == move.number;
@@ -275,7 +275,7 @@ class MoveRunner final : private MoveHost {
       return true;
     if (!sender_) return false;
     const MoveReport& report = sender_->progress_report();
-    environment_.cluster.placement().on_move_report(report);
+    environment_.local_member.placement().on_move_report(report);
     if (report.state == MoveReport::State::kCopying ||
         std::exchange(last_reported_move_number_, outgoing_move_number) == outgoing_move_number)
       return false;
@@ -287,14 +287,14 @@ class MoveRunner final : private MoveHost {
 
  private:
   [[nodiscard]] const ShardMap& shard_map() const {
-    return environment_.cluster.routing().shard_map();
+    return environment_.local_member.routing().shard_map();
   }
   // ---- MoveHost
 
   [[nodiscard]] std::uint64_t now_ms() const override { return environment_.clock.now_ms(); }
   [[nodiscard]] ClientActivity client_activity() const override {
-    const Histogram latencies = get_client_latencies_ ? get_client_latencies_() : Histogram();
-    ClientActivity activity{store_.read_count(), latencies.count(), latencies.sum_us()};
+    const Histogram latencies = get_latency_histogram_ ? get_latency_histogram_() : Histogram();
+    ClientActivity activity{store_.client_read_count(), latencies.count(), latencies.sum_us()};
     for (const Shard* shard : environment_.groups.shards())
       activity.request_count += shard->raft().last_applied().value;
     return activity;
@@ -304,19 +304,20 @@ class MoveRunner final : private MoveHost {
     return rate_limit_mb_per_sec_;
   }
   [[nodiscard]] bool has_system_group_leader() const override {
-    return environment_.cluster.placement().leader(kSystemGroup) != NodeId{};
+    return environment_.local_member.placement().leader(kSystemGroup) != NodeId{};
   }
   // Returns how many bytes of moved keys fit on the disks of a majority of the shard's replicas. A
   // node whose space is unknown counts as having unlimited space.
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing_table().find_group(shard)->replicas;
-    if (nodes.empty()) nodes = environment_.cluster.raft().configuration().voters;
+    if (nodes.empty()) nodes = environment_.local_member.raft().configuration().voters;
     std::vector<std::uint64_t> usable_bytes_per_node;
     for (const NodeId node : nodes) {
       const PeerStatuses::StatusReport* last_report =
-          environment_.cluster.peer_statuses().last_status_report(node);
-      std::uint64_t usable_bytes = last_report != nullptr ? last_report->status.move_room_bytes : 0;
-      if (node == environment_.cluster.id()) usable_bytes = local_usable_disk_bytes();
+          environment_.local_member.peer_statuses().last_status_report(node);
+      std::uint64_t usable_bytes =
+          last_report != nullptr ? last_report->status.disk_bytes_for_moves : 0;
+      if (node == environment_.local_member.id()) usable_bytes = local_usable_disk_bytes();
       usable_bytes_per_node.push_back(usable_bytes != 0 ? usable_bytes : UINT64_MAX);
     }
     std::ranges::sort(usable_bytes_per_node, std::greater<>());
@@ -329,13 +330,14 @@ class MoveRunner final : private MoveHost {
                                                        const KeySet& keys) const override {
     const auto state = detail::read_machine_state(store_.cached_rows(shard), kMachineStateRowKey);
     if (!state || state->key_count == 0) return 0;
-    const std::size_t slots =
+    const std::size_t shard_slot_count =
         KeySet{store_.routing_table().find_group(shard)->slots}.to_bitset().count();
-    std::uint64_t count = database_state_of(*state, 0).key_count *
-                          KeySet{keys.slots}.to_bitset().count() / std::max<std::size_t>(slots, 1);
+    std::uint64_t estimated_key_count = database_state_of(*state, 0).key_count *
+                                        KeySet{keys.slots}.to_bitset().count() /
+                                        std::max<std::size_t>(shard_slot_count, 1);
     for (const std::uint32_t database : keys.databases)
-      count += database_state_of(*state, database).key_count;
-    return environment_.storage.size_bytes(shard) / state->key_count * count;
+      estimated_key_count += database_state_of(*state, database).key_count;
+    return environment_.storage.size_bytes(shard) / state->key_count * estimated_key_count;
   }
   // Returns the object that records writes to the shard's keys while they are being moved.
   [[nodiscard]] MoveChangeRecorder& change_recorder(GroupId shard) override {
@@ -355,7 +357,7 @@ class MoveRunner final : private MoveHost {
   // Returns whether `shard` takes part in `move` and has not yet learned the move's result.
   [[nodiscard]] bool is_awaiting_move_result(GroupId shard, const Move& move) const {
     const Ownership& ownership = *store_.access_state(shard).current()->ownership;
-    return ownership.move == move.number && ownership.has_undecided_move();
+    return ownership.move_number == move.number && ownership.has_undecided_move();
   }
 
   // Returns whether some node still lacks the moved keys in its replica of `target`. `shard` is the
@@ -363,17 +365,17 @@ class MoveRunner final : private MoveHost {
   [[nodiscard]] bool any_node_lacks_moved_keys(const Shard& shard, GroupId target,
                                                std::uint64_t move_number) const {
     if (environment_.groups.find(target) == nullptr) return true;
-    if (environment_.cluster.placement().has_local_replica(target) &&
+    if (environment_.local_member.placement().has_local_replica(target) &&
         environment_.groups[target].last_received_move_number() < move_number)
       return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
       const PeerStatuses::StatusReport* last_report =
-          environment_.cluster.peer_statuses().last_status_report(peer.id);
-      if (last_report == nullptr || !environment_.cluster.can_reach(peer.id)) return false;
+          environment_.local_member.peer_statuses().last_status_report(peer.id);
+      if (last_report == nullptr || !environment_.local_member.can_reach(peer.id)) return false;
       const auto target_status =
           std::ranges::find(last_report->status.groups, target, &GroupStatus::group);
       return target_status == last_report->status.groups.end() ||
-             (!target_status->lacks_replica && target_status->received_move < move_number);
+             (!target_status->lacks_replica && target_status->received_move_number < move_number);
     });
   }
 
@@ -386,24 +388,24 @@ class MoveRunner final : private MoveHost {
     if (!task && move_number != 0) task = std::make_shared<Task>(task_environment_, arguments...);
     if (task) task->run_next_step();
   }
-  // Runs the task in `tasks` that handles the shard's latest key move. If `is_wanted` is false,
+  // Runs the task in `tasks` that handles the shard's latest key move. If `should_run` is false,
   // stops and removes that task instead.
   template <class Task, class... Arguments>
-  void reconcile_task(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard,
-                      bool is_wanted, const Arguments&... arguments) {
-    if (!is_wanted && tasks.empty()) return;
+  void run_or_stop_shard_task(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard,
+                              bool should_run, const Arguments&... arguments) {
+    if (!should_run && tasks.empty()) return;
     const Ownership& ownership = *shard.access_state().current()->ownership;
-    run_or_stop_task(tasks[shard.id()], is_wanted ? ownership.move : 0, shard.id(), ownership,
-                     arguments...);
-    if (!is_wanted) tasks.erase(shard.id());
+    run_or_stop_task(tasks[shard.id()], should_run ? ownership.move_number : 0, shard.id(),
+                     ownership, arguments...);
+    if (!should_run) tasks.erase(shard.id());
   }
 
   // Sends the system group's commit index to all peers, so that they apply the new shard map at
   // once. Otherwise their clients would wait until the next heartbeat. Also logs the move's result,
   // if any.
   void announce_shard_map(const Move& move) {
-    for (const raft::PeerStatus& peer : environment_.cluster.raft().peers())
-      environment_.cluster.replica().send_commit_index(peer.id);
+    for (const raft::PeerStatus& peer : environment_.local_member.raft().peers())
+      environment_.local_member.replica().send_commit_index(peer.id);
     if (move.decision == Move::Decision::kNone) return;
     environment_.logger.info(
         move.decision == Move::Decision::kMoved ? "keys have moved" : "a move was cancelled",
@@ -419,7 +421,7 @@ class MoveRunner final : private MoveHost {
   const MoveTask::Environment task_environment_;
   const std::uint64_t process_token_;
   std::uint64_t rate_limit_mb_per_sec_ = environment_.rate_limit_mb_per_sec;
-  std::function<Histogram()> get_client_latencies_;  // unset if no Redis server is running
+  std::function<Histogram()> get_latency_histogram_;  // unset if no Redis server is running
   // The task that copies moving keys to their target shard; null unless this node is the sender.
   std::shared_ptr<MoveSender> sender_;
   // The task that tells the source and target shards whether the move has succeeded.
@@ -428,7 +430,7 @@ class MoveRunner final : private MoveHost {
   // only while the source or target shard waits for the move's result.
   std::shared_ptr<MoveFinisher> fallback_finisher_;
   // For each shard, the task that deletes the rows of keys that the shard does not own.
-  std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
+  std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_by_shard_;
   // For each shard, the task that allows old rows to be deleted after keys have moved.
   std::map<GroupId, std::shared_ptr<MovedRowsRetentionTask>> row_retention_tasks_;
   // The number of the latest key move that this node has fully received. When the number changes,

@@ -34,30 +34,30 @@ inline constexpr const char* kFusedMultiplyAddError =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
 
-// Returns whether the compiler emits fused multiply-add. The exact product `a * b` is slightly less
+// Returns whether the compiler emits fused multiply-add. The exact product below is slightly less
 // than 1. A separate multiplication rounds the product to 1, so the difference is 0. A fused
 // multiply-add does not round the product, so the difference is not 0.
 [[nodiscard]] inline bool uses_fused_multiply_add() {
-  const volatile double a = 1 + 0x1p-30;
-  const volatile double b = 1 - 0x1p-30;
-  return a * b - 1 != 0;
+  const volatile double above_one = 1 + 0x1p-30;
+  const volatile double below_one = 1 - 0x1p-30;
+  return above_one * below_one - 1 != 0;
 }
 
 // Returns the Raft settings that all groups share, derived from the node's configuration.
 inline raft::Config make_raft_config(const Config& config) {
-  raft::Config raft;
-  raft.lease_reads = config.raft.read_mode == Config::ReadMode::kLease;
-  raft.tick_interval_ms = kMinTickIntervalMs;
-  raft.heartbeat_interval_ms = config.raft.heartbeat_interval_ms;
-  raft.slow_idle_heartbeats = true;
-  raft.election_timeout_min_ms = config.raft.election_timeout_min_ms;
-  raft.election_timeout_max_ms = config.raft.election_timeout_max_ms;
-  raft.vote_withhold_ms = config.raft.vote_withhold_ms;
-  raft.lease_ms = config.raft.lease_ms;
-  raft.max_log_memory_size_bytes = config.limits.max_memory_per_raft_log_mb << 20;
+  raft::Config raft_config;
+  raft_config.lease_reads = config.raft.read_mode == Config::ReadMode::kLease;
+  raft_config.tick_interval_ms = kMinTickIntervalMs;
+  raft_config.heartbeat_interval_ms = config.raft.heartbeat_interval_ms;
+  raft_config.slow_idle_heartbeats = true;
+  raft_config.election_timeout_min_ms = config.raft.election_timeout_min_ms;
+  raft_config.election_timeout_max_ms = config.raft.election_timeout_max_ms;
+  raft_config.vote_withhold_ms = config.raft.vote_withhold_ms;
+  raft_config.lease_ms = config.raft.lease_ms;
+  raft_config.max_log_memory_size_bytes = config.limits.max_memory_per_raft_log_mb << 20;
   // Keep few applied entries in memory if there is no peer port, since no follower can need them.
-  if (!config.listens_for_peers()) raft.applied_tail_size_bytes = 1 << 20;
-  return raft;
+  if (!config.listens_for_peers()) raft_config.applied_tail_size_bytes = 1 << 20;
+  return raft_config;
 }
 
 }  // namespace node_detail
@@ -79,7 +79,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
   NodeEnvironment environment{.storage = *std::move(storage),
                               .open_network = {},
                               .clock = clock,
-                              .raft = node_detail::make_raft_config(config),
+                              .raft_config = node_detail::make_raft_config(config),
                               .http_addr = std::move(http_addr)};
   environment.reserve_script_memory = [](std::size_t apply_thread_count) -> Result<void> {
     if (script::try_reserve_arenas(kScriptThreadCount + apply_thread_count)) return {};

@@ -67,7 +67,7 @@ struct AnsweredRequest {
   bool has_failed = false;
   bool is_read = false;
   GroupId group = {};
-  Index index = {};  // log index, if the request is a write that this node proposed
+  Index log_index = {};  // log index, if the request is a write that this node proposed
 };
 
 // All timestamps in the following structs are microseconds of this node's steady clock. A timestamp
@@ -75,7 +75,7 @@ struct AnsweredRequest {
 
 // When a message was sent to a peer, and when the peer's reply arrived.
 struct PeerRoundTrip {
-  NodeId id;
+  NodeId peer_id;
   std::uint64_t sent_at_us = 0;
   // When the peer's reply arrived. For a write, a reply counts only once the entry is on the peer's
   // disk.
@@ -92,7 +92,7 @@ struct EntryTimes {
   std::uint64_t synced_at_us = 0;
   std::uint64_t committed_at_us = 0;
   std::uint64_t applied_at_us = 0;
-  std::vector<PeerRoundTrip> peers;
+  std::vector<PeerRoundTrip> peer_round_trips;
 };
 
 // One step of a traced request, such as forwarding the request or reading from disk.
@@ -100,32 +100,34 @@ struct RequestStep {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
   std::uint64_t began_at_us = 0;
   GroupId group = {};
-  std::uint64_t round = 0;  // the heartbeat round that confirms a ReadIndex read
+  std::uint64_t heartbeat_round = 0;  // the heartbeat round that confirms a ReadIndex read
   // Send and reply times of that heartbeat, for each peer.
-  std::vector<PeerRoundTrip> peers = {};
+  std::vector<PeerRoundTrip> peer_round_trips = {};
   // The leader's trace, if this step sent a request to the leader.
   std::vector<TraceStep> leader_steps = {};
 };
 
 // The recorded timings of one traced client request.
 struct RequestTimes {
-  EntryTimes entry;  // the log entry's times, for a write that this node proposed
+  EntryTimes entry_times;  // the log entry's times, for a write that this node proposed
   std::vector<RequestStep> steps = {};
 
   [[nodiscard]] bool have_all_peers_replied() const {
-    const auto have_all_answered = [](const std::vector<PeerRoundTrip>& peers) {
-      return std::ranges::all_of(
-          peers, [](const PeerRoundTrip& peer) { return peer.answered_at_us != 0; });
+    const auto have_all_answered = [](const std::vector<PeerRoundTrip>& round_trips) {
+      return std::ranges::all_of(round_trips, [](const PeerRoundTrip& round_trip) {
+        return round_trip.answered_at_us != 0;
+      });
     };
-    return have_all_answered(entry.peers) &&
-           std::ranges::all_of(
-               steps, [&](const RequestStep& step) { return have_all_answered(step.peers); });
+    return have_all_answered(entry_times.peer_round_trips) &&
+           std::ranges::all_of(steps, [&](const RequestStep& step) {
+             return have_all_answered(step.peer_round_trips);
+           });
   }
 };
 
-// Builds the trace steps of an answered request from its recorded `times`.
+// Builds the trace steps of an answered request from its recorded `request_times`.
 [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
-                                                       const RequestTimes& times);
+                                                       const RequestTimes& request_times);
 
 namespace trace_detail {
 
@@ -139,15 +141,15 @@ inline std::string_view step_name(RequestEvent::Kind kind) {
       return "ask a majority";
     case RequestEvent::Kind::kCatchUp:
       return "apply earlier writes";
-    case RequestEvent::Kind::kExpire:
+    case RequestEvent::Kind::kAwaitExpiry:
       return "remove an expired key";
     case RequestEvent::Kind::kReadMemory:
       return "read from memory";
     case RequestEvent::Kind::kReadDisk:
       return "read from disk";
     case RequestEvent::Kind::kReply:
-    case RequestEvent::Kind::kConfirmed:
-    case RequestEvent::Kind::kAnswered:
+    case RequestEvent::Kind::kLeadershipConfirmed:
+    case RequestEvent::Kind::kLeaderAnswered:
       break;
   }
   return "reply";
@@ -175,7 +177,7 @@ class TraceBuilder {
                             std::uint64_t ended_at_us) {
     add_step(name, own_node_id_, 2, began_at_us, ended_at_us);
   }
-  void add_peer_round_trip(const PeerRoundTrip& peer);
+  void add_peer_round_trip(const PeerRoundTrip& round_trip);
   void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_at_us);
 
   [[nodiscard]] std::vector<TraceStep> take_steps() { return std::move(steps_); }
@@ -196,20 +198,23 @@ class TraceBuilder {
 
 // Adds a trace step for the round trip to a peer, with the peer's fsync as its child. Assumes that
 // the network delay is the same in both directions.
-inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& peer) {
-  const std::string name = "to node " + std::to_string(peer.id.value);
-  if (peer.answered_at_us == 0) {
-    return add_local_child_step(name + " (no answer yet)", peer.sent_at_us,
-                                std::max(peer.sent_at_us, request_.ended_at_us));
+inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& round_trip) {
+  const std::string name = "to node " + std::to_string(round_trip.peer_id.value);
+  if (round_trip.answered_at_us == 0) {
+    return add_local_child_step(name + " (no answer yet)", round_trip.sent_at_us,
+                                std::max(round_trip.sent_at_us, request_.ended_at_us));
   }
-  add_local_child_step(name, peer.sent_at_us, peer.answered_at_us);
-  const std::uint64_t round_trip_us = peer.answered_at_us - peer.sent_at_us;
-  const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower_times.held_us, round_trip_us);
-  const std::uint64_t sync_us = std::min<std::uint64_t>(peer.follower_times.sync_us, held_us);
+  add_local_child_step(name, round_trip.sent_at_us, round_trip.answered_at_us);
+  const std::uint64_t round_trip_us = round_trip.answered_at_us - round_trip.sent_at_us;
+  const std::uint64_t time_on_follower_us =
+      std::min<std::uint64_t>(round_trip.follower_times.held_us, round_trip_us);
+  const std::uint64_t sync_us =
+      std::min<std::uint64_t>(round_trip.follower_times.sync_us, time_on_follower_us);
   if (sync_us == 0) return;
-  const std::uint64_t began_at_us =
-      peer.sent_at_us + (round_trip_us - held_us) / 2 + (held_us - sync_us) / 2;
-  add_step("write and fsync", peer.id, 3, began_at_us, began_at_us + sync_us);
+  const std::uint64_t began_at_us = round_trip.sent_at_us +
+                                    (round_trip_us - time_on_follower_us) / 2 +
+                                    (time_on_follower_us - sync_us) / 2;
+  add_step("write and fsync", round_trip.peer_id, 3, began_at_us, began_at_us + sync_us);
 }
 
 // Adds the leader's trace as children of the last top-level step. The children are clamped to fit
@@ -230,52 +235,57 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
 }
 
 // Adds a write request's steps to its trace. The first step is "execute", and the last is "reply".
-inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times,
+inline void add_write_steps(TraceBuilder& builder, const EntryTimes& entry_times,
                             std::uint64_t ended_at_us) {
-  steps.add_top_level_step("execute", times.proposed_at_us);
-  std::uint64_t first_sent_at_us = times.write_started_at_us;
-  for (const PeerRoundTrip& peer : times.peers) {
-    first_sent_at_us =
-        first_sent_at_us == 0 ? peer.sent_at_us : std::min(first_sent_at_us, peer.sent_at_us);
+  builder.add_top_level_step("execute", entry_times.proposed_at_us);
+  std::uint64_t first_sent_at_us = entry_times.write_started_at_us;
+  for (const PeerRoundTrip& round_trip : entry_times.peer_round_trips) {
+    first_sent_at_us = first_sent_at_us == 0 ? round_trip.sent_at_us
+                                             : std::min(first_sent_at_us, round_trip.sent_at_us);
   }
-  steps.add_top_level_step("wait for other writes", first_sent_at_us);
-  steps.add_top_level_step("replicate", times.committed_at_us);
-  if (times.synced_at_us != 0) {
-    steps.add_local_child_step("write and fsync", times.write_started_at_us, times.synced_at_us);
-  } else if (times.write_started_at_us != 0) {
-    steps.add_local_child_step("write and fsync (not complete yet)", times.write_started_at_us,
-                               std::max(times.write_started_at_us, ended_at_us));
+  builder.add_top_level_step("wait for other writes", first_sent_at_us);
+  builder.add_top_level_step("replicate", entry_times.committed_at_us);
+  if (entry_times.synced_at_us != 0) {
+    builder.add_local_child_step("write and fsync", entry_times.write_started_at_us,
+                                 entry_times.synced_at_us);
+  } else if (entry_times.write_started_at_us != 0) {
+    builder.add_local_child_step("write and fsync (not complete yet)",
+                                 entry_times.write_started_at_us,
+                                 std::max(entry_times.write_started_at_us, ended_at_us));
   }
-  for (const PeerRoundTrip& peer : times.peers) steps.add_peer_round_trip(peer);
-  steps.add_top_level_step("apply", times.applied_at_us);
-  steps.add_top_level_step("reply", ended_at_us);
+  for (const PeerRoundTrip& round_trip : entry_times.peer_round_trips)
+    builder.add_peer_round_trip(round_trip);
+  builder.add_top_level_step("apply", entry_times.applied_at_us);
+  builder.add_top_level_step("reply", ended_at_us);
 }
 
 }  // namespace trace_detail
 
 inline std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
-                                                const RequestTimes& times) {
-  trace_detail::TraceBuilder steps(request, self);
-  if (times.entry.proposed_at_us != 0) {
-    trace_detail::add_write_steps(steps, times.entry, request.ended_at_us);
-    return steps.take_steps();
+                                                const RequestTimes& request_times) {
+  trace_detail::TraceBuilder builder(request, self);
+  if (request_times.entry_times.proposed_at_us != 0) {
+    trace_detail::add_write_steps(builder, request_times.entry_times, request.ended_at_us);
+    return builder.take_steps();
   }
-  if (times.steps.empty()) {
+  if (request_times.steps.empty()) {
     const bool is_successful_read = request.is_read && !request.has_failed;
-    steps.add_top_level_step(is_successful_read ? "read from memory" : "execute",
-                             request.ended_at_us);
-    return steps.take_steps();
+    builder.add_top_level_step(is_successful_read ? "read from memory" : "execute",
+                               request.ended_at_us);
+    return builder.take_steps();
   }
-  steps.add_top_level_step("execute", times.steps.front().began_at_us);
-  for (std::size_t i = 0; i < times.steps.size(); ++i) {
-    const RequestStep& step = times.steps[i];
-    const bool is_last_step = i + 1 == times.steps.size();
-    steps.add_top_level_step(trace_detail::step_name(step.kind),
-                             is_last_step ? request.ended_at_us : times.steps[i + 1].began_at_us);
-    for (const PeerRoundTrip& peer : step.peers) steps.add_peer_round_trip(peer);
-    steps.add_leader_steps(step.leader_steps, step.began_at_us);
+  builder.add_top_level_step("execute", request_times.steps.front().began_at_us);
+  for (std::size_t i = 0; i < request_times.steps.size(); ++i) {
+    const RequestStep& step = request_times.steps[i];
+    const bool is_last_step = i + 1 == request_times.steps.size();
+    builder.add_top_level_step(
+        trace_detail::step_name(step.kind),
+        is_last_step ? request.ended_at_us : request_times.steps[i + 1].began_at_us);
+    for (const PeerRoundTrip& round_trip : step.peer_round_trips)
+      builder.add_peer_round_trip(round_trip);
+    builder.add_leader_steps(step.leader_steps, step.began_at_us);
   }
-  return steps.take_steps();
+  return builder.take_steps();
 }
 
 // Records the times of Raft events, from which request traces are built.
@@ -309,12 +319,12 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] RequestTimes recorded_times(std::uint64_t trace_id,
                                             const AnsweredRequest& request) const;
   [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request,
-                                                         const RequestTimes& times) const {
-    return seshat::build_trace_steps(request, own_node_id_, times);
+                                                         const RequestTimes& request_times) const {
+    return seshat::build_trace_steps(request, own_node_id_, request_times);
   }
   // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the
   // last event of the request.
-  void discard_trace(std::uint64_t trace_id) { traced_requests_.erase(trace_id); }
+  void discard_trace(std::uint64_t trace_id) { timelines_by_trace_id_.erase(trace_id); }
 
   // ---- Other listeners
   // Forwards all Raft events to `listener` as well. Null ends the forwarding.
@@ -328,7 +338,8 @@ class RaftRecorder final : public RaftListener {
     if (downstream_listener_ != nullptr) downstream_listener_->on_raft_event(event);
     if (!append_timings_.empty()) update_append_times(event);
     if (active_recording_count_ == 0) return;
-    record_event({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
+    record_event(
+        {event.kind, now_us(), event.group, event.first_index, event.last_index, event.write_id});
   }
   void on_request_event(const RequestEvent& event) override;
   void on_step(GroupId group, const raft::Raft& raft) override {
@@ -339,7 +350,7 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] TraceHandle begin_forwarded_trace(std::uint32_t min_duration_us) override {
     start_recording();
     const TraceHandle trace{new_trace_id(), min_duration_us};
-    traced_requests_[trace.id].began_at_us = now_us();
+    timelines_by_trace_id_[trace.id].began_at_us = now_us();
     return trace;
   }
   [[nodiscard]] std::vector<TraceStep> end_forwarded_trace(const TraceHandle& trace, GroupId group,
@@ -353,12 +364,12 @@ class RaftRecorder final : public RaftListener {
     RaftEvent::Kind kind{};
     std::uint64_t at_us = 0;
     GroupId group = {};
-    Index first = {};
-    Index last = {};
+    Index first_index = {};
+    Index last_index = {};
     std::uint64_t write_id = 0;
     NodeId peer = {};
     raft::FollowerTimes follower_times = {};
-    std::uint64_t round = 0;  // heartbeat round, if the event is a message
+    std::uint64_t heartbeat_round = 0;  // heartbeat round, if the event is a message
   };
   // The timings recorded so far for one traced request.
   struct RequestTimeline {
@@ -368,7 +379,7 @@ class RaftRecorder final : public RaftListener {
   // A received AppendEntries for which the leader wants this follower's timings.
   struct AppendEntriesTiming {
     GroupId group;
-    Index last;
+    Index last_index;
     std::uint64_t received_at_us = 0;
     std::uint64_t write_id = 0;
     std::uint64_t write_started_at_us = 0;
@@ -377,10 +388,10 @@ class RaftRecorder final : public RaftListener {
 
   [[nodiscard]] std::uint64_t now_us() const { return to_us(clock_().time_since_epoch()); }
   // Records when an AppendEntries arrived, so that the reply can tell how long this follower took.
-  void start_timing_append(GroupId group, const raft::AppendEntries& append) {
-    if (append.entries.empty()) return;
+  void start_timing_append(GroupId group, const raft::AppendEntries& append_entries) {
+    if (append_entries.entries.empty()) return;
     if (append_timings_.size() >= kMaxAppendTimings) append_timings_.pop_front();
-    append_timings_.push_back({group, append.entries.back().index, now_us()});
+    append_timings_.push_back({group, append_entries.entries.back().index, now_us()});
     update_is_listening();
   }
   // Records when this follower starts writing and finishes syncing each traced AppendEntries.
@@ -394,9 +405,9 @@ class RaftRecorder final : public RaftListener {
     oldest_event_position_ = (oldest_event_position_ + 1) % kMaxEvents;
   }
   [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_times_of(const RequestStep& step) const;
-  // Stores the time of `event` in `times` if the event concerns the log entry `index`.
+  // Stores the time of `event` in `entry_times` if the event concerns the log entry `index`.
   static void update_entry_times(const RecordedEvent& event, Index index, std::uint64_t& write_id,
-                                 EntryTimes& times);
+                                 EntryTimes& entry_times);
   // Turns Raft events on while a recording, a traced AppendEntries or another listener needs them.
   void update_is_listening() {
     is_listening =
@@ -412,7 +423,7 @@ class RaftRecorder final : public RaftListener {
   std::size_t oldest_event_position_ = 0;  // an index into `event_ring_`
   std::deque<AppendEntriesTiming> append_timings_;
 
-  std::map<std::uint64_t, RequestTimeline> traced_requests_;  // by trace id
+  std::map<std::uint64_t, RequestTimeline> timelines_by_trace_id_;  // by trace id
   std::uint64_t next_trace_id_ = 1;
   RateLimiter trace_rate_limiter_{kMaxTracesPerSecond};
 };
@@ -425,15 +436,15 @@ inline void RaftRecorder::stop_recording() {
   if (--active_recording_count_ == 0) {
     event_ring_.clear();
     oldest_event_position_ = 0;
-    traced_requests_.clear();
+    timelines_by_trace_id_.clear();
   }
   update_is_listening();
 }
 
 inline void RaftRecorder::on_message_received(GroupId group, const raft::Message& message) {
   if (downstream_listener_ != nullptr) downstream_listener_->on_message_received(group, message);
-  if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
-    if (append->asks_for_times) start_timing_append(group, *append);
+  if (const auto* append_entries = std::get_if<raft::AppendEntries>(&message.body)) {
+    if (append_entries->asks_for_times) start_timing_append(group, *append_entries);
     return;
   }
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body);
@@ -441,10 +452,10 @@ inline void RaftRecorder::on_message_received(GroupId group, const raft::Message
   record_event({.kind = RaftEvent::Kind::kAnswered,
                 .at_us = now_us(),
                 .group = group,
-                .last = reply->success ? reply->match_index : Index{},
+                .last_index = reply->success ? reply->match_index : Index{},
                 .peer = message.from,
                 .follower_times = reply->times,
-                .round = reply->round});
+                .heartbeat_round = reply->round});
 }
 
 inline void RaftRecorder::before_message_sent(GroupId group, raft::Message& message) {
@@ -454,17 +465,17 @@ inline void RaftRecorder::before_message_sent(GroupId group, raft::Message& mess
     reply->times = take_follower_times(group, reply->match_index).value_or(raft::FollowerTimes{});
     return;
   }
-  auto* append = std::get_if<raft::AppendEntries>(&message.body);
-  if (append == nullptr || active_recording_count_ == 0) return;
+  auto* append_entries = std::get_if<raft::AppendEntries>(&message.body);
+  if (append_entries == nullptr || active_recording_count_ == 0) return;
   RecordedEvent sent_event{.kind = RaftEvent::Kind::kSent,
                            .at_us = now_us(),
                            .group = group,
                            .peer = message.to,
-                           .round = append->round};
-  if (!append->entries.empty()) {
-    append->asks_for_times = true;
-    sent_event.first = append->entries.front().index;
-    sent_event.last = append->entries.back().index;
+                           .heartbeat_round = append_entries->round};
+  if (!append_entries->entries.empty()) {
+    append_entries->asks_for_times = true;
+    sent_event.first_index = append_entries->entries.front().index;
+    sent_event.last_index = append_entries->entries.back().index;
   }
   record_event(sent_event);
 }
@@ -473,47 +484,50 @@ inline void RaftRecorder::before_message_sent(GroupId group, raft::Message& mess
 
 inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
                                                std::uint64_t since_us) const {
-  EntryTimes times;
+  EntryTimes entry_times;
   std::uint64_t write_id = 0;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
     const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
     if (event.group == group && event.at_us >= since_us)
-      update_entry_times(event, index, write_id, times);
+      update_entry_times(event, index, write_id, entry_times);
   }
-  return times;
+  return entry_times;
 }
 
-// Adds the event's time to `times` if the event concerns entry `index`. Only the first event of
+// Adds the event's time to `entry_times` if the event concerns entry `index`. Only the first event of
 // each kind counts. `write_id` remembers, between calls, which disk write contains the entry.
 inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index index,
-                                             std::uint64_t& write_id, EntryTimes& times) {
-  const auto set_once_if = [&](std::uint64_t& at_us, bool is_match) {
+                                             std::uint64_t& write_id, EntryTimes& entry_times) {
+  const auto set_time_once_if = [&](std::uint64_t& at_us, bool is_match) {
     if (at_us == 0 && is_match) at_us = event.at_us;
   };
-  const bool covers_entry = event.first <= index && index <= event.last;
-  const auto peer = std::ranges::find(times.peers, event.peer, &PeerRoundTrip::id);
+  const bool covers_entry = event.first_index <= index && index <= event.last_index;
+  const auto round_trip =
+      std::ranges::find(entry_times.peer_round_trips, event.peer, &PeerRoundTrip::peer_id);
   switch (event.kind) {
     case RaftEvent::Kind::kProposed:
-      return set_once_if(times.proposed_at_us, event.last == index);
+      return set_time_once_if(entry_times.proposed_at_us, event.last_index == index);
     case RaftEvent::Kind::kWriting:
-      if (covers_entry && times.write_started_at_us == 0) write_id = event.write_id;
-      return set_once_if(times.write_started_at_us, covers_entry);
+      if (covers_entry && entry_times.write_started_at_us == 0) write_id = event.write_id;
+      return set_time_once_if(entry_times.write_started_at_us, covers_entry);
     case RaftEvent::Kind::kSynced:
-      return set_once_if(times.synced_at_us,
-                         times.write_started_at_us != 0 && event.write_id >= write_id);
+      return set_time_once_if(entry_times.synced_at_us,
+                              entry_times.write_started_at_us != 0 && event.write_id >= write_id);
     case RaftEvent::Kind::kSent:
-      if (covers_entry && peer == times.peers.end())
-        times.peers.push_back({event.peer, event.at_us});
+      if (covers_entry && round_trip == entry_times.peer_round_trips.end())
+        entry_times.peer_round_trips.push_back({event.peer, event.at_us});
       return;
     case RaftEvent::Kind::kAnswered:
-      if (peer == times.peers.end() || peer->answered_at_us != 0 || event.last < index) return;
-      peer->answered_at_us = event.at_us;
-      peer->follower_times = event.follower_times;
+      if (round_trip == entry_times.peer_round_trips.end() || round_trip->answered_at_us != 0 ||
+          event.last_index < index)
+        return;
+      round_trip->answered_at_us = event.at_us;
+      round_trip->follower_times = event.follower_times;
       return;
     case RaftEvent::Kind::kCommitted:
-      return set_once_if(times.committed_at_us, covers_entry);
+      return set_time_once_if(entry_times.committed_at_us, covers_entry);
     case RaftEvent::Kind::kApplied:
-      return set_once_if(times.applied_at_us, event.last >= index);
+      return set_time_once_if(entry_times.applied_at_us, event.last_index >= index);
     case RaftEvent::Kind::kLeaderChanged:
       return;
   }
@@ -523,71 +537,73 @@ inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index i
 
 inline void RaftRecorder::on_request_event(const RequestEvent& event) {
   if (event.trace_id == 0 || active_recording_count_ == 0) return;
-  std::vector<RequestStep>& steps = traced_requests_[event.trace_id].steps;
-  const bool updates_last_step =
-      event.kind == RequestEvent::Kind::kConfirmed || event.kind == RequestEvent::Kind::kAnswered;
+  std::vector<RequestStep>& steps = timelines_by_trace_id_[event.trace_id].steps;
+  const bool updates_last_step = event.kind == RequestEvent::Kind::kLeadershipConfirmed ||
+                                 event.kind == RequestEvent::Kind::kLeaderAnswered;
   if (!updates_last_step) {
     const bool is_same_step = !steps.empty() && steps.back().kind == event.kind;
     if (!is_same_step) steps.push_back({event.kind, now_us(), event.group});
   } else if (!steps.empty()) {
-    steps.back().round = event.round;
-    if (event.steps != nullptr) steps.back().leader_steps = *event.steps;
+    steps.back().heartbeat_round = event.heartbeat_round;
+    if (event.leader_steps != nullptr) steps.back().leader_steps = *event.leader_steps;
   }
 }
 
 inline RequestTimes RaftRecorder::recorded_times(std::uint64_t trace_id,
                                                  const AnsweredRequest& request) const {
-  RequestTimes times;
-  if (request.index != Index{}) {
-    times.entry = recorded_times(request.group, request.index, request.began_at_us);
+  RequestTimes request_times;
+  if (request.log_index != Index{}) {
+    request_times.entry_times =
+        recorded_times(request.group, request.log_index, request.began_at_us);
   }
-  const auto found = traced_requests_.find(trace_id);
-  if (found == traced_requests_.end()) return times;
-  times.steps = found->second.steps;
-  for (RequestStep& step : times.steps) {
-    if (step.round != 0) step.peers = heartbeat_times_of(step);
+  const auto found = timelines_by_trace_id_.find(trace_id);
+  if (found == timelines_by_trace_id_.end()) return request_times;
+  request_times.steps = found->second.steps;
+  for (RequestStep& step : request_times.steps) {
+    if (step.heartbeat_round != 0) step.peer_round_trips = heartbeat_times_of(step);
   }
-  return times;
+  return request_times;
 }
 
 // Returns each peer's send and reply times for the heartbeat round of `step`. A
 // reply to a later round also counts, because a reply names only the latest round received.
 inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const RequestStep& step) const {
-  std::vector<PeerRoundTrip> peers;
+  std::vector<PeerRoundTrip> round_trips;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
     const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
-    if (event.group != step.group || event.at_us < step.began_at_us || event.round < step.round) {
+    if (event.group != step.group || event.at_us < step.began_at_us ||
+        event.heartbeat_round < step.heartbeat_round) {
       continue;
     }
-    const auto peer = std::ranges::find(peers, event.peer, &PeerRoundTrip::id);
-    if (event.kind == RaftEvent::Kind::kSent && peer == peers.end()) {
-      peers.push_back({event.peer, event.at_us});
+    const auto round_trip = std::ranges::find(round_trips, event.peer, &PeerRoundTrip::peer_id);
+    if (event.kind == RaftEvent::Kind::kSent && round_trip == round_trips.end()) {
+      round_trips.push_back({event.peer, event.at_us});
     }
-    if (event.kind == RaftEvent::Kind::kAnswered && peer != peers.end() &&
-        peer->answered_at_us == 0) {
-      peer->answered_at_us = event.at_us;
+    if (event.kind == RaftEvent::Kind::kAnswered && round_trip != round_trips.end() &&
+        round_trip->answered_at_us == 0) {
+      round_trip->answered_at_us = event.at_us;
     }
   }
-  return peers;
+  return round_trips;
 }
 
 // Ends the trace of a forwarded request and returns the trace's steps. If the request took less
 // than `trace.min_duration_us`, returns only its total time.
 inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& trace,
                                                                 GroupId group, Index index) {
-  const AnsweredRequest answered{.command = "on the leader",
-                                 .began_at_us = traced_requests_[trace.id].began_at_us,
-                                 .ended_at_us = now_us(),
-                                 .group = group,
-                                 .index = index};
-  const std::uint64_t took_us = answered.ended_at_us - answered.began_at_us;
-  const bool has_steps = index != Index{} || !traced_requests_[trace.id].steps.empty();
+  const AnsweredRequest request{.command = "on the leader",
+                                .began_at_us = timelines_by_trace_id_[trace.id].began_at_us,
+                                .ended_at_us = now_us(),
+                                .group = group,
+                                .log_index = index};
+  const std::uint64_t took_us = request.ended_at_us - request.began_at_us;
+  const bool has_steps = index != Index{} || !timelines_by_trace_id_[trace.id].steps.empty();
   std::vector<TraceStep> steps;
   if (has_steps && took_us >= trace.min_duration_us &&
-      trace_rate_limiter_.try_acquire(answered.ended_at_us)) {
-    steps = build_trace_steps(answered, recorded_times(trace.id, answered));
+      trace_rate_limiter_.try_acquire(request.ended_at_us)) {
+    steps = build_trace_steps(request, recorded_times(trace.id, request));
   } else {
-    steps.push_back({std::string(answered.command), own_node_id_, 0, 0, took_us});
+    steps.push_back({std::string(request.command), own_node_id_, 0, 0, took_us});
   }
   discard_trace(trace.id);
   stop_recording();
@@ -605,7 +621,7 @@ inline void RaftRecorder::update_append_times(const RaftEvent& event) {
   for (AppendEntriesTiming& timing : append_timings_) {
     if (timing.group != event.group) continue;
     if (event.kind == RaftEvent::Kind::kWriting && timing.write_started_at_us == 0 &&
-        event.last >= timing.last) {
+        event.last_index >= timing.last_index) {
       timing.write_started_at_us = now_us();
       timing.write_id = event.write_id;
     }
@@ -626,7 +642,7 @@ inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(Grou
     return static_cast<std::uint32_t>(std::min<std::uint64_t>(end_us - begin_us, UINT32_MAX));
   };
   std::erase_if(append_timings_, [&](const AppendEntriesTiming& timing) {
-    if (timing.group != group || timing.last > match_index) return false;
+    if (timing.group != group || timing.last_index > match_index) return false;
     follower_times.emplace();
     follower_times->held_us = std::max(elapsed_us(timing.received_at_us, replied_at_us), 1U);
     if (timing.synced_at_us != 0)

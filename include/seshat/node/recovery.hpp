@@ -28,14 +28,14 @@ namespace recovery_detail {
 
 // Returns the membership record of a recovered cluster with the id `cluster_id`. The only member is
 // the node that `identity` describes.
-[[nodiscard]] inline ClusterMembership single_node_membership(ClusterMembership record,
+[[nodiscard]] inline ClusterMembership single_node_membership(ClusterMembership membership_record,
                                                               const NodeIdentity& identity,
                                                               const std::string& cluster_id,
                                                               std::uint64_t now_ms) {
-  NodeInfo local_member = record.members[identity.id];
-  const auto founder = identity.origin.founders.find(identity.id);
-  if (local_member.addr.empty() && founder != identity.origin.founders.end())
-    local_member.addr = founder->second;
+  NodeInfo local_member = membership_record.members[identity.id];
+  const auto founder_entry = identity.origin.founders.find(identity.id);
+  if (local_member.addr.empty() && founder_entry != identity.origin.founders.end())
+    local_member.addr = founder_entry->second;
   local_member.id = identity.id;
   local_member.incarnation = identity.incarnation;
   local_member.state = MemberState::kActive;
@@ -44,32 +44,34 @@ namespace recovery_detail {
   local_member.max_record_version = kNewestRecordVersion;
   local_member.capabilities = kThisBuildCapabilities;
 
-  record.members = {{identity.id, std::move(local_member)}};
-  record.recovered_from = identity.cluster_id.empty() ? record.cluster_id : identity.cluster_id;
-  record.cluster_id = cluster_id;
-  ++record.membership_version;
-  record.sql_history = fnv1a(cluster_id) >> 32 | 1;
-  record.last_backup_ms = 0;
-  return record;
+  membership_record.members = {{identity.id, std::move(local_member)}};
+  membership_record.previous_cluster_id =
+      identity.cluster_id.empty() ? membership_record.cluster_id : identity.cluster_id;
+  membership_record.cluster_id = cluster_id;
+  ++membership_record.membership_version;
+  membership_record.sql_recovery_id = fnv1a(cluster_id) >> 32 | 1;
+  membership_record.last_backup_at_ms = 0;
+  return membership_record;
 }
 
 // Plans the recovery of the shards: resolves open transactions, assigns the keys to the surviving
-// shards, and removes the other shards from `map`.
-[[nodiscard]] inline Result<void> plan_shard_recovery(const SurvivingNode& survivor, ShardMap& map,
-                                                      RecoveryPlan& plan) {
-  const RoutingTable routing(map);
+// shards, and removes the other shards from `shard_map`.
+[[nodiscard]] inline Result<void> plan_shard_recovery(const SurvivingNode& survivor,
+                                                      ShardMap& shard_map, RecoveryPlan& plan) {
+  const RoutingTable routing(shard_map);
   const auto has_replica = [&](GroupId id) {
     return id == kFirstDataGroup ||
            (survivor.groups.contains(id) && survivor.groups.at(id).has_replica());
   };
-  bool has_one_shard = map.shards.size() == 1 && routing.is_unsharded_cluster() && !map.plan;
+  bool has_one_shard =
+      shard_map.shards.size() == 1 && routing.is_unsharded_cluster() && !shard_map.plan;
   for (const auto& [id, group] : survivor.groups) {
     if (routing.find_group(id) != nullptr || !group.has_replica() ||
-        std::ranges::count(map.retired, id) != 0)
+        std::ranges::count(shard_map.retired_groups, id) != 0)
       continue;
     // Retire a group that the shard map does not list. A joining node can have such a group,
     // because the node opens groups before it receives the shard map.
-    map.retired.push_back(id);
+    shard_map.retired_groups.push_back(id);
   }
   // A cluster that never had more than one shard needs no shard recovery. The shard map alone does
   // not prove that, because the survivor's copy may predate a resharding. So also check the first
@@ -77,29 +79,29 @@ namespace recovery_detail {
   Ownership ownership;
   const SurvivingNode::Group& first_shard = survivor.groups.at(kFirstDataGroup);
   has_one_shard =
-      has_one_shard && read_ownership(*first_shard.rows, ownership) && ownership.move == 0 &&
+      has_one_shard && read_ownership(*first_shard.rows, ownership) && ownership.move_number == 0 &&
       std::ranges::none_of(first_shard.log.entries, [](const raft::Entry& entry) {
         const Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
         return operation && operation->type == OperationType::kMoveStep;
       });
   if (has_one_shard) return {};
 
-  ShardReconciler reconciler(map, plan);
+  ShardReconciler reconciler(shard_map, plan);
   Result<void> result;
-  for (const GroupInfo& info : all_groups_of(map)) {
+  for (const GroupInfo& info : all_groups_of(shard_map)) {
     if (result && info.kind == GroupKind::kData && has_replica(info.id))
       result = reconciler.load_and_replay_shard(info.id, survivor.groups.at(info.id));
   }
   if (result) result = reconciler.resolve_transactions();
   if (result) result = reconciler.assign_keys_to_shards();
-  for (const GroupInfo& shard : map.shards) {
-    if (!has_replica(shard.id)) map.retired.push_back(shard.id);
+  for (const GroupInfo& shard : shard_map.shards) {
+    if (!has_replica(shard.id)) shard_map.retired_groups.push_back(shard.id);
   }
-  std::erase_if(map.shards, [&](const GroupInfo& shard) { return !has_replica(shard.id); });
-  if (has_pending_key_moves(map)) {
-    map.plan->targets.clear();
-    map.plan->is_cancelled = true;
-    map.move.reset();
+  std::erase_if(shard_map.shards, [&](const GroupInfo& shard) { return !has_replica(shard.id); });
+  if (has_pending_key_moves(shard_map)) {
+    shard_map.plan->targets.clear();
+    shard_map.plan->is_cancelled = true;
+    shard_map.move.reset();
   }
   return result;
 }
@@ -107,43 +109,47 @@ namespace recovery_detail {
 // Plans the recovery of the SQL group. Keeps the group's Raft log if it matches this node's
 // PostgreSQL database. Otherwise starts a new log, as after a restore.
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
-                                                    ClusterMembership& record, RecoveryPlan& plan) {
-  const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
+                                                    ClusterMembership& membership_record,
+                                                    RecoveryPlan& plan) {
+  const bool had_sql_database = std::exchange(membership_record.sql_founder_incarnation, 0) != 0 ||
+                                membership_record.has_restored_sql;
   const Result<sql::LocalCopyMetadata> local_copy =
       sql::decode<sql::LocalCopyMetadata>(survivor.sql_metadata);
-  const bool has_copy = local_copy && local_copy->kind != sql::LocalCopyMetadata::Kind::kNone;
-  record.has_restored_sql = has_copy;
+  const bool has_postgres_copy =
+      local_copy && local_copy->kind != sql::LocalCopyMetadata::Kind::kNone;
+  membership_record.has_restored_sql = has_postgres_copy;
   const auto sql_group = survivor.groups.find(id);
   const bool has_log = sql_group != survivor.groups.end() && sql_group->second.has_replica();
   sql::WalMetadata wal_metadata;
-  std::optional<DryRunBatch> rows;
+  std::optional<DryRunBatch> row_batch;
   if (has_log) {
     const SurvivingNode::Group& group = sql_group->second;
-    SqlStateMachine machine(
+    SqlStateMachine state_machine(
         [&](const sql::WalMetadata& applied_wal, Term) { wal_metadata = applied_wal; });
-    if (const auto state = machine.restore(*group.rows); !state) return state.error();
-    machine.on_batch_visible();
-    if (Result<void> replayed = replay_log_entries(
-            machine, group.log.entries, group.state.applied_index, rows.emplace(*group.rows));
-        !replayed)
-      return replayed;
+    if (const auto state = state_machine.load_state(*group.rows); !state) return state.error();
+    state_machine.on_batch_visible();
+    if (Result<void> replay_result =
+            replay_log_entries(state_machine, group.log.entries, group.state.applied_index,
+                               row_batch.emplace(*group.rows));
+        !replay_result)
+      return replay_result;
   }
   const sql::CopyRole copy_role =
-      has_copy ? eligible_role(*local_copy, wal_metadata) : sql::CopyRole::kNone;
+      has_postgres_copy ? eligible_role(*local_copy, wal_metadata) : sql::CopyRole::kNone;
   if (copy_role == sql::CopyRole::kReplica || copy_role == sql::CopyRole::kPrimary) return {};
-  if (has_copy) {
+  if (has_postgres_copy) {
     if (copy_role != sql::CopyRole::kUnknown)
       plan.losses.sql_loss = RecoveryLosses::SqlLossExtent::kLaterCommits;
-    const sql::RandomId token = fnv1a(record.cluster_id) | 1;
-    plan.sql_metadata =
-        sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary, token, token});
-  } else if (had_database || wal_metadata.is_established) {
+    const sql::RandomId database_token = fnv1a(membership_record.cluster_id) | 1;
+    plan.sql_metadata = sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary,
+                                                           database_token, database_token});
+  } else if (had_sql_database || wal_metadata.is_established) {
     plan.losses.sql_loss = RecoveryLosses::SqlLossExtent::kAll;
   }
 
   if (!has_log) return {};
-  SqlStateMachine::reset_wal(*rows, wal_metadata);
-  plan.recovered_groups[id] = {sql_group->second.state, rows->take_changes()};
+  SqlStateMachine::reset_wal(*row_batch, wal_metadata);
+  plan.recovered_groups[id] = {sql_group->second.state, row_batch->take_changes()};
   return {};
 }
 
@@ -151,20 +157,20 @@ namespace recovery_detail {
 // committed.
 inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group& group,
                                           RecoveryPlan& plan) {
-  const raft::Configuration sole_voter{{plan.identity.id}, {}, {}};
+  const raft::Configuration sole_voter_configuration{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};
   const auto recovered_group = plan.recovered_groups.find(id);
   if (recovered_group == plan.recovered_groups.end()) {
     raft::Entry& entry = plan.entries_to_append[id] = {term, group.last_index() + 1,
                                                        raft::EntryType::kConfigChange, nullptr};
-    entry.configuration = std::make_shared<const raft::Configuration>(sole_voter);
+    entry.configuration = std::make_shared<const raft::Configuration>(sole_voter_configuration);
     return;
   }
   auto& [state, rows] = recovered_group->second;
   state.applied_index = state.configuration_index =
       std::max(state.applied_index, group.last_index()) + 1;
   state.applied_term = term;
-  state.configuration = sole_voter;
+  state.configuration = sole_voter_configuration;
   rows[std::string(id == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey)] =
       codec::encode(state);
 }
@@ -176,45 +182,48 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
                                    std::uint64_t now_ms) {
   const SurvivingNode::Group& system_group = survivor.groups.at(kSystemGroup);
   DryRunBatch system_rows(*system_group.rows);
-  SystemStateMachine machine;
-  if (const auto state = machine.restore(system_rows); !state) return state.error();
-  if (Result<void> replayed = replay_log_entries(machine, system_group.log.entries,
-                                                 system_group.state.applied_index, system_rows);
-      !replayed)
-    return replayed.error();
+  SystemStateMachine state_machine;
+  if (const auto state = state_machine.load_state(system_rows); !state) return state.error();
+  if (Result<void> replay_result = replay_log_entries(
+          state_machine, system_group.log.entries, system_group.state.applied_index, system_rows);
+      !replay_result)
+    return replay_result.error();
   const auto old_membership = read_membership(system_rows);
-  Result<ShardMap> map = newest_shard_map(survivor);
-  if (!old_membership || !map) return old_membership ? map.error() : old_membership.error();
-  ClusterMembership record = recovery_detail::single_node_membership(
+  Result<ShardMap> shard_map = newest_shard_map(survivor);
+  if (!old_membership || !shard_map)
+    return old_membership ? shard_map.error() : old_membership.error();
+  ClusterMembership membership_record = recovery_detail::single_node_membership(
       old_membership->value_or(ClusterMembership{}), survivor.identity, cluster_id, now_ms);
   const NodeId self = survivor.identity.id;
   RecoveryPlan plan;
   plan.identity = survivor.identity;
   plan.identity.cluster_id = cluster_id;
-  plan.identity.origin = {{{self, record.members.at(self).addr}}, {}};
-  plan.identity.removed = false;
+  plan.identity.origin = {{{self, membership_record.members.at(self).addr}}, {}};
+  plan.identity.was_removed = false;
 
-  map->epoch = system_group.last_index().value + 1;
-  const auto sql_group = std::ranges::find(map->other_groups, GroupKind::kSql, &GroupInfo::kind);
+  shard_map->epoch = system_group.last_index().value + 1;
+  const auto sql_group =
+      std::ranges::find(shard_map->other_groups, GroupKind::kSql, &GroupInfo::kind);
   Result<void> result = recovery_detail::plan_sql_recovery(
-      survivor, sql_group == map->other_groups.end() ? GroupId{kMaxGroups} : sql_group->id, record,
-      plan);
-  if (result) result = recovery_detail::plan_shard_recovery(survivor, *map, plan);
+      survivor, sql_group == shard_map->other_groups.end() ? GroupId{kMaxGroups} : sql_group->id,
+      membership_record, plan);
+  if (result) result = recovery_detail::plan_shard_recovery(survivor, *shard_map, plan);
   if (!result) return result.error();
   // Report all keys as lost if the node had only just joined and has no shard map yet.
   if (const auto stored_map = read_shard_map(system_rows);
       survivor.identity.origin.has_join_address() && stored_map && !*stored_map)
-    plan.losses.keys = initial_shard_map(1).shards[0].owned_keys();
-  map->leaving.clear();
-  for (GroupInfo& shard : map->shards) {
+    plan.losses.lost_keys = initial_shard_map(1).shards[0].owned_keys();
+  shard_map->leaving_nodes.clear();
+  for (GroupInfo& shard : shard_map->shards) {
     shard.replicas = {self};
     if (shard.preferred_leader != NodeId{}) shard.preferred_leader = self;
   }
-  plan.recovered_groups[kSystemGroup] = {system_group.state,
-                                         {{std::string(kMembershipKey), codec::encode(record)},
-                                          {std::string(kShardMapKey), codec::encode(*map)}}};
-  plan.recovered_groups[kSystemGroup].state.applied_index = Index{map->epoch - 1};
-  for (const GroupInfo& info : all_groups_of(*map)) {
+  plan.recovered_groups[kSystemGroup] = {
+      system_group.state,
+      {{std::string(kMembershipKey), codec::encode(membership_record)},
+       {std::string(kShardMapKey), codec::encode(*shard_map)}}};
+  plan.recovered_groups[kSystemGroup].state.applied_index = Index{shard_map->epoch - 1};
+  for (const GroupInfo& info : all_groups_of(*shard_map)) {
     if (survivor.groups.contains(info.id))
       recovery_detail::plan_sole_voter_configuration(info.id, survivor.groups.at(info.id), plan);
   }

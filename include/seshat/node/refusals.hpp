@@ -16,12 +16,12 @@ namespace seshat::refusals {
 // Returns the MOVED error that redirects a client to the leader. Returns "" if the leader's address
 // is unknown.
 inline std::string moved_error_text(const Membership& membership,
-                                    Config::MovedReplyFormat moved_format, Slot slot, NodeId leader,
-                                    bool uses_tls) {
+                                    Config::MovedReplyFormat moved_reply_format, Slot slot,
+                                    NodeId leader, bool uses_tls) {
   const std::string addr = membership.client_addr(leader);
   // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
   if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
-  if (moved_format == Config::MovedReplyFormat::kRedis) {
+  if (moved_reply_format == Config::MovedReplyFormat::kRedis) {
     const HostPort address = split_host_port(addr).value_or(HostPort{});
     const std::uint16_t tls_port = uses_tls ? membership.client_tls_port(leader) : 0;
     // As in Redis, an IPv6 address gets no brackets: clients split the address at the last colon.
@@ -41,9 +41,9 @@ inline std::string not_voting_error_text(const Membership& membership) {
 
 // The state of this node that error_text() needs.
 struct RefusalContext {
-  const ClusterMember& cluster;
+  const ClusterMember& local_member;
   const Replica& replica;  // this node's replica of the group that refused the request
-  Config::MovedReplyFormat moved_format;
+  Config::MovedReplyFormat moved_reply_format;
   bool is_restoring_snapshot = false;
   bool has_storage_failed = false;
 };
@@ -53,7 +53,7 @@ struct RefusalContext {
 inline std::string error_text(const RefusalContext& context, std::optional<Slot> slot,
                               Refusal refusal, bool uses_tls) {
   const GroupId group = context.replica.group();
-  const Placement& placement = context.cluster.placement();
+  const Placement& placement = context.local_member.placement();
   switch (refusal) {
     case Refusal::kTimeout:
       return "ERR timeout";
@@ -77,25 +77,27 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
       return std::string(kv::kTryAgainError);
     case Refusal::kNoQuorum:
       if (placement.has_local_replica(group)
-              ? !context.cluster.can_reach_majority(context.replica)
+              ? !context.local_member.can_reach_majority(context.replica)
               : placement.leader_if_no_local_replica(group)->lacks_quorum) {
         // Send NOQUORUM only if this node knows which peers are alive. The error must be certain,
         // because clients do not retry after it.
-        if (!context.cluster.knows_peer_liveness()) break;
+        if (!context.local_member.knows_peer_liveness()) break;
         const std::string nodes_phrase = !placement.is_on_selected_nodes(group)
                                              ? "nodes"
                                              : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes_phrase + " can't be reached; nothing was done";
       }
-      if (!context.cluster.may_vote()) return not_voting_error_text(context.cluster.membership());
+      if (!context.local_member.may_vote_in_system_group())
+        return not_voting_error_text(context.local_member.membership());
       break;
     case Refusal::kNotLeader:
       break;
   }
   const NodeId leader = placement.leader(group);
-  std::string moved_error = slot ? moved_error_text(context.cluster.membership(),
-                                                    context.moved_format, *slot, leader, uses_tls)
-                                 : "";
+  std::string moved_error =
+      slot ? moved_error_text(context.local_member.membership(), context.moved_reply_format, *slot,
+                              leader, uses_tls)
+           : "";
   if (!moved_error.empty()) return moved_error;
   if (placement.has_local_replica(group) && context.is_restoring_snapshot) {
     return "LOADING this node is restoring a snapshot and does not know the leader";

@@ -65,13 +65,15 @@ class Shard final : public Group {
     // If this shard is on selected nodes only, a joining node must start from a snapshot. An old
     // configuration in the log may list a former voter with the same node id. Replaying that entry
     // could wrongly make this node a voter.
-    const bool is_new_member = options.restored.base_index == Index{} &&
-                               options.restored.entries.empty() && options.is_joining;
-    options.restored.is_empty = state_machine_.is_replica_dropped() ||
-                                (is_new_member && options.dependencies.is_on_selected_nodes);
+    const bool is_new_member = options.restored_raft_state.base_index == Index{} &&
+                               options.restored_raft_state.entries.empty() && options.is_joining;
+    options.restored_raft_state.is_empty =
+        state_machine_.is_replica_dropped() ||
+        (is_new_member && options.dependencies.is_on_selected_nodes);
     Group::start(std::move(options));
     last_index_at_startup_ = raft().log().last_index();
-    started_at_ms_ = caught_up_at_ms_ = apply_rate_sampled_at_ms_ = environment_.clock.now_ms();
+    started_at_ms_ = client_caches_fresh_at_ms_ = apply_rate_sampled_at_ms_ =
+        environment_.clock.now_ms();
     last_sampled_applied_index_ = raft().last_applied();
   }
   void set_key_event_classes(KeyEventClasses classes) {
@@ -88,7 +90,8 @@ class Shard final : public Group {
     state_machine_.key_access_times().set_current_time(environment_.clock.now_ms());
     apply_lag_tracker_.record_sample(environment_.clock.now_ms(), raft().leader() != NodeId{},
                                      known_commit_index(), raft().last_applied());
-    if (apply_lag_ms() <= kMaxCaughtUpLagMs) caught_up_at_ms_ = environment_.clock.now_ms();
+    if (apply_lag_ms() <= kMaxCaughtUpLagMs)
+      client_caches_fresh_at_ms_ = environment_.clock.now_ms();
     commit_stall_detector_.record_sample(
         environment_.clock.now_ms(),
         raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
@@ -115,14 +118,14 @@ class Shard final : public Group {
   // peers.
   void fill_status(GroupStatus& status) const override {
     status.digests = state_machine_.digest_tracker().recent_digests();
-    status.received_move = last_received_move_number();
+    status.received_move_number = last_received_move_number();
   }
-  // Returns the id of the latest move of keys for which this replica has received all rows.
+  // Returns the number of the latest move of keys for which this replica has received all rows.
   [[nodiscard]] std::uint64_t last_received_move_number() const {
     const Ownership& ownership = *access_state().current()->ownership;
     return ownership.role == Ownership::Role::kReceiving && !ownership.is_closed
-               ? ownership.move - 1
-               : ownership.move;
+               ? ownership.move_number - 1
+               : ownership.move_number;
   }
 
   // Returns whether this node was the leader that appended the entry at `index`.
@@ -168,7 +171,9 @@ class Shard final : public Group {
   }
   // Returns the CPU cost of all entries applied since startup. The unit is the "step" of
   // limits.max_steps_per_write.
-  [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
+  [[nodiscard]] std::uint64_t total_work_in_lua_steps() const {
+    return state_machine_.total_work_in_lua_steps();
+  }
   // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
   // Returns false if some keys may be missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_ready_keys() {
@@ -274,17 +279,18 @@ class Shard final : public Group {
       expiry_scheduler_.request_full_rescan();
     expiry_scheduler_.on_index_rows_added(state_machine_.take_earliest_new_expiry_ms(),
                                           state_machine_.take_new_expiry_count());
-    const std::optional<ExpiryScanRequest> scan =
+    const std::optional<ExpiryScanRequest> scan_request =
         expiry_scheduler_.begin_scan_if_due(environment_.clock.now_ms(), leader_time_ms());
-    if (!scan) return;
+    if (!scan_request) return;
     environment_.storage.read_from_disk(
-        id_, scan->disk_read_kind, [this, scan = *scan](const OrderedMap& shard_rows) {
-          environment_.post([this, expired_keys = find_expired_keys(shard_rows, scan)] {
+        id_, scan_request->disk_read_kind,
+        [this, scan_request = *scan_request](const OrderedMap& shard_rows) {
+          environment_.post([this, expired_keys = find_expired_keys(shard_rows, scan_request)] {
             propose_expired_key_removal(expired_keys);
           });
         });
   }
-  void propose_expired_key_removal(const ExpiredKeys& expired_keys) {
+  void propose_expired_key_removal(const ExpiryScanResult& expired_keys) {
     expiry_scheduler_.on_scan_result(expired_keys);
     std::vector<std::string> number_buffers;
     for (std::size_t entry_number = 0; entry_number < expired_keys.removal_entry_count();
@@ -306,7 +312,7 @@ class Shard final : public Group {
   Index last_index_at_startup_;
   // When client caches were last known to be fresh: this node was caught up with the leader, or it
   // invalidated all cached keys.
-  std::uint64_t caught_up_at_ms_ = 0;
+  std::uint64_t client_caches_fresh_at_ms_ = 0;
   std::uint64_t apply_rate_sampled_at_ms_ = 0;
   // The applied index when applied_entries_per_sec_ was last computed.
   Index last_sampled_applied_index_;
@@ -350,8 +356,8 @@ inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed_keys =
       state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (now_ms - caught_up_at_ms_ <= kMaxClientCacheStalenessMs) return changed_keys;
-  caught_up_at_ms_ = now_ms;
+  if (now_ms - client_caches_fresh_at_ms_ <= kMaxClientCacheStalenessMs) return changed_keys;
+  client_caches_fresh_at_ms_ = now_ms;
   changed_keys.mark_all_changed();
   return changed_keys;
 }

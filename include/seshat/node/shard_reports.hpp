@@ -48,17 +48,17 @@ struct ShardReport {
   struct ReportedReadyKey {
     std::uint32_t database = 0;
     std::string key;
-    KeyReadiness gain;
+    KeyReadiness readiness;
   };
   GroupId group;
   Term term;
   // The report's sequence number, counted from 1 for each receiver. A report that contains only
   // keyspace events has the number 0.
-  std::uint64_t number = 0;
-  bool has_all_gained = false;                // treat all keys as having gained elements
-  bool has_all_changed = false;               // treat all keys as changed
-  std::vector<ReportedReadyKey> gained = {};  // keys that have gained elements
-  std::vector<std::string> changed = {};      // keys that have changed
+  std::uint64_t sequence_number = 0;
+  bool are_all_keys_ready = false;                // treat all keys as having gained elements
+  bool have_all_keys_changed = false;             // treat all keys as changed
+  std::vector<ReportedReadyKey> ready_keys = {};  // keys that have gained elements
+  std::vector<std::string> changed_keys = {};     // keys that have changed
   // The keyspace events. The events of one log entry are never split between reports.
   std::vector<KeyEvent> events = {};
 };
@@ -81,27 +81,27 @@ class ShardChangeNotifier final : public KeyChangeTracker {
 
   // ---- for the clients of this node
   [[nodiscard]] bool start_tracking_ready_keys(GroupId id) override {
-    set_report_wanted(id, &WantedReports::ready_keys, true);
+    set_report_wanted(id, &WantedReports::wants_ready_keys, true);
     return groups_[id].start_tracking_ready_keys();
   }
   // Turns on the reporting of changed keys for shard `id`. Returns true if the reporting is already
   // in effect, so that no change will be missed.
   [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
     ShardReportingState& state = state_of(id);
-    if (!state.locally_wanted_reports.changed_keys && !placement_.has_local_replica(id)) {
+    if (!state.locally_wanted_reports.wants_changed_keys && !placement_.has_local_replica(id)) {
       state.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
-    set_report_wanted(id, &WantedReports::changed_keys, true);
+    set_report_wanted(id, &WantedReports::wants_changed_keys, true);
     return groups_[id].start_tracking_changed_keys() && !is_awaiting_first_report(state);
   }
   void stop_tracking_changed_keys(GroupId id) override {
     ShardReportingState& state = state_of(id);
-    if (state.locally_wanted_reports.changed_keys) state.changed_keys = {};
-    set_report_wanted(id, &WantedReports::changed_keys, false);
-    const auto wants_changed_keys = [](const auto& listener) {
-      return listener.second.wanted_reports.changed_keys;
+    if (state.locally_wanted_reports.wants_changed_keys) state.changed_keys = {};
+    set_report_wanted(id, &WantedReports::wants_changed_keys, false);
+    const auto does_listener_want_changed_keys = [](const auto& id_and_listener) {
+      return id_and_listener.second.wanted_reports.wants_changed_keys;
     };
-    if (std::ranges::none_of(state.listening_nodes, wants_changed_keys))
+    if (std::ranges::none_of(state.listening_nodes, does_listener_want_changed_keys))
       groups_[id].stop_tracking_changed_keys();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
@@ -120,7 +120,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // nodes have a replica of the shard, its leader also sends the events to all non-voters.
   void distribute_events(GroupId id, std::span<const KeyEvent> events);
   // Handles an encoded ShardReport from a shard's leader.
-  void receive_report(std::string_view body);
+  void receive_report(std::string_view encoded_report);
   // Reads the status message of node `from`, and records which kinds of report that node wants.
   void update_listening_nodes(NodeId from, const NodeStatus& status);
   // Handles a change of the shard's replicas or leader. Call it when
@@ -147,9 +147,9 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   void add_wanted_reports_to(NodeStatus& own_status) {
     for (GroupStatus& status : own_status.groups) {
       status.wants_gained_keys =
-          status.lacks_replica && state_of(status.group).locally_wanted_reports.ready_keys;
+          status.lacks_replica && state_of(status.group).locally_wanted_reports.wants_ready_keys;
       status.wants_changed_keys =
-          status.lacks_replica && state_of(status.group).locally_wanted_reports.changed_keys;
+          status.lacks_replica && state_of(status.group).locally_wanted_reports.wants_changed_keys;
     }
   }
   // Returns whether this node's status must be sent again, and clears that flag.
@@ -168,8 +168,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
 
   // Which kinds of key reports a node wants from a shard.
   struct WantedReports {
-    bool ready_keys = false;    // keys that have gained elements, for blocked clients
-    bool changed_keys = false;  // changed keys, for client-side caching
+    bool wants_ready_keys = false;    // keys that have gained elements, for blocked clients
+    bool wants_changed_keys = false;  // changed keys, for client-side caching
     friend bool operator==(const WantedReports&, const WantedReports&) = default;
   };
   // Another node that has asked this leader for reports.
@@ -219,8 +219,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wanted_reports) {
     const bool tracks_ready_keys =
-        !wanted_reports.ready_keys || groups_[id].start_tracking_ready_keys();
-    return (!wanted_reports.changed_keys || groups_[id].start_tracking_changed_keys()) &&
+        !wanted_reports.wants_ready_keys || groups_[id].start_tracking_ready_keys();
+    return (!wanted_reports.wants_changed_keys || groups_[id].start_tracking_changed_keys()) &&
            tracks_ready_keys;
   }
   // Takes the key changes that the shard has collected, and passes them to the nodes that want
@@ -232,9 +232,9 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Stores the reported keys if this node's blocked or caching clients need them.
   void queue_keys_for_local_clients(ShardReportingState& state, ReadyKeys&& ready_keys,
                                     ChangedKeys&& changed_keys) {
-    if (state.locally_wanted_reports.ready_keys && !ready_keys.empty())
+    if (state.locally_wanted_reports.wants_ready_keys && !ready_keys.empty())
       state.ready_keys.add(std::move(ready_keys));
-    if (state.locally_wanted_reports.changed_keys && !changed_keys.empty())
+    if (state.locally_wanted_reports.wants_changed_keys && !changed_keys.empty())
       state.changed_keys.add(std::move(changed_keys));
   }
   void send_report(NodeId to, const ShardReport& report) {
@@ -266,8 +266,8 @@ inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
   ShardReportingState& state = state_of(id);
   if (state.has_missed_reports && start_tracking_wanted_keys(id, state.locally_wanted_reports)) {
     state.has_missed_reports = false;
-    state.ready_keys.all_keys_changed = state.locally_wanted_reports.ready_keys;
-    if (state.locally_wanted_reports.changed_keys && !is_awaiting_first_report(state))
+    state.ready_keys.all_keys_changed = state.locally_wanted_reports.wants_ready_keys;
+    if (state.locally_wanted_reports.wants_changed_keys && !is_awaiting_first_report(state))
       state.changed_keys.mark_all_changed();
   }
   ReadyKeys ready_keys = groups_[id].take_ready_keys();
@@ -285,13 +285,15 @@ inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
     ShardReport report = make_key_report(ready_keys, changed_keys, listener.wanted_reports);
     const WantedReports last_sent_kinds =
         std::exchange(listener.last_sent_kinds, listener.wanted_reports);
-    report.has_all_gained =
-        report.has_all_gained || last_sent_kinds.ready_keys != listener.wanted_reports.ready_keys;
-    report.has_all_changed = report.has_all_changed ||
-                             last_sent_kinds.changed_keys != listener.wanted_reports.changed_keys;
+    report.are_all_keys_ready =
+        report.are_all_keys_ready ||
+        last_sent_kinds.wants_ready_keys != listener.wanted_reports.wants_ready_keys;
+    report.have_all_keys_changed =
+        report.have_all_keys_changed ||
+        last_sent_kinds.wants_changed_keys != listener.wanted_reports.wants_changed_keys;
     report.group = id;
     report.term = groups_[id].raft().current_term();
-    report.number = ++listener.last_report_number;
+    report.sequence_number = ++listener.last_report_number;
     listener.last_sent_at_ms = clock_.now_ms();
     if (groups_[id].raft().is_leader()) send_report(node, report);
   }
@@ -304,17 +306,17 @@ inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& ready_k
   constexpr std::size_t kKeyOverheadBytes = 16;  // added to the length of each key
   ShardReport report;
   std::size_t size_bytes = 0;
-  if (wanted_reports.ready_keys) {
-    report.has_all_gained = ready_keys.all_keys_changed;
-    for (const auto* entry : ready_keys.sorted_by_fill_order()) {
-      report.gained.push_back({entry->first.first, entry->first.second, entry->second});
+  if (wanted_reports.wants_ready_keys) {
+    report.are_all_keys_ready = ready_keys.all_keys_changed;
+    for (const auto* entry : ready_keys.in_ready_order()) {
+      report.ready_keys.push_back({entry->first.first, entry->first.second, entry->second});
       size_bytes += entry->first.second.size() + kKeyOverheadBytes;
     }
   }
-  if (wanted_reports.changed_keys) {
-    report.has_all_changed = changed_keys.all_keys_changed();
+  if (wanted_reports.wants_changed_keys) {
+    report.have_all_keys_changed = changed_keys.all_keys_changed();
     for (const auto& [key, index] : changed_keys.keys()) {
-      report.changed.push_back(key);
+      report.changed_keys.push_back(key);
       size_bytes += key.size() + kKeyOverheadBytes;
     }
   }
@@ -323,30 +325,31 @@ inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& ready_k
 
 // Handles a report from a shard's leader. If the report is the first from that leader, or if an
 // earlier report was lost, all keys count as changed.
-inline void ShardChangeNotifier::receive_report(std::string_view body) {
+inline void ShardChangeNotifier::receive_report(std::string_view encoded_report) {
   ShardReport report;
-  if (!protobuf::decode<proto::ShardReport>(body, report) ||
+  if (!protobuf::decode<proto::ShardReport>(encoded_report, report) ||
       !placement_.is_on_selected_nodes(report.group))
     return;
   deliver_events_locally(report.group, report.events);
   ShardReportingState& state = state_of(report.group);
-  if (report.number == 0 || placement_.has_local_replica(report.group)) return;
-  const bool is_consecutive =
-      report.term == state.last_report_term && report.number == state.last_report_number + 1;
+  if (report.sequence_number == 0 || placement_.has_local_replica(report.group)) return;
+  const bool is_consecutive = report.term == state.last_report_term &&
+                              report.sequence_number == state.last_report_number + 1;
   state.last_report_term = report.term;
-  state.last_report_number = report.number;
+  state.last_report_number = report.sequence_number;
   state.last_report_at_ms = clock_.now_ms();
-  ReadyKeys ready_keys{.keys = {}, .all_keys_changed = report.has_all_gained || !is_consecutive};
-  for (ShardReport::ReportedReadyKey& ready_key : report.gained) {
-    ready_keys.add({ready_key.database, std::move(ready_key.key)}, ready_key.gain);
+  ReadyKeys ready_keys{.keys = {},
+                       .all_keys_changed = report.are_all_keys_ready || !is_consecutive};
+  for (ShardReport::ReportedReadyKey& ready_key : report.ready_keys) {
+    ready_keys.add({ready_key.database, std::move(ready_key.key)}, ready_key.readiness);
   }
-  ChangedKeys changed;
+  ChangedKeys changed_keys;
   const bool was_awaiting_first_report = is_awaiting_first_report(state);
-  if (report.has_all_changed) state.first_report_deadline_ms = 0;
-  if ((report.has_all_changed || !is_consecutive) && !was_awaiting_first_report)
-    changed.mark_all_changed();
-  for (const std::string& key : report.changed) changed.add(key, {});
-  queue_keys_for_local_clients(state, std::move(ready_keys), std::move(changed));
+  if (report.have_all_keys_changed) state.first_report_deadline_ms = 0;
+  if ((report.have_all_keys_changed || !is_consecutive) && !was_awaiting_first_report)
+    changed_keys.mark_all_changed();
+  for (const std::string& key : report.changed_keys) changed_keys.add(key, {});
+  queue_keys_for_local_clients(state, std::move(ready_keys), std::move(changed_keys));
 }
 
 inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeStatus& status) {
@@ -361,8 +364,8 @@ inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeS
       ListeningNode& listener = listeners[from];
       listener.wanted_reports = wanted_reports;
       listener.last_sent_kinds = {
-          listener.last_sent_kinds.ready_keys && wanted_reports.ready_keys,
-          listener.last_sent_kinds.changed_keys && wanted_reports.changed_keys};
+          listener.last_sent_kinds.wants_ready_keys && wanted_reports.wants_ready_keys,
+          listener.last_sent_kinds.wants_changed_keys && wanted_reports.wants_changed_keys};
       has_listening_nodes_ = true;
     }
   }
@@ -375,8 +378,8 @@ inline void ShardChangeNotifier::tick() {
     ShardReportingState& state = state_of(shard->id());
     const bool is_leader = shard->raft().is_leader();
     if (is_leader) state.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
-    std::erase_if(state.listening_nodes, [&](const auto& listener) {
-      return !is_leader || !local_member_.is_connected(listener.first);
+    std::erase_if(state.listening_nodes, [&](const auto& id_and_listener) {
+      return !is_leader || !local_member_.is_connected(id_and_listener.first);
     });
     has_listening_nodes_ = has_listening_nodes_ || !state.listening_nodes.empty();
     if (placement_.has_local_replica(shard->id()) ||
@@ -419,11 +422,12 @@ inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
   state_of(id).last_delivered_index = std::max(delivered_index, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= delivered_index) continue;
-    const bool is_only_for_master = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
-                                    local_member_.routing().is_database_sharded(event.database);
-    if (is_only_for_master && !groups_[id].was_leader_at_index(event.index)) continue;
+    const bool is_leader_only_event = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
+                                      local_member_.routing().is_database_sharded(event.database);
+    if (is_leader_only_event && !groups_[id].was_leader_at_index(event.index)) continue;
     visit_notifications(event, groups_[id].key_event_classes(), [&](const auto&... message) {
-      pubsub_relay_.deliver_message_from_log(id, event.index, event.preceding_message, message...);
+      pubsub_relay_.deliver_message_from_log(id, event.index, event.preceding_message_id,
+                                             message...);
     });
   }
 }

@@ -75,7 +75,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // Copies the cluster's state into the sql::RaftGroupView that other threads read. `configuration` lists
   // the voters and learners of the cluster. Call this function every tick, even before start().
   void update_cluster_view(const raft::Configuration& configuration,
-                           const std::optional<ClusterMembership>& record, bool is_disk_low);
+                           const std::optional<ClusterMembership>& membership_record,
+                           bool is_disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
   // threads read. The view is updated both before and after Raft's work. Raft may send a message
   // that lets another node lead, and other threads must first see that this node's lease has ended.
@@ -99,7 +100,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   [[nodiscard]] bool try_receive_off_event_loop(NodeId from, const EncodedMessage& message) {
     bool was_accepted = false;
     notify_listener(
-        [&](Listener& listener) { was_accepted = listener.try_receive_early(from, message); });
+        [&](Listener& listener) { was_accepted = listener.try_fast_path_receive(from, message); });
     return was_accepted;
   }
   // Tells the group's listener that `peer` has disconnected.
@@ -109,10 +110,11 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // Adds the SQL group's hashes of recent writes to `status`. Also sets `restoring` if the cluster
   // has a PostgreSQL database, but this node has no copy yet.
   void fill_status(GroupStatus& status) const override {
-    status.digests = state_machine_.digests().recent_digests();
+    status.digests = state_machine_.digest_tracker().recent_digests();
     const std::lock_guard lock(mutex_);
-    status.restoring =
-        status.restoring || (group_view_.wal_metadata.database.token != 0 && !has_postgres_copy_);
+    status.is_restoring_snapshot =
+        status.is_restoring_snapshot ||
+        (group_view_.wal_metadata.database.random_id != 0 && !has_postgres_copy_);
   }
 
   // ---- sql::RaftGroup
@@ -123,17 +125,17 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   [[nodiscard]] sql::RaftGroupView view() const override {
     const std::lock_guard lock(mutex_);
     sql::RaftGroupView view = group_view_;
-    view.is_ready_leader = is_caught_up_leader();
+    view.is_caught_up_leader = is_caught_up_leader();
     return view;
   }
-  void propose(Term term, std::string entry, DoneCallback done) override {
+  void propose(Term term, std::string entry, DoneCallback on_done) override {
     environment_.run_or_post(
-        [this, term, entry = std::move(entry), done = std::move(done)]() mutable {
-          if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
-          (void)replica_->propose(std::move(entry),
-                                  callback_waiters_.create_waiter([done](const Outcome* outcome) {
-                                    done(outcome != nullptr && outcome->integer == 1);
-                                  }));
+        [this, term, entry = std::move(entry), on_done = std::move(on_done)]() mutable {
+          if (is_stopping_ || !replica_ || raft().current_term() != term) return on_done(false);
+          (void)replica_->propose(
+              std::move(entry), callback_waiters_.create_waiter([on_done](const Outcome* outcome) {
+                on_done(outcome != nullptr && outcome->integer == 1);
+              }));
         });
   }
   // Reads up to about 4 MB of PostgreSQL's WAL. `first_piece_number` is the number of the first piece to read.
@@ -156,13 +158,13 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     return group_view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
   }
   // Checks with a linearizable read that this node leads in `term`, and passes the result to
-  // `done`.
-  void confirm_leadership(Term term, DoneCallback done) override {
-    environment_.post([this, term, done = std::move(done)] {
-      if (!replica_ || raft().current_term() != term) return done(false);
+  // `on_done`.
+  void confirm_leadership(Term term, DoneCallback on_done) override {
+    environment_.post([this, term, on_done = std::move(on_done)] {
+      if (!replica_ || raft().current_term() != term) return on_done(false);
       replica_->start_linearizable_read(
           {}, callback_waiters_.create_waiter(
-                  [done](const Outcome* outcome) { done(outcome != nullptr); }));
+                  [on_done](const Outcome* outcome) { on_done(outcome != nullptr); }));
     });
   }
   // Queues `on_replicated` until the committed entries are replicated; see
@@ -208,7 +210,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
  private:
   // A pending call of await_replica_majority().
   struct ReplicationWaiter {
-    Index index;  // the commit index to wait for; 0 until the event loop sets it
+    Index awaited_commit_index;  // the commit index to wait for; 0 until the event loop sets it
     std::function<void()> on_replicated;
   };
 
@@ -250,7 +252,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     on_entries_applied(wal_metadata, term);
   }};
   CallbackWaiters callback_waiters_;
-  Index announced_commit_index_;  // the last commit index that tick() sent to the followers
+  Index last_sent_commit_index_;  // the last commit index that tick() sent to the followers
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
   // Whether the leader lease was used recently, and so should be kept alive.
@@ -277,22 +279,22 @@ class SqlGroup final : public Group, public sql::RaftGroup {
 // Sends a new commit index to the followers. Followers replay only committed WAL, and would
 // otherwise not learn of the latest commit until the next heartbeat.
 inline void SqlGroup::tick() {
-  if (raft().is_leader() && announced_commit_index_ != raft().commit_index()) {
-    announced_commit_index_ = raft().commit_index();
+  if (raft().is_leader() && last_sent_commit_index_ != raft().commit_index()) {
+    last_sent_commit_index_ = raft().commit_index();
     for (const raft::PeerStatus& peer : raft().peers()) replica_->send_commit_index(peer.id);
   }
 }
 
 inline void SqlGroup::update_cluster_view(const raft::Configuration& configuration,
-                                          const std::optional<ClusterMembership>& record,
+                                          const std::optional<ClusterMembership>& membership_record,
                                           bool is_disk_low) {
   const std::lock_guard lock(mutex_);
   group_view_.voters = group_view_.members = configuration.voters;
   group_view_.members.insert(group_view_.members.end(), configuration.learners.begin(),
                              configuration.learners.end());
   group_view_.is_disk_low = is_disk_low;
-  group_view_.may_create_database = record && !record->has_restored_sql;
-  if (record) group_view_.recovery_id = record->sql_history;
+  group_view_.may_create_database = membership_record && !membership_record->has_restored_sql;
+  if (membership_record) group_view_.recovery_id = membership_record->sql_recovery_id;
   if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_)
     group_view_.transfer_target.reset();
 }
@@ -304,14 +306,14 @@ inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);
   if (replication_waiters_.empty() || !raft().is_leader()) return;
   for (auto waiter = replication_waiters_.rbegin();
-       waiter != replication_waiters_.rend() && waiter->index == Index{}; ++waiter) {
-    waiter->index = raft().commit_index();
+       waiter != replication_waiters_.rend() && waiter->awaited_commit_index == Index{}; ++waiter) {
+    waiter->awaited_commit_index = raft().commit_index();
   }
   const std::vector<raft::PeerStatus> peers = raft().peers();
   while (!replication_waiters_.empty()) {
     const auto has_replicated_entry = [&](const raft::PeerStatus& peer) {
       return std::ranges::count(postgres_replicas_, peer.id) != 0 &&
-             peer.match_index >= replication_waiters_.front().index;
+             peer.match_index >= replication_waiters_.front().awaited_commit_index;
     };
     const auto copy_count = std::ranges::count(group_view_.voters, group_view_.self) +
                             std::ranges::count_if(peers, has_replicated_entry);

@@ -61,7 +61,7 @@ class SqlStateMachine final : public StateMachine {
     return outcomes;
   }
   // Loads the state machine's state and the WAL metadata from `rows`.
-  [[nodiscard]] Result<MachineState> restore(const OrderedMap& rows) override {
+  [[nodiscard]] Result<MachineState> load_state(const OrderedMap& rows) override {
     Result<MachineState> state = detail::read_machine_state(rows, kMachineStateRowKey);
     if (!state) return state;
     const auto wal_metadata = detail::read_record<sql::WalMetadata>(rows, kWalMetadataRowKey,
@@ -77,7 +77,7 @@ class SqlStateMachine final : public StateMachine {
     on_entries_visible_(wal_metadata_, state_.applied_term);
   }
   // Returns the hashes of recent writes, which replicas compare to detect divergence.
-  [[nodiscard]] const StateDigestTracker& digests() const { return digest_tracker_; }
+  [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
 
   // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first_piece_number`. Stops at
   // a missing piece, or when the total size reaches `max_bytes`.
@@ -99,8 +99,8 @@ class SqlStateMachine final : public StateMachine {
   // Deletes all stored WAL and resets the WAL metadata, so that a PostgreSQL database can begin a
   // new log.
   static void reset_wal(Batch& batch, const sql::WalMetadata& wal_metadata) {
-    for (std::uint64_t piece_number = wal_metadata.first; piece_number < wal_metadata.next;
-         ++piece_number)
+    for (std::uint64_t piece_number = wal_metadata.first_piece_number;
+         piece_number < wal_metadata.next_piece_number; ++piece_number)
       batch.erase(wal_piece_key(piece_number));
     batch.put(kWalMetadataRowKey, sql::encode(sql::WalMetadata{}));
   }
@@ -126,9 +126,10 @@ class SqlStateMachine final : public StateMachine {
       batch.put(wal_piece_key(entry->piece->number), encoded_entry);
       return true;
     }
-    if (entry->establishes == 0) return trim_wal(batch, entry->trim_before, wal_metadata);
-    wal_metadata.is_established =
-        wal_metadata.is_established || entry->establishes == wal_metadata.database.token;
+    if (entry->established_database_id == 0)
+      return trim_wal(batch, entry->first_piece_to_keep, wal_metadata);
+    wal_metadata.is_established = wal_metadata.is_established ||
+                                  entry->established_database_id == wal_metadata.database.random_id;
     return wal_metadata.is_established;
   }
 
@@ -136,18 +137,19 @@ class SqlStateMachine final : public StateMachine {
   // or if `first_kept_piece` is beyond the log's end.
   [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t first_kept_piece,
                                              sql::WalMetadata& wal_metadata) {
-    if (first_kept_piece <= wal_metadata.first || first_kept_piece > wal_metadata.next)
+    if (first_kept_piece <= wal_metadata.first_piece_number ||
+        first_kept_piece > wal_metadata.next_piece_number)
       return false;
-    wal_metadata.start = wal_metadata.end;
-    if (first_kept_piece < wal_metadata.next) {
+    wal_metadata.start_lsn = wal_metadata.end_lsn;
+    if (first_kept_piece < wal_metadata.next_piece_number) {
       const Result<std::vector<sql::WalPiece>> oldest_kept_pieces =
           read_wal(batch, first_kept_piece, 0);
       if (!oldest_kept_pieces || oldest_kept_pieces->empty())
         return Error{"a piece of the WAL is missing"};
-      wal_metadata.start = oldest_kept_pieces->front().offset;
+      wal_metadata.start_lsn = oldest_kept_pieces->front().start_lsn;
     }
-    for (; wal_metadata.first < first_kept_piece; ++wal_metadata.first)
-      batch.erase(wal_piece_key(wal_metadata.first));
+    for (; wal_metadata.first_piece_number < first_kept_piece; ++wal_metadata.first_piece_number)
+      batch.erase(wal_piece_key(wal_metadata.first_piece_number));
     return true;
   }
 

@@ -77,13 +77,14 @@ class WriteLimits {
   // operation.
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
-    const std::uint64_t step_limit = configured_limits_.max_steps_per_write;
+    const std::uint64_t work_step_limit = configured_limits_.max_steps_per_write;
     // Release 1.0 relies on the CPU limit to bound a write's memory use. So a very high CPU limit
     // is unsafe at cluster version 1.0, and is replaced by the default (encoded as 0).
-    const bool is_step_limit_too_high =
-        cluster_version() == ClusterVersion::k1_0 && step_limit > 5'000'000'000;
-    operation.max_steps =
-        step_limit == Operation::kDefaultMaxSteps || is_step_limit_too_high ? 0 : step_limit;
+    const bool is_work_limit_too_high =
+        cluster_version() == ClusterVersion::k1_0 && work_step_limit > 5'000'000'000;
+    operation.max_steps = work_step_limit == Operation::kDefaultMaxSteps || is_work_limit_too_high
+                              ? 0
+                              : work_step_limit;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
     operation.max_memory_bytes = lowest_memory_limit_bytes();
   }

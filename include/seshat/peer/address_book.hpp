@@ -71,12 +71,12 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     refresh_dns(addr, entry);
-    IpAddresses ips = entry.candidates;
+    IpAddresses ips = entry.candidate_ips;
 
     if (!ips.empty()) entry.last_tried_ip = ips.front();
     if (source_ip.empty() || (!entry.has_last_dial_failed && !ips.empty())) return ips;
-    entry.has_tried_source_ip = ips.empty() || !entry.has_tried_source_ip;
-    if (entry.has_tried_source_ip) move_to_front(ips, source_ip);
+    entry.was_source_ip_tried_last = ips.empty() || !entry.was_source_ip_tried_last;
+    if (entry.was_source_ip_tried_last) move_to_front(ips, source_ip);
     return ips;
   }
   // Records that the node configured as `addr` has answered at `ip`.
@@ -84,8 +84,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.last_good_ip = ip;
-    entry.has_last_dial_failed = entry.has_tried_source_ip = false;
-    move_to_front(entry.candidates, ip);
+    entry.has_last_dial_failed = entry.was_source_ip_tried_last = false;
+    move_to_front(entry.candidate_ips, ip);
     drop_stale_candidates(entry);
   }
   // Records a failed attempt. The address that was tried first moves to the end of the candidates,
@@ -94,8 +94,9 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.has_last_dial_failed = true;
-    if (!entry.candidates.empty() && entry.candidates.front() == entry.last_tried_ip)
-      std::rotate(entry.candidates.begin(), entry.candidates.begin() + 1, entry.candidates.end());
+    if (!entry.candidate_ips.empty() && entry.candidate_ips.front() == entry.last_tried_ip)
+      std::rotate(entry.candidate_ips.begin(), entry.candidate_ips.begin() + 1,
+                  entry.candidate_ips.end());
   }
   // Returns whether the host in `addr` is `ip`, or resolves to `ip` by DNS.
   [[nodiscard]] bool resolves_to(const std::string& addr, const std::string& ip) {
@@ -120,10 +121,10 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   struct Entry {
     IpAddresses resolved_ips;  // result of the last successful lookup
     std::string last_good_ip;
-    IpAddresses candidates;     // `resolved_ips` and `last_good_ip`, in the order to try them
+    IpAddresses candidate_ips;  // `resolved_ips` and `last_good_ip`, in the order to try them
     std::string last_tried_ip;  // the IP address that the last connection attempt tried first
     bool has_last_dial_failed = false;
-    bool has_tried_source_ip = false;
+    bool was_source_ip_tried_last = false;
     bool is_resolving = false;
     Clock::time_point next_lookup_at;  // earliest time of the next lookup
     std::string lookup_error;          // why the last lookup failed
@@ -137,7 +138,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     ips.insert(ips.begin(), ip);
   }
   static void drop_stale_candidates(Entry& entry) {
-    std::erase_if(entry.candidates, [&](const std::string& ip) {
+    std::erase_if(entry.candidate_ips, [&](const std::string& ip) {
       return ip != entry.last_good_ip && std::ranges::count(entry.resolved_ips, ip) == 0;
     });
   }
@@ -147,9 +148,9 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     if (!resolved_ips || *resolved_ips == entry.resolved_ips) return;
     entry.resolved_ips = *resolved_ips;
     std::for_each(resolved_ips->rbegin(), resolved_ips->rend(),
-                  [&](const std::string& ip) { move_to_front(entry.candidates, ip); });
+                  [&](const std::string& ip) { move_to_front(entry.candidate_ips, ip); });
     if (!entry.has_last_dial_failed && !entry.last_good_ip.empty())
-      move_to_front(entry.candidates, entry.last_good_ip);
+      move_to_front(entry.candidate_ips, entry.last_good_ip);
     drop_stale_candidates(entry);
   }
   // Resolves the host of `addr` on a background thread, and stores the result in `entry`. Starts at

@@ -51,8 +51,8 @@ void describe(auto& field, SameIgnoringConst<ForwardedReply> auto& reply) {
   proto::ForwardedReply::describe(field, reply, kMaxTraceSteps);
 }
 
-void describe(auto& field, SameIgnoringConst<Published> auto& published) {
-  proto::Published::describe(field, published);
+void describe(auto& field, SameIgnoringConst<PubSubMessage> auto& published) {
+  proto::PubSubMessage::describe(field, published);
 }
 
 // ---- Raft messages: one struct per type in memory, one flat layout for all types on the wire ----
@@ -78,21 +78,22 @@ struct RaftMessageScalarFields {
   Index log_index;  // last_log_index, prev_log_index, match_index or rejected_index
   Term log_term;    // last_log_term, prev_log_term or conflict_term
   Index commit_index;
-  std::uint64_t round = 0;        // heartbeat round number (raft::AppendEntries::round)
-  std::uint32_t withhold_ms = 0;  // how long the follower promises not to vote
+  std::uint64_t heartbeat_round = 0;   // heartbeat round number (raft::AppendEntries::round)
+  std::uint32_t vote_withhold_ms = 0;  // how long the follower promises not to vote
   Index conflict_index;
   bool success = false;  // AppendEntriesReply::success or RequestVoteReply::granted
   bool pre_vote = false;
-  bool transfer = false;  // the election is part of a leadership transfer
+  bool is_leadership_transfer = false;  // the election is part of a leadership transfer
   Index compactable_index;
   Index configuration_index;
-  bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
-  std::uint32_t held_us = 0;    // how long the follower took to reply
-  std::uint32_t sync_us = 0;    // how long the follower's disk sync took
+  // The leader requests reply_delay_us and disk_sync_us, for tracing.
+  bool wants_follower_timings = false;
+  std::uint32_t reply_delay_us = 0;  // how long the follower took to reply
+  std::uint32_t disk_sync_us = 0;    // how long the follower's disk sync took
   // The index that a follower must reach after it has lost log entries. Until then, the follower
   // does not count towards commits. 0 if nothing was lost.
   Index catch_up_index;
-  bool is_empty = false;  // the follower has no data and needs a snapshot
+  bool is_replica_empty = false;  // the follower has no data and needs a snapshot
 };
 
 // A Raft message in its wire layout. A message that is being encoded only points to its entries and
@@ -124,7 +125,7 @@ RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
     visit_pair(wire_message.log_index, body.last_log_index);
     visit_pair(wire_message.log_term, body.last_log_term);
     visit_pair(wire_message.pre_vote, body.pre_vote);
-    visit_pair(wire_message.transfer, body.transfer);
+    visit_pair(wire_message.is_leadership_transfer, body.transfer);
     return RaftMessageType::kRequestVote;
   } else if constexpr (SameIgnoringConst<Body, raft::RequestVoteReply>) {
     visit_pair(wire_message.success, body.granted);
@@ -134,21 +135,21 @@ RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
     visit_pair(wire_message.log_index, body.prev_log_index);
     visit_pair(wire_message.log_term, body.prev_log_term);
     visit_pair(wire_message.commit_index, body.commit_index);
-    visit_pair(wire_message.round, body.round);
+    visit_pair(wire_message.heartbeat_round, body.round);
     visit_pair(wire_message.compactable_index, body.compactable_index);
-    visit_pair(wire_message.asks_for_times, body.asks_for_times);
+    visit_pair(wire_message.wants_follower_timings, body.asks_for_times);
     visit_pair(wire_message.catch_up_index, body.catch_up_index);
     return RaftMessageType::kAppendEntries;
   } else if constexpr (SameIgnoringConst<Body, raft::AppendEntriesReply>) {
     visit_pair(wire_message.success, body.success);
     visit_pair(wire_message.log_index, body.success ? body.match_index : body.rejected_index);
     visit_pair(wire_message.log_term, body.conflict_term);
-    visit_pair(wire_message.round, body.round);
-    visit_pair(wire_message.withhold_ms, body.withhold_ms);
+    visit_pair(wire_message.heartbeat_round, body.round);
+    visit_pair(wire_message.vote_withhold_ms, body.withhold_ms);
     visit_pair(wire_message.conflict_index, body.conflict_index);
-    visit_pair(wire_message.held_us, body.times.held_us);
-    visit_pair(wire_message.sync_us, body.times.sync_us);
-    visit_pair(wire_message.is_empty, body.is_empty);
+    visit_pair(wire_message.reply_delay_us, body.times.held_us);
+    visit_pair(wire_message.disk_sync_us, body.times.sync_us);
+    visit_pair(wire_message.is_replica_empty, body.is_empty);
     return RaftMessageType::kAppendEntriesReply;
   } else if constexpr (SameIgnoringConst<Body, raft::InstallSnapshot>) {
     visit_pair(wire_message.log_index, body.snapshot.last_included_index);
@@ -237,14 +238,15 @@ inline bool decode_list_element(std::vector<PeerMessage>& messages, std::string_
 
 // Encodes an optional field of a frame with nanopb. The next overload decodes it.
 template <class Message, class Out>
-void visit_nanopb_field(FieldWriter<Out>& field, std::uint32_t field_number, const auto& record) {
-  if (record) field.encoded(field_number, protobuf::encode<Message>(*record));
+void visit_nanopb_field(FieldWriter<Out>& field, std::uint32_t field_number,
+                        const auto& optional_record) {
+  if (optional_record) field.encoded(field_number, protobuf::encode<Message>(*optional_record));
 }
 
 template <class Message>
-void visit_nanopb_field(FieldReader& field, std::uint32_t field_number, auto& record) {
+void visit_nanopb_field(FieldReader& field, std::uint32_t field_number, auto& optional_record) {
   field.encoded(field_number, field_number, [&](std::uint32_t, std::string_view bytes) {
-    return protobuf::decode<Message>(bytes, record.emplace());
+    return protobuf::decode<Message>(bytes, optional_record.emplace());
   });
 }
 
@@ -256,9 +258,9 @@ void describe(auto& field, Record& frame) {
   visit_nanopb_field<proto::NodeStatus>(field, 4, frame.status);
   field(5, frame.forwarded, kMaxItemsPerFrame);
   field(6, frame.forwarded_replies, kMaxItemsPerFrame);
-  field(7, frame.heard);
+  field(7, frame.confirms_receipt);
   field(8, frame.body_size_bytes);
-  field(9, frame.piece);
+  field(9, frame.body_chunk);
   field(10, frame.published, kMaxItemsPerFrame);
   if constexpr (std::is_const_v<Record>) {
     for (const auto& [kind, bytes] : frame.encoded) field.encoded(to_uint64(kind), bytes);
@@ -298,7 +300,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
     return detail::damaged_record_error("Frame", "it is incomplete or damaged");
   }
   // Skip published messages of kinds that only newer releases know.
-  std::erase_if(frame.published, [](const Published& published) {
+  std::erase_if(frame.published, [](const PubSubMessage& published) {
     return published.kind > PubSubMessageKind::kCountReply;
   });
   return frame;

@@ -75,7 +75,9 @@ inline constexpr std::uint64_t kIdleTimerPeriodTicks = 8;
 // Wraps `bytes` in a gRPC buffer without copying. gRPC frees the string after its last use.
 inline grpc::ByteBuffer to_grpc_buffer(std::string bytes) {
   auto* heap_string = new std::string(std::move(bytes));
-  const auto delete_string = [](void* text) { delete static_cast<std::string*>(text); };
+  const auto delete_string = [](void* string_pointer) {
+    delete static_cast<std::string*>(string_pointer);
+  };
   const grpc::Slice slice(heap_string->data(), heap_string->size(), delete_string, heap_string);
   return {&slice, 1};
 }
@@ -121,7 +123,7 @@ class IncomingCall;
 class IncomingHeartbeatStream;
 class IncomingSnapshotStream;
 class OutgoingPeerStream;
-class OutgoingSnapshot;
+class OutgoingSnapshotTransfer;
 
 // An outgoing stream or call. It stays alive for as long as gRPC may use it.
 class OutgoingRpc {
@@ -135,7 +137,7 @@ class OutgoingRpc {
   [[nodiscard]] virtual bool is_established() const { return false; }
   // Returns whether this is a stream to `peer` that has not yet been reported as closed. Such a
   // stream prevents a new dial to `peer`.
-  [[nodiscard]] virtual bool is_unfinished_stream_to(NodeId /*peer*/) const { return false; }
+  [[nodiscard]] virtual bool is_current_stream_to(NodeId /*peer*/) const { return false; }
 };
 
 // The state of the outgoing connection to one peer. If the address changes, a new Peer is created.
@@ -161,7 +163,7 @@ struct Peer {
 // Records which stream uses a SnapshotWriter.
 struct SnapshotWriterClaim {
   std::weak_ptr<IncomingSnapshotStream> owning_stream;
-  bool is_closed = false;  // the writer has finished or failed, and can't be used again
+  bool is_writer_closed = false;  // the writer has finished or failed, and can't be used again
 };
 
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
@@ -193,7 +195,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   bool should_wake_timer = false;   // the timer thread must wake up, to dial or to tick more often
   bool is_accepting_calls = false;  // true while the listener accepts gRPC calls
   bool has_callback_thread_ended = false;
-  std::optional<Hello> hello;
+  std::optional<Hello> own_hello;
   std::shared_ptr<const PeerMap> peers;  // the peers to dial; the map is replaced, never modified
   // These maps keep streams and calls alive until gRPC has released them.
   std::map<OutgoingRpc*, std::shared_ptr<OutgoingRpc>> outgoing_rpcs;
@@ -201,17 +203,17 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::map<IncomingHeartbeatStream*, std::shared_ptr<IncomingHeartbeatStream>>
       incoming_heartbeat_streams;
   std::map<IncomingCall*, std::shared_ptr<IncomingCall>> incoming_calls;
-  std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> outgoing_snapshots;
+  std::map<OutgoingSnapshotTransfer*, std::shared_ptr<OutgoingSnapshotTransfer>> outgoing_snapshots;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
   std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterClaim, std::owner_less<>>
       snapshot_writer_claims;
-  std::shared_ptr<ThreadPool> disk_threads;  // threads for disk I/O; null after shutdown
+  std::shared_ptr<ThreadPool> disk_thread_pool;  // threads for disk I/O; null after shutdown
   std::map<NodeId, IncomingPeerStream*> accepted_streams;  // each peer's newest stream
   // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
   // How many faults were not logged since `fault_logged_at_ms`.
   std::uint64_t suppressed_fault_count = 0;
-  std::map<std::string, std::uint64_t> repeated_fault_log_times_ms;
+  std::map<std::string, std::uint64_t> logged_at_ms_by_repeated_fault;
 
   [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
     const std::lock_guard lock(mutex);
@@ -226,7 +228,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // Returns this node's handshake message, or nullopt if none has been set yet.
   [[nodiscard]] std::optional<Hello> current_hello() {
     const std::lock_guard lock(mutex);
-    return hello;
+    return own_hello;
   }
   // Returns the monotonic time, excluding pauses of the process. Any thread may call this function,
   // even while holding a lock. Times that are read under the same lock never decrease.
@@ -242,7 +244,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
   // Keeps an outgoing stream or call alive until unregister_stream(). Returns false during
   // shutdown.
-  [[nodiscard]] bool try_register_outgoing_rpc(const std::shared_ptr<OutgoingRpc>& call);
+  [[nodiscard]] bool try_register_outgoing_rpc(const std::shared_ptr<OutgoingRpc>& rpc);
   // Erases a finished stream from its map. This may destroy the stream, so call this function only
   // after gRPC has released the stream.
   template <class Stream>
@@ -250,8 +252,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
   [[nodiscard]] bool try_post_disk_work(ThreadPool::Work work) {
     const std::lock_guard lock(mutex);
-    if (!disk_threads) return false;
-    disk_threads->post(std::move(work));
+    if (!disk_thread_pool) return false;
+    disk_thread_pool->post(std::move(work));
     return true;
   }
   // Releases `object` on a disk thread, because the object's destructor may block.
@@ -356,15 +358,15 @@ inline NetworkCore::NetworkCore(PeerOptions peer_options, PeerEvents& events, co
       tick_interval_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
       keepalive_interval_ms(options.liveness_timeout_ms / 2 - tick_interval_ms),
       peers(std::make_shared<const PeerMap>()),
-      disk_threads(std::make_shared<ThreadPool>()),
+      disk_thread_pool(std::make_shared<ThreadPool>()),
       clock_(kIdleTimerPeriodTicks * tick_interval_ms),
       event_handler_(events),
       logger_(logger) {}
 
-inline bool NetworkCore::try_register_outgoing_rpc(const std::shared_ptr<OutgoingRpc>& call) {
+inline bool NetworkCore::try_register_outgoing_rpc(const std::shared_ptr<OutgoingRpc>& rpc) {
   const std::lock_guard lock(mutex);
   if (is_stopping()) return false;
-  outgoing_rpcs.emplace(call.get(), call);
+  outgoing_rpcs.emplace(rpc.get(), rpc);
   wake_timer_locked();
   return true;
 }
@@ -374,10 +376,10 @@ void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& 
                                     Stream* ended_stream) {
   // Keep this NetworkCore alive, because the erased stream may hold the last reference to it.
   const std::shared_ptr<NetworkCore> self = shared_from_this();
-  std::shared_ptr<Stream> last_reference;
+  std::shared_ptr<Stream> stream_to_destroy;
   const std::lock_guard lock(mutex);
   const auto found = streams.find(ended_stream);
-  last_reference = std::move(found->second);
+  stream_to_destroy = std::move(found->second);
   streams.erase(found);
   wake_timer_locked();
 }
@@ -416,13 +418,14 @@ inline void NetworkCore::log_repeated_fault(std::string_view fault_text,
   const std::string host = remote_addr.substr(0, remote_addr.rfind(':'));  // without the port
   {
     const std::lock_guard lock(mutex);
-    auto& logged_at_ms = repeated_fault_log_times_ms;
+    auto& logged_at_ms_by_fault = logged_at_ms_by_repeated_fault;
     const std::uint64_t time_ms = now_ms();
-    std::erase_if(logged_at_ms, [&](const auto& logged_fault) {
+    std::erase_if(logged_at_ms_by_fault, [&](const auto& logged_fault) {
       return time_ms >= logged_fault.second + kRepeatIntervalMs;
     });
-    if (logged_at_ms.size() >= kMaxRememberedFaults) return;
-    if (!logged_at_ms.emplace(host + " " + std::string(fault_text), time_ms).second) return;
+    if (logged_at_ms_by_fault.size() >= kMaxRememberedFaults) return;
+    if (!logged_at_ms_by_fault.emplace(host + " " + std::string(fault_text), time_ms).second)
+      return;
   }
   notify_event_handler([&](PeerEvents&, const Logger& log) {
     remote_addr.empty() ? log.warn(fault_text) : log.warn(fault_text, {{"from", remote_addr}});

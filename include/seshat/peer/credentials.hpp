@@ -195,7 +195,7 @@ inline std::optional<std::string> authentication_error(const GrpcMetadata& metad
 // ---- Explanations -------------------------------------------------------------------------------
 
 struct TlsErrorAdvice {
-  std::string_view pattern;  // a substring of gRPC's error text, in lower case
+  std::string_view error_substring;  // a substring of gRPC's error text, in lower case
   std::string_view advice;
 };
 
@@ -225,7 +225,8 @@ inline std::string normalize_error_text(std::string_view text) {
 inline std::string_view tls_advice_for(std::string_view text) {
   const std::string normalized = normalize_error_text(text);
   for (const TlsErrorAdvice& known_error : kTlsErrorAdvice) {
-    if (normalized.find(known_error.pattern) != std::string::npos) return known_error.advice;
+    if (normalized.find(known_error.error_substring) != std::string::npos)
+      return known_error.advice;
   }
   return {};
 }
@@ -282,14 +283,15 @@ inline GrpcLogLine parse_handshake_failure(std::string_view text) {
 
 // Receives a line of gRPC's log. Keeps errors and handshake failures for take_grpc_log_lines().
 inline void capture_grpc_log_line(gpr_log_func_args* record) {
-  const std::string_view file = record->file;
+  const std::string_view source_file = record->file;
   const std::string_view text = record->message;
-  const bool is_from_listener = file.ends_with("chttp2_server.cc");
+  const bool is_from_listener = source_file.ends_with("chttp2_server.cc");
   const bool is_handshake_failure = is_from_listener && text.starts_with("Handshaking failed");
   // Skip lines of gRPC's TLS layer. They repeat failures that are already reported as a failed
   // handshake or call.
-  const bool is_redundant = file.ends_with("ssl_transport_security.cc");
-  if (!is_handshake_failure && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
+  const bool is_from_tls_layer = source_file.ends_with("ssl_transport_security.cc");
+  if (!is_handshake_failure && (record->severity != GPR_LOG_SEVERITY_ERROR || is_from_tls_layer))
+    return;
   GrpcLogLine line = is_handshake_failure ? parse_handshake_failure(text)
                                           : GrpcLogLine{"gRPC says: " + std::string(text), ""};
   CapturedGrpcLog& captured_log = captured_grpc_log();

@@ -52,20 +52,20 @@ class AppendEntriesQueue {
 
   // Queues a message, which must have entries. Merges it with the group's last queued message if
   // their entries are consecutive.
-  void push(QueuedAppend incoming) {
-    size_bytes_ += incoming.size_bytes;
+  void push(QueuedAppend new_append) {
+    size_bytes_ += new_append.size_bytes;
     const auto last_queued =
-        std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(incoming), group_of);
-    if (last_queued == queue_.rend() || !can_merge(*last_queued, incoming))
-      return queue_.push_back(std::move(incoming));
-    raft::AppendEntries older_append =
-        std::exchange(last_queued->append_entries_rpc(), std::move(incoming.append_entries_rpc()));
+        std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(new_append), group_of);
+    if (last_queued == queue_.rend() || !can_merge(*last_queued, new_append))
+      return queue_.push_back(std::move(new_append));
+    raft::AppendEntries older_append = std::exchange(last_queued->append_entries_rpc(),
+                                                     std::move(new_append.append_entries_rpc()));
     raft::AppendEntries& merged_append = last_queued->append_entries_rpc();
     std::ranges::move(merged_append.entries, std::back_inserter(older_append.entries));
     merged_append.entries = std::move(older_append.entries);
     merged_append.prev_log_index = older_append.prev_log_index;
     merged_append.prev_log_term = older_append.prev_log_term;
-    last_queued->size_bytes += incoming.size_bytes - kMessageOverheadBytes;
+    last_queued->size_bytes += new_append.size_bytes - kMessageOverheadBytes;
     size_bytes_ -= kMessageOverheadBytes;
   }
   [[nodiscard]] PeerMessage pop() {
@@ -82,8 +82,8 @@ class AppendEntriesQueue {
     QueuedAppend remaining_part = std::move(queue_.front());
     queue_.pop_front();
     QueuedAppend first_part = split_off_first_entries(remaining_part, max_size_bytes);
-    const auto next_of_group = std::ranges::find(queue_, group_of(remaining_part), group_of);
-    queue_.insert(next_of_group, std::move(remaining_part));
+    const auto next_append_of_group = std::ranges::find(queue_, group_of(remaining_part), group_of);
+    queue_.insert(next_append_of_group, std::move(remaining_part));
     queue_.push_front(std::move(first_part));
     size_bytes_ += kMessageOverheadBytes;
   }

@@ -69,24 +69,24 @@ inline std::shared_ptr<const std::string> single_entry_payload(const raft::Messa
 
 // Puts a reassembled large value into the only message of `frame`. Returns false unless the frame
 // has exactly one message, and that message can carry a value.
-[[nodiscard]] inline bool try_attach_large_value(Frame& frame, std::string body) {
+[[nodiscard]] inline bool try_attach_large_value(Frame& frame, std::string value) {
   const bool has_one_message = frame.messages.size() + frame.forwarded.size() +
                                    frame.forwarded_replies.size() + frame.encoded.size() +
                                    frame.published.size() ==
                                1;
   if (!has_one_message) return false;
   if (!frame.forwarded.empty()) {
-    frame.forwarded.front().operation = std::move(body);
+    frame.forwarded.front().operation = std::move(value);
   } else if (!frame.forwarded_replies.empty()) {
-    frame.forwarded_replies.front().reply = std::move(body);
+    frame.forwarded_replies.front().reply = std::move(value);
   } else if (!frame.published.empty()) {
-    frame.published.front().body = std::move(body);
+    frame.published.front().body = std::move(value);
   } else if (!frame.encoded.empty()) {
-    frame.encoded.front().bytes = std::move(body);
+    frame.encoded.front().bytes = std::move(value);
   } else {
     auto* append = std::get_if<raft::AppendEntries>(&frame.messages.front().message.body);
     if (append == nullptr || append->entries.size() != 1) return false;
-    append->entries.front().data = std::make_shared<const std::string>(std::move(body));
+    append->entries.front().data = std::make_shared<const std::string>(std::move(value));
   }
   return true;
 }
@@ -118,12 +118,12 @@ inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
     incomplete_frame_ = std::move(frame);
     return std::optional<Frame>{};
   }
-  if (frame.piece.empty()) return std::optional(std::move(frame));
+  if (frame.body_chunk.empty()) return std::optional(std::move(frame));
   if (!incomplete_frame_ ||
-      partial_value_.size() + frame.piece.size() > incomplete_frame_->body_size_bytes) {
+      partial_value_.size() + frame.body_chunk.size() > incomplete_frame_->body_size_bytes) {
     return Error{"a piece that belongs to no frame"};
   }
-  partial_value_ += frame.piece;
+  partial_value_ += frame.body_chunk;
   if (partial_value_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
   std::optional<Frame> complete_frame = std::exchange(incomplete_frame_, std::nullopt);
   complete_frame->body_size_bytes = 0;
@@ -179,7 +179,7 @@ struct PeerQueueLimits {
 struct PeerStats {
   bool is_up = false;                    // the stream from this node to the peer is up
   std::size_t queued_message_count = 0;  // Raft messages that are waiting now
-  std::size_t queued_size_bytes = 0;     // size of the waiting messages that have entries
+  std::size_t queued_entry_bytes = 0;    // size of the waiting messages that have entries
   // The counters below are totals since the link was created.
   std::uint64_t dropped_message_count = 0;
   std::uint64_t dropped_pubsub_count = 0;  // dropped because they did not fit into the queue
@@ -209,7 +209,7 @@ class PeerEvents {
  public:
   // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
   // refusal ends the stream. The implementation must verify the caller's identity in `hello`, and
-  // refuse a caller that claims this node's id. The reply may leave HelloReply::self empty. It then
+  // refuse a caller that claims this node's id. The reply may leave HelloReply::receiver_hello empty. It then
   // defaults to this node's own identity, from set_hello().
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
   // Delivers a frame from a peer whose handshake was accepted. `incarnation` is the id of the
@@ -219,7 +219,7 @@ class PeerEvents {
   // Called after one or more calls of on_frame, on the same thread and without locks. The
   // implementation may therefore process the frames here and send messages. This function may take
   // some milliseconds but must not block, because nothing is received during the call.
-  virtual void on_batch_end() {}
+  virtual void on_frame_batch_end() {}
   // Called when `peer` has accepted this node's stream. `peer_hello` is the peer's description of itself.
   virtual void on_peer_up(NodeId peer, Hello peer_hello) = 0;
   // Called each time `peer` refuses this node's stream. `refusal` says why, and which node
@@ -279,8 +279,8 @@ class PeerLink {
     if (non_raft_queues_[0].messages.size() >= limits_.max_forwarded_messages)
       return PushResult::kDropped;
     return std::visit(
-        [this](auto& item) {
-          return push(non_raft_queues_[0], limits_.max_forwarded_size_bytes, std::move(item));
+        [this](auto& message) {
+          return push(non_raft_queues_[0], limits_.max_forwarded_size_bytes, std::move(message));
         },
         forwarded);
   }
@@ -293,7 +293,7 @@ class PeerLink {
     return non_raft_queues_.at(queue_index_of(kind)).size_bytes;
   }
   // Queues a published message. It is lost if the peer is down or too slow.
-  PushResult push(Published published) {
+  PushResult push(PubSubMessage published) {
     const bool is_full = non_raft_queues_.back().messages.size() >= limits_.max_pubsub_messages;
     const PushResult push_result = push(
         non_raft_queues_.back(), is_full ? 0 : limits_.max_pubsub_size_bytes, std::move(published));
@@ -301,12 +301,12 @@ class PeerLink {
     return push_result;
   }
   // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
-  // node's status if one is due. Sets `size_bytes` to an estimate of the frame's size.
-  [[nodiscard]] std::optional<Frame> take_next_frame(std::size_t& size_bytes);
+  // node's status if one is due. Sets `frame_size_bytes` to an estimate of the frame's size.
+  [[nodiscard]] std::optional<Frame> take_next_frame(std::size_t& frame_size_bytes);
   // Sets this node's status. The status is sent with the next frame, and with every keepalive.
   void set_node_status(const NodeStatus& status) {
     node_status_ = status;
-    ++status_number_;
+    ++status_sequence_number_;
     is_status_due_ = true;
   }
   void request_keepalive() { is_status_due_ = true; }
@@ -341,8 +341,8 @@ class PeerLink {
   // Returns whether urgent messages or a new status wait to be duplicated on the heartbeat
   // connection. Always false unless the main stream carries bulk data.
   [[nodiscard]] bool has_urgent_duplicates() const {
-    return is_carrying_bulk_data_ &&
-           (!urgent_duplicates_.empty() || last_duplicated_status_number_ != status_number_);
+    return is_carrying_bulk_data_ && (!urgent_duplicates_.empty() ||
+                                      last_duplicated_status_number_ != status_sequence_number_);
   }
   // Returns a frame for the heartbeat connection. The frame duplicates the newest urgent message of
   // each group and type. It also carries the node's status if the status has changed. Returns
@@ -385,8 +385,9 @@ class PeerLink {
 
  private:
   using QueuedAppend = peer_detail::AppendEntriesQueue::QueuedAppend;
-  using NonRaftMessage = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
-  // A send queue, also called a lane, for non-Raft messages. In `non_raft_queues_`, the first queue
+  using NonRaftMessage =
+      std::variant<ForwardedRequest, ForwardedReply, PubSubMessage, EncodedMessage>;
+  // A send queue for non-Raft messages. In `non_raft_queues_`, the first queue
   // holds forwarded requests and replies, and the last holds Pub/Sub messages. The queues in
   // between hold one EncodedMessageKind each.
   struct SendQueue {
@@ -394,7 +395,7 @@ class PeerLink {
     std::deque<std::pair<NonRaftMessage, std::size_t>> messages;
     std::size_t size_bytes = 0;
   };
-  // The number of send queues (lanes) for messages other than Raft's.
+  // The number of send queues for messages other than Raft's.
   static constexpr std::size_t kNonRaftQueueCount = 9;
   // The queue index that stands for `entry_queue_`. Lower indexes refer to `non_raft_queues_`.
   static constexpr std::size_t kEntryQueueIndex = kNonRaftQueueCount;
@@ -416,8 +417,8 @@ class PeerLink {
   // the followers may elect a new leader.
   static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
-  // Returns how many bytes each lane (message queue) may put into one frame.
-  [[nodiscard]] std::size_t frame_bytes_per_queue() const {
+  // Returns how many bytes each send queue may put into one frame.
+  [[nodiscard]] std::size_t max_frame_bytes_per_queue() const {
     return std::min(limits_.target_frame_size_bytes,
                     send_window_ ? send_window_->size_bytes() : SIZE_MAX) /
            4;
@@ -429,28 +430,28 @@ class PeerLink {
   }
   // Returns whether the AppendEntries has a payload so large that it must be sent in pieces.
   [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;
-  // Returns the index of the send queue (lane) for messages of this kind.
+  // Returns the index of the send queue for messages of this kind.
   [[nodiscard]] static std::size_t queue_index_of(EncodedMessageKind kind) {
     return 1 + static_cast<std::size_t>(kind) -
            static_cast<std::size_t>(EncodedMessageKind::kFirst);
   }
   // Returns the payload bytes of a queued message.
-  [[nodiscard]] static std::string& payload_of(NonRaftMessage& item) {
-    if (auto* request = std::get_if<ForwardedRequest>(&item)) return request->operation;
-    if (auto* reply = std::get_if<ForwardedReply>(&item)) return reply->reply;
-    if (auto* published = std::get_if<Published>(&item)) return published->body;
-    return std::get<EncodedMessage>(item).bytes;
+  [[nodiscard]] static std::string& payload_of(NonRaftMessage& message) {
+    if (auto* request = std::get_if<ForwardedRequest>(&message)) return request->operation;
+    if (auto* reply = std::get_if<ForwardedReply>(&message)) return reply->reply;
+    if (auto* published = std::get_if<PubSubMessage>(&message)) return published->body;
+    return std::get<EncodedMessage>(message).bytes;
   }
-  PushResult push(SendQueue& queue, std::size_t max_size_bytes, NonRaftMessage item);
-  // Moves the first message of the queue `queue` into `frame`.
-  static void move_first_to_frame(SendQueue& queue, Frame& frame);
+  PushResult push(SendQueue& queue, std::size_t max_size_bytes, NonRaftMessage message);
+  // Moves the first message of `queue` into `frame`.
+  static void move_first_message_to_frame(SendQueue& queue, Frame& frame);
   // Returns whether the next message in the queue `queue_index` is so large that it must be sent in
   // pieces. `queue_index` may be kEntryQueueIndex.
   [[nodiscard]] bool is_next_message_large(std::size_t queue_index) const {
     if (queue_index == kEntryQueueIndex)
       return !entry_queue_.empty() && needs_splitting(entry_queue_.front());
     return !non_raft_queues_[queue_index].messages.empty() &&
-           non_raft_queues_[queue_index].messages.front().second > frame_bytes_per_queue();
+           non_raft_queues_[queue_index].messages.front().second > max_frame_bytes_per_queue();
   }
   // Returns whether the next message in the queue `queue_index` can be sent now in one frame. Returns
   // false while a large value from the same queue is being sent.
@@ -476,47 +477,47 @@ class PeerLink {
   }
   void update_queue_stats() {
     stats_.queued_message_count = urgent_messages_.size() + entry_queue_.size();
-    stats_.queued_size_bytes = entry_queue_.size_bytes();
+    stats_.queued_entry_bytes = entry_queue_.size_bytes();
   }
   // Keeps a copy of `message` for the heartbeat connection if the main stream is busy.
   void duplicate_urgent_message(const PeerMessage& message);
   // Returns the next frame of a message whose value is sent in pieces. Adds the size of the frame's
-  // piece, if any, to `size_bytes`.
-  [[nodiscard]] Frame take_large_value_frame(std::size_t& size_bytes) {
+  // piece, if any, to `frame_size_bytes`.
+  [[nodiscard]] Frame take_large_value_frame(std::size_t& frame_size_bytes) {
     if (!large_value_) return take_large_value_header();
     Frame frame;
-    frame.piece = large_value_->substr(large_value_sent_bytes_, frame_bytes_per_queue());
-    size_bytes += frame.piece.size();
-    large_value_sent_bytes_ += frame.piece.size();
+    frame.body_chunk = large_value_->substr(large_value_sent_bytes_, max_frame_bytes_per_queue());
+    frame_size_bytes += frame.body_chunk.size();
+    large_value_sent_bytes_ += frame.body_chunk.size();
     if (large_value_sent_bytes_ == large_value_->size()) large_value_.reset();
     return frame;
   }
   // Returns a frame that announces the next large value. Later frames carry the value in pieces.
   [[nodiscard]] Frame take_large_value_header();
   // Builds a frame from queued messages that need no splitting, and adds their size to
-  // `size_bytes`.
-  [[nodiscard]] Frame take_small_messages_frame(std::size_t& size_bytes,
+  // `frame_size_bytes`.
+  [[nodiscard]] Frame take_small_messages_frame(std::size_t& frame_size_bytes,
                                                 bool should_take_only_urgent);
-  void move_urgent_messages_to_frame(Frame& frame, std::size_t& size_bytes);
-  // Moves queued AppendEntries into `frame`, up to frame_bytes_per_queue(), and returns their size.
+  void move_urgent_messages_to_frame(Frame& frame, std::size_t& frame_size_bytes);
+  // Moves queued AppendEntries into `frame`, up to max_frame_bytes_per_queue(), and returns their size.
   [[nodiscard]] std::size_t move_entries_to_frame(Frame& frame) {
     std::size_t size_bytes = 0;
     while (can_send_next_message_whole(kEntryQueueIndex) &&
            (size_bytes == 0 ||
-            size_bytes + entry_queue_.front().size_bytes <= frame_bytes_per_queue())) {
+            size_bytes + entry_queue_.front().size_bytes <= max_frame_bytes_per_queue())) {
       size_bytes += entry_queue_.front().size_bytes;
       frame.messages.push_back(entry_queue_.pop());
     }
     return size_bytes;
   }
-  // Moves messages of `queue_index` into `frame`, up to frame_bytes_per_queue(), and returns their size.
+  // Moves messages of one send queue into `frame`, up to max_frame_bytes_per_queue(), and returns their size.
   [[nodiscard]] std::size_t move_queued_messages_to_frame(std::size_t queue_index, Frame& frame) {
     std::size_t size_bytes = 0;
     for (; can_send_next_message_whole(queue_index);
-         move_first_to_frame(non_raft_queues_[queue_index], frame)) {
+         move_first_message_to_frame(non_raft_queues_[queue_index], frame)) {
       const std::size_t next_message_bytes = non_raft_queues_[queue_index].messages.front().second;
       if (size_bytes != 0 &&
-          kFrameOverheadBytes + size_bytes + next_message_bytes > frame_bytes_per_queue())
+          kFrameOverheadBytes + size_bytes + next_message_bytes > max_frame_bytes_per_queue())
         break;
       size_bytes += next_message_bytes;
     }
@@ -542,7 +543,7 @@ class PeerLink {
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
   std::shared_ptr<const std::string> large_value_;
   std::size_t large_value_sent_bytes_ = 0;
-  // The send queue (lane) from which `large_value_` was taken.
+  // The send queue from which `large_value_` was taken.
   std::size_t large_value_queue_index_ = kEntryQueueIndex;
   // Whether the next frame carries small messages. Such frames alternate with frames that carry a
   // piece of a large value.
@@ -553,7 +554,7 @@ class PeerLink {
   // Whether this node has received a frame from the peer, and has not confirmed that yet.
   bool must_confirm_receipt_ = false;
   // The sequence number of `node_status_`, the latest status of this node.
-  std::uint64_t status_number_ = 0;
+  std::uint64_t status_sequence_number_ = 0;
 
   std::optional<peer_detail::SendWindow> send_window_;
   bool is_carrying_bulk_data_ = false;
@@ -593,7 +594,7 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const bool is_queue_full = is_urgent
                                  ? urgent_messages_.size() >= limits_.max_raft_messages
                                  : entry_queue_.size() >= limits_.max_raft_messages ||
-                                       stats_.queued_size_bytes >= limits_.max_queued_entry_bytes;
+                                       stats_.queued_entry_bytes >= limits_.max_queued_entry_bytes;
   if (!stats_.is_up || is_too_large || is_queue_full) {
     ++stats_.dropped_message_count;
     return is_too_large ? PushResult::kTooLarge : PushResult::kDropped;
@@ -628,13 +629,13 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
 }
 
 inline PeerLink::PushResult PeerLink::push(SendQueue& queue, std::size_t max_size_bytes,
-                                           NonRaftMessage item) {
-  const auto* reply = std::get_if<ForwardedReply>(&item);
+                                           NonRaftMessage message) {
+  const auto* reply = std::get_if<ForwardedReply>(&message);
   const std::size_t size_bytes =
-      payload_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
+      payload_of(message).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
   if (is_too_large_for_peer(size_bytes)) return PushResult::kTooLarge;
   if (!stats_.is_up || queue.size_bytes >= max_size_bytes) return PushResult::kDropped;
-  queue.messages.emplace_back(std::move(item), size_bytes);
+  queue.messages.emplace_back(std::move(message), size_bytes);
   queue.size_bytes += size_bytes;
   return PushResult::kQueued;
 }
@@ -642,15 +643,15 @@ inline PeerLink::PushResult PeerLink::push(SendQueue& queue, std::size_t max_siz
 // ---- The next frame -----------------------------------------------------------------------------
 
 inline bool PeerLink::needs_splitting(const QueuedAppend& queued) const {
-  if (queued.size_bytes <= frame_bytes_per_queue()) return false;
+  if (queued.size_bytes <= max_frame_bytes_per_queue()) return false;
   return peer_detail::single_entry_payload(queued.message.message) != nullptr;
 }
 
-inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
-  size_bytes = kFrameOverheadBytes;
+inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& frame_size_bytes) {
+  frame_size_bytes = kFrameOverheadBytes;
   if (!stats_.is_up) return std::nullopt;
   const bool has_window_room = !send_window_ || !send_window_->is_full();
-  if (has_window_room) entry_queue_.split_front_to_fit(frame_bytes_per_queue());
+  if (has_window_room) entry_queue_.split_front_to_fit(max_frame_bytes_per_queue());
   // Find out whether large values and small messages are ready to be sent.
   bool has_large_value = has_window_room && large_value_ != nullptr;
   bool has_small_messages = false;
@@ -665,27 +666,28 @@ inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
   if (!has_large_value && !has_small_messages) return std::nullopt;
   are_small_messages_next_ = has_small_messages && (!has_large_value || are_small_messages_next_);
   std::optional<Frame> frame = std::exchange(are_small_messages_next_, !are_small_messages_next_)
-                                   ? take_small_messages_frame(size_bytes, !has_window_room)
-                                   : take_large_value_frame(size_bytes);
+                                   ? take_small_messages_frame(frame_size_bytes, !has_window_room)
+                                   : take_large_value_frame(frame_size_bytes);
   if (send_window_)
-    frame->sent_bytes = send_window_->on_bytes_sent(size_bytes, frame_bytes_per_queue() / 2);
+    frame->sent_bytes =
+        send_window_->on_bytes_sent(frame_size_bytes, max_frame_bytes_per_queue() / 2);
   update_queue_stats();
   return frame;
 }
 
-inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes,
+inline Frame PeerLink::take_small_messages_frame(std::size_t& frame_size_bytes,
                                                  bool should_take_only_urgent) {
   Frame frame;
-  move_urgent_messages_to_frame(frame, size_bytes);
+  move_urgent_messages_to_frame(frame, frame_size_bytes);
   if (std::exchange(is_status_due_, false)) {
     frame.status = node_status_;
-    if (send_window_) frame.status_number = status_number_;
-    frame.heard = std::exchange(must_confirm_receipt_, false);
+    if (send_window_) frame.status_number = status_sequence_number_;
+    frame.confirms_receipt = std::exchange(must_confirm_receipt_, false);
   }
   if (should_take_only_urgent) return frame;
   for (std::size_t queue_index = 0; queue_index < kNonRaftQueueCount; ++queue_index)
-    size_bytes += move_queued_messages_to_frame(queue_index, frame);
-  size_bytes += move_entries_to_frame(frame);
+    frame_size_bytes += move_queued_messages_to_frame(queue_index, frame);
+  frame_size_bytes += move_entries_to_frame(frame);
   return frame;
 }
 
@@ -694,14 +696,14 @@ inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes,
 inline Frame PeerLink::take_large_value_header() {
   Frame frame;
   do {
-    // Round robin over the lanes.
+    // Round robin over the send queues.
     large_value_queue_index_ = (large_value_queue_index_ + 1) % (kNonRaftQueueCount + 1);
   } while (!is_next_message_large(large_value_queue_index_));
   if (large_value_queue_index_ != kEntryQueueIndex) {
     SendQueue& queue = non_raft_queues_[large_value_queue_index_];
     large_value_ = std::make_shared<const std::string>(
         std::exchange(payload_of(queue.messages.front().first), {}));
-    move_first_to_frame(queue, frame);
+    move_first_message_to_frame(queue, frame);
   } else {
     frame.messages.push_back(entry_queue_.pop());
     auto& append = std::get<raft::AppendEntries>(frame.messages.front().message.body);
@@ -712,24 +714,25 @@ inline Frame PeerLink::take_large_value_header() {
   return frame;
 }
 
-inline void PeerLink::move_urgent_messages_to_frame(Frame& frame, std::size_t& size_bytes) {
+inline void PeerLink::move_urgent_messages_to_frame(Frame& frame, std::size_t& frame_size_bytes) {
   frame.messages.reserve(std::min<std::size_t>(urgent_messages_.size() + entry_queue_.size(), 64));
   for (PeerMessage& message : urgent_messages_) {
-    size_bytes += peer_detail::message_size_bytes(message.message);
+    frame_size_bytes += peer_detail::message_size_bytes(message.message);
     frame.messages.push_back(std::move(message));
   }
   urgent_messages_.clear();
 }
 
-inline void PeerLink::move_first_to_frame(SendQueue& queue, Frame& frame) {
-  auto& [item, size_bytes] = queue.messages.front();
-  if (auto* message = std::get_if<ForwardedRequest>(&item))
+inline void PeerLink::move_first_message_to_frame(SendQueue& queue, Frame& frame) {
+  auto& [queued_message, size_bytes] = queue.messages.front();
+  if (auto* message = std::get_if<ForwardedRequest>(&queued_message))
     frame.forwarded.push_back(std::move(*message));
-  if (auto* message = std::get_if<ForwardedReply>(&item))
+  if (auto* message = std::get_if<ForwardedReply>(&queued_message))
     frame.forwarded_replies.push_back(std::move(*message));
-  if (auto* message = std::get_if<EncodedMessage>(&item))
+  if (auto* message = std::get_if<EncodedMessage>(&queued_message))
     frame.encoded.push_back(std::move(*message));
-  if (auto* message = std::get_if<Published>(&item)) frame.published.push_back(std::move(*message));
+  if (auto* message = std::get_if<PubSubMessage>(&queued_message))
+    frame.published.push_back(std::move(*message));
   queue.size_bytes -= size_bytes;
   queue.messages.pop_front();
 }
@@ -766,9 +769,11 @@ inline std::optional<Frame> PeerLink::take_urgent_duplicates(std::uint64_t now_m
   next_duplicate_send_at_ms_ = now_ms + kMinDuplicateIntervalMs;
   Frame frame;
   frame.messages = std::exchange(urgent_duplicates_, {});
-  if (std::exchange(last_duplicated_status_number_, status_number_) == status_number_) return frame;
+  if (std::exchange(last_duplicated_status_number_, status_sequence_number_) ==
+      status_sequence_number_)
+    return frame;
   frame.status = node_status_;
-  frame.status_number = status_number_;
+  frame.status_number = status_sequence_number_;
   return frame;
 }
 
@@ -786,7 +791,7 @@ inline void PeerLink::on_connected(std::uint64_t now_ms, std::uint32_t protocol_
 inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
   stats_.is_up = false;
   stats_.dropped_message_count += urgent_messages_.size() + entry_queue_.size();
-  stats_.queued_message_count = stats_.queued_size_bytes = 0;
+  stats_.queued_message_count = stats_.queued_entry_bytes = 0;
   urgent_messages_.clear();
   last_heartbeats_.clear();
   entry_queue_ = {};

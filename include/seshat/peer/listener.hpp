@@ -62,13 +62,13 @@ class IncomingPeerStream final : public IncomingStream,
   [[nodiscard]] std::string source_ip() const { return parse_grpc_address(remote_addr_).host; }
   // Delivers copies of urgent Raft messages, which the peer has sent on its separate heartbeat
   // connection. Returns false if this stream has ended.
-  [[nodiscard]] bool receive_urgent_duplicates(Frame duplicates) {
+  [[nodiscard]] bool receive_urgent_duplicates(Frame duplicates_frame) {
     {
       const std::lock_guard lock(mutex_);
       if (handshake_state_ != HandshakeState::kAccepted || is_end_requested_) return false;
       last_heartbeat_frame_at_ms_ = core_->now_ms();
     }
-    deliver_frame(std::move(duplicates));
+    deliver_frame(std::move(duplicates_frame));
     return true;
   }
   // Returns whether the stream was accepted and is not ending.
@@ -88,9 +88,10 @@ class IncomingPeerStream final : public IncomingStream,
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_read_done(bool ok) override {
     if (!ok) return on_cancelled();
-    if (const std::optional<std::string> fault = receive_frame(read_buffer_)) {
-      core_->log_peer_fault("ended a stream from a peer: " + *fault, peer_id_, remote_addr_);
-      return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
+    if (const std::optional<std::string> protocol_violation = receive_frame(read_buffer_)) {
+      core_->log_peer_fault("ended a stream from a peer: " + *protocol_violation, peer_id_,
+                            remote_addr_);
+      return end(*protocol_violation, grpc::StatusCode::INVALID_ARGUMENT);
     }
     if (!try_hold_open()) return;
     start_read();
@@ -106,9 +107,9 @@ class IncomingPeerStream final : public IncomingStream,
   // Passes `frame` to PeerEvents::on_frame(). First removes misaddressed messages and any stale
   // status.
   void deliver_frame(Frame frame);
-  // Tells the peer that `sent_bytes` bytes have arrived in total. The acknowledgement is postponed
+  // Tells the peer that `total_received_bytes` bytes have arrived in total. The acknowledgement is postponed
   // while a write is in progress. Pass 0 to send a postponed acknowledgement, if any.
-  void acknowledge_bytes(std::uint64_t sent_bytes);
+  void acknowledge_bytes(std::uint64_t total_received_bytes);
   // Records in the peer's PeerLink that a frame has arrived.
   void record_frame_receipt() {
     if (const std::uint64_t version = core_->peers_version; version != cached_peers_version_) {
@@ -120,7 +121,7 @@ class IncomingPeerStream final : public IncomingStream,
     outgoing_peer_->link.on_frame_received();
   }
   // Returns whether this node's outgoing stream has recently told the peer that the peer's frames
-  // arrive (Frame::heard). If so, this incoming stream need not send a keepalive.
+  // arrive (Frame::confirms_receipt). If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool has_recently_confirmed_receipt() {
     NodeId peer_id;
     {
@@ -160,12 +161,12 @@ class IncomingPeerStream final : public IncomingStream,
   std::uint64_t peer_incarnation_ = 0;
   // When a frame last arrived on the peer's heartbeat connection.
   std::uint64_t last_heartbeat_frame_at_ms_ = 0;
-  std::uint64_t pending_ack_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
+  std::uint64_t pending_ack_total_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
 
 inline void IncomingPeerStream::tick() {
   const std::uint64_t liveness_timeout_ms = core_->options.liveness_timeout_ms;
-  const bool is_receipt_confirmed = has_recently_confirmed_receipt();
+  const bool can_skip_keepalive = has_recently_confirmed_receipt();
   const char* failure_reason = nullptr;
   {
     const std::lock_guard lock(mutex_);
@@ -180,7 +181,7 @@ inline void IncomingPeerStream::tick() {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
-    } else if (!is_accepted || is_end_requested_ || is_writing_ || is_receipt_confirmed ||
+    } else if (!is_accepted || is_end_requested_ || is_writing_ || can_skip_keepalive ||
                now_ms - last_write_at_ms_ < core_->keepalive_interval_ms) {
       return;
     } else {
@@ -204,13 +205,13 @@ inline void IncomingPeerStream::on_write_done(bool) {
   release_hold();
 }
 
-inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
+inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t total_received_bytes) {
   Frame frame;
   {
     const std::lock_guard lock(mutex_);
-    pending_ack_bytes_ = std::max(pending_ack_bytes_, sent_bytes);
-    if (pending_ack_bytes_ == 0 || is_end_requested_ || is_writing_) return;
-    frame.delivered_bytes = std::exchange(pending_ack_bytes_, 0);
+    pending_ack_total_bytes_ = std::max(pending_ack_total_bytes_, total_received_bytes);
+    if (pending_ack_total_bytes_ == 0 || is_end_requested_ || is_writing_) return;
+    frame.delivered_bytes = std::exchange(pending_ack_total_bytes_, 0);
     last_write_at_ms_ = core_->now_ms();
     is_writing_ = true;
     ++hold_open_count_;
@@ -237,7 +238,7 @@ inline std::optional<std::string> IncomingPeerStream::receive_frame(
   if (state == HandshakeState::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
   record_frame_receipt();
-  if (frame->heard && outgoing_peer_) {
+  if (frame->confirms_receipt && outgoing_peer_) {
     if (const std::shared_ptr<OutgoingPeerStream> outgoing_stream =
             outgoing_peer_->current_stream())
       outgoing_stream->on_peer_confirmed_receipt();
@@ -294,7 +295,8 @@ inline void IncomingPeerStream::send_hello_reply(HelloReply reply) {
     ++hold_open_count_;
   }
   if (reply.accepted) register_accepted_stream();
-  if (reply.self.node_id == NodeId{}) reply.self = core_->current_hello().value_or(Hello{});
+  if (reply.receiver_hello.node_id == NodeId{})
+    reply.receiver_hello = core_->current_hello().value_or(Hello{});
   Frame frame;
   if (reply.accepted) frame.stream_token = stream_token_;
   frame.hello_reply = std::move(reply);
@@ -362,7 +364,7 @@ class IncomingHeartbeatStream final : public IncomingStream {
   [[nodiscard]] std::shared_ptr<IncomingPeerStream> find_stream_by_token(
       std::uint64_t token) const {
     const std::lock_guard lock(core_->mutex);
-    for (const auto& [peer, stream] : core_->accepted_streams) {
+    for (const auto& [peer_id, stream] : core_->accepted_streams) {
       if (stream->stream_token() == token) return stream->shared_from_this();
     }
     return nullptr;

@@ -62,7 +62,7 @@ class Network : public Transport, public SnapshotTransport {
   [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, EncodedMessageKind kind) const = 0;
   // Queues a Pub/Sub message for flush() to send. The message is lost if the stream breaks or the
   // queue is full.
-  virtual void send_pubsub_message(NodeId /*to*/, Published&& /*published*/) {}
+  virtual void send_pubsub_message(NodeId /*to*/, PubSubMessage&& /*published*/) {}
   // Sets this node's status. It is sent to all peers with the next flush(), with every keepalive,
   // and on every new stream.
   virtual void send_status(NodeStatus status) = 0;

@@ -50,7 +50,7 @@ class PeerPort {
   struct Options {
     std::size_t max_connections = 0;
     // TCP_USER_TIMEOUT: how long sent data may stay unacknowledged before the kernel disconnects.
-    int max_unacknowledged_ms = 0;
+    int tcp_user_timeout_ms = 0;
     // Takes ownership of an accepted, non-blocking socket.
     std::function<void(int listener_fd, int connection_fd)> on_accepted;
     // Receives the description of a problem, and the remote address involved.
@@ -136,8 +136,8 @@ class PeerPort {
 
 // Returns the inode of `fd`, or 0 if `fd` is not an open socket.
 [[nodiscard]] inline ino_t socket_inode(int fd) {
-  struct stat status{};
-  return ::fstat(fd, &status) == 0 && S_ISSOCK(status.st_mode) ? status.st_ino : 0;
+  struct stat file_status{};
+  return ::fstat(fd, &file_status) == 0 && S_ISSOCK(file_status.st_mode) ? file_status.st_ino : 0;
 }
 
 // ---- Listening ----------------------------------------------------------------------------------
@@ -171,7 +171,7 @@ inline void PeerPort::adopt_connection(int listener_fd, Acceptors::Socket& socke
   socket.set_option(asio::ip::tcp::no_delay(true), error);
   const int fd = socket.release(error);
 #ifdef TCP_USER_TIMEOUT
-  const int timeout_ms = options_.max_unacknowledged_ms;
+  const int timeout_ms = options_.tcp_user_timeout_ms;
   (void)::setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof timeout_ms);
 #endif
   {
@@ -193,18 +193,18 @@ inline bool PeerPort::try_make_room_for_connection() {
   const std::size_t max_connections = options_.max_connections;
   std::unique_lock lock(mutex_);
   if (connections_.size() < max_connections - max_connections / 4) return true;
-  std::size_t open_count = 0;
+  std::size_t connected_count = 0;
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
     const bool is_closed = socket_inode(connection.fd) != connection.inode;
     if (is_closed) unauthenticated_connections_.remove(id);
-    if (!is_closed && !connection.is_disconnected) ++open_count;
+    if (!is_closed && !connection.is_disconnected) ++connected_count;
     return is_closed;
   });
   const bool has_room = connections_.size() < max_connections;
   const std::optional<UnauthenticatedConnections::Id> id_to_close =
       unauthenticated_connections_.next_to_close();
-  if (open_count < max_connections - max_connections / 4 || !id_to_close) return has_room;
+  if (connected_count < max_connections - max_connections / 4 || !id_to_close) return has_room;
   const HostPort remote_addr = connections_.at(*id_to_close).remote_addr;
   disconnect(*id_to_close);
   lock.unlock();

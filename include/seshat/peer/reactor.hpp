@@ -175,7 +175,7 @@ class ClientStreamReactor : public StreamReactor {
                    const grpc::ByteBuffer& write_buffer, grpc::ByteBuffer& read_buffer);
   void read(grpc::ByteBuffer& read_buffer) {
     add_ref();
-    const std::lock_guard lock(read_order_mutex_);
+    const std::lock_guard lock(tsan_read_order_mutex_);
     call_->Read(&read_buffer, read_callback_.completion_queue_tag());
   }
   void write(const grpc::ByteBuffer& write_buffer) {
@@ -211,7 +211,7 @@ class ClientStreamReactor : public StreamReactor {
 
   // A mutex that shows ThreadSanitizer the order of consecutive reads.
   // Without it, ThreadSanitizer reports a race on a flag that gRPC's first Read sets in context_.
-  std::mutex read_order_mutex_;
+  std::mutex tsan_read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status final_status_;
   CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
@@ -322,10 +322,11 @@ inline bool CallbackQueue::try_complete_inline(const CompletionCallback& callbac
   grpc_completion_queue_thread_local_cache_init(completion_queue_->cq());
   start_operation();
   void* tag = nullptr;
-  int raw_ok = 0;
-  if (grpc_completion_queue_thread_local_cache_flush(completion_queue_->cq(), &tag, &raw_ok) == 0)
+  int ok_as_int = 0;
+  if (grpc_completion_queue_thread_local_cache_flush(completion_queue_->cq(), &tag, &ok_as_int) ==
+      0)
     return false;
-  bool ok = raw_ok != 0;
+  bool ok = ok_as_int != 0;
   if (!static_cast<grpc::internal::CompletionQueueTag*>(tag)->FinalizeResult(&tag, &ok))
     return false;
   if (tag == &callback) return true;

@@ -29,15 +29,15 @@ class SendWindow {
   explicit SendWindow(std::size_t min_size_bytes) : min_size_bytes_(min_size_bytes) {}
 
   [[nodiscard]] std::size_t size_bytes() const {
-    return std::max(min_size_bytes_, recently_delivered_bytes_);
+    return std::max(min_size_bytes_, recently_acked_bytes_);
   }
   // Returns whether unacknowledged bytes fill the send window.
   [[nodiscard]] bool is_full() const {
-    return ack_requested_total_bytes_ - total_delivered_bytes_ >= size_bytes();
+    return ack_requested_total_bytes_ - total_acked_bytes_ >= size_bytes();
   }
   // Returns whether a requested acknowledgement from the peer is still outstanding.
   [[nodiscard]] bool is_awaiting_ack() const {
-    return total_delivered_bytes_ < ack_requested_total_bytes_;
+    return total_acked_bytes_ < ack_requested_total_bytes_;
   }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t time_without_ack_ms(std::uint64_t now_ms) const {
@@ -55,20 +55,19 @@ class SendWindow {
   // Records that the peer has acknowledged `total_bytes` in total. Ignores a total that is outdated
   // or impossibly high.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
-    if (total_bytes <= total_delivered_bytes_ || total_bytes > ack_requested_total_bytes_) return;
-    recent_deliveries_.push_back(
-        {now_ms, total_bytes - std::exchange(total_delivered_bytes_, total_bytes)});
-    recently_delivered_bytes_ += recent_deliveries_.back().size_bytes;
+    if (total_bytes <= total_acked_bytes_ || total_bytes > ack_requested_total_bytes_) return;
+    recent_acks_.push_back({now_ms, total_bytes - std::exchange(total_acked_bytes_, total_bytes)});
+    recently_acked_bytes_ += recent_acks_.back().size_bytes;
     ack_awaited_since_ms_.reset();
     tick(now_ms);
   }
-  // Forgets deliveries older than kMeasurementPeriodMs, and records when the wait for an
+  // Forgets acknowledgements older than kMeasurementPeriodMs, and records when the wait for an
   // acknowledgement began.
   void tick(std::uint64_t now_ms) {
-    for (; !recent_deliveries_.empty() &&
-           recent_deliveries_.front().acked_at_ms + kMeasurementPeriodMs < now_ms;
-         recent_deliveries_.pop_front())
-      recently_delivered_bytes_ -= recent_deliveries_.front().size_bytes;
+    for (;
+         !recent_acks_.empty() && recent_acks_.front().acked_at_ms + kMeasurementPeriodMs < now_ms;
+         recent_acks_.pop_front())
+      recently_acked_bytes_ -= recent_acks_.front().size_bytes;
     if (is_awaiting_ack() && !ack_awaited_since_ms_) ack_awaited_since_ms_ = now_ms;
   }
 
@@ -78,7 +77,7 @@ class SendWindow {
   static constexpr std::uint64_t kMeasurementPeriodMs = 500;
 
   // How many bytes the peer has newly acknowledged, and when.
-  struct Delivery {
+  struct Acknowledgement {
     std::uint64_t acked_at_ms;
     std::size_t size_bytes;
   };
@@ -87,9 +86,9 @@ class SendWindow {
   std::uint64_t total_sent_bytes_ = 0;
   // The last total that the peer was asked to acknowledge.
   std::uint64_t ack_requested_total_bytes_ = 0;
-  std::uint64_t total_delivered_bytes_ = 0;
-  std::deque<Delivery> recent_deliveries_;  // deliveries within the last kMeasurementPeriodMs
-  std::size_t recently_delivered_bytes_ = 0;
+  std::uint64_t total_acked_bytes_ = 0;
+  std::deque<Acknowledgement> recent_acks_;  // those within the last kMeasurementPeriodMs
+  std::size_t recently_acked_bytes_ = 0;
   std::optional<std::uint64_t> ack_awaited_since_ms_;
 };
 

@@ -73,8 +73,8 @@ class IncomingSnapshotStream final : public IncomingStream,
       last_received_at_ms_ = core_->now_ms();
       has_offer = state_ != State::kAwaitingOffer;
     }
-    const auto fault = has_offer ? receive_chunk() : receive_offer();
-    if (fault) refuse_protocol_violation(*fault);
+    const auto protocol_violation = has_offer ? receive_chunk() : receive_offer();
+    if (protocol_violation) refuse_protocol_violation(*protocol_violation);
   }
   void on_write_done(bool ok) override;
   void on_cancelled() override { end("the sender has disconnected", grpc::StatusCode::CANCELLED); }
@@ -89,9 +89,9 @@ class IncomingSnapshotStream final : public IncomingStream,
   };
 
   void on_end_requested() override { release_writer_if_ending(); }
-  void refuse_protocol_violation(const std::string& fault) {
-    core_->log_peer_fault("ended a snapshot's stream: " + fault, {}, remote_addr_);
-    send_refusal(fault);
+  void refuse_protocol_violation(const std::string& protocol_violation) {
+    core_->log_peer_fault("ended a snapshot's stream: " + protocol_violation, {}, remote_addr_);
+    send_refusal(protocol_violation);
   }
 
   // Validates the stream's first frame, a snapshot offer, and passes it to PeerEvents. Returns an
@@ -131,12 +131,12 @@ class IncomingSnapshotStream final : public IncomingStream,
     const auto claim = core_->snapshot_writer_claims.find(writer);
     if (claim == core_->snapshot_writer_claims.end()) return true;
     if (claim->second.owning_stream.lock().get() == this) claim->second.owning_stream.reset();
-    return !claim->second.is_closed;
+    return !claim->second.is_writer_closed;
   }
   // Marks `writer` as unusable, after the writer has finished or failed.
   void mark_writer_closed(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    core_->snapshot_writer_claims[writer].is_closed = true;
+    core_->snapshot_writer_claims[writer].is_writer_closed = true;
   }
 
   // Writes a chunk, then reads the next one or finishes the snapshot. Runs on a disk thread. The
@@ -192,9 +192,9 @@ class IncomingSnapshotStream final : public IncomingStream,
   void send_reply(SnapshotReply reply) {
     {
       const std::lock_guard lock(mutex_);
-      if (has_final_reply_) return;
-      has_final_reply_ = reply.status != SnapshotReply::Status::kContinue;
-      if (has_final_reply_) end_reason_ = reply.reason;
+      if (has_sent_final_reply_) return;
+      has_sent_final_reply_ = reply.status != SnapshotReply::Status::kContinue;
+      if (has_sent_final_reply_) end_reason_ = reply.reason;
       pending_reply_ = std::move(reply);
     }
     write_next_reply();
@@ -221,7 +221,7 @@ class IncomingSnapshotStream final : public IncomingStream,
 
   // The bytes of partial chunks that are not written yet. Only the thread that has set
   // is_writer_busy_ uses them.
-  std::string buffered_rows_;
+  std::string encoded_rows_buffer_;
 
   // mutex_ guards the members below.
   State state_ = State::kAwaitingOffer;
@@ -232,19 +232,19 @@ class IncomingSnapshotStream final : public IncomingStream,
   bool is_replaced_ = false;
   std::uint64_t received_chunk_count_ = 0;
   std::optional<SnapshotReply> pending_reply_;
-  bool has_final_reply_ = false;  // the final reply has been queued or sent
+  bool has_sent_final_reply_ = false;  // the final reply has been queued or sent
 };
 
-// Returns what is wrong with `rows`, or nullopt. `last_key` is the key of the preceding row.
-[[nodiscard]] inline std::optional<std::string> why_rows_are_invalid(std::string_view rows,
-                                                                     std::string_view last_key) {
+// Returns what is wrong with `encoded_rows`, or nullopt. `previous_key` is the key of the preceding row.
+[[nodiscard]] inline std::optional<std::string> why_rows_are_invalid(
+    std::string_view encoded_rows, std::string_view previous_key) {
   std::string_view key;
   std::string_view value;
-  while (take_snapshot_row(rows, key, value)) {
-    if (key <= last_key) return "rows are not in the order of their keys";
-    last_key = key;
+  while (take_snapshot_row(encoded_rows, key, value)) {
+    if (key <= previous_key) return "rows are not in the order of their keys";
+    previous_key = key;
   }
-  if (!rows.empty()) return "a row is incomplete";
+  if (!encoded_rows.empty()) return "a row is incomplete";
   return std::nullopt;
 }
 
@@ -269,7 +269,7 @@ inline void IncomingSnapshotStream::tick() {
     const bool has_begun_receiving = state_ >= State::kReceiving;
     const bool is_awaiting_chunk = state_ == State::kReceiving && !is_writer_busy_;
     is_awaiting_writer = state_ == State::kAwaitingWriter;
-    if (!has_begun_receiving && !has_final_reply_ &&
+    if (!has_begun_receiving && !has_sent_final_reply_ &&
         now_ms - began_at_ms_ > options.rpc_timeout_ms) {
       failure_reason = "its offer took too long";
     } else if (is_awaiting_chunk &&
@@ -277,7 +277,7 @@ inline void IncomingSnapshotStream::tick() {
       failure_reason = "nothing was heard from it in time";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > options.liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
-    } else if (has_begun_receiving && !is_writing_ && !pending_reply_ && !has_final_reply_ &&
+    } else if (has_begun_receiving && !is_writing_ && !pending_reply_ && !has_sent_final_reply_ &&
                now_ms - last_write_at_ms_ >= core_->keepalive_interval_ms) {
       pending_reply_ =
           SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunk_count_};
@@ -294,7 +294,7 @@ inline void IncomingSnapshotStream::on_write_done(bool) {
   {
     const std::lock_guard lock(mutex_);
     is_writing_ = false;
-    if (has_final_reply_ && !pending_reply_) is_end_requested_ = true;
+    if (has_sent_final_reply_ && !pending_reply_) is_end_requested_ = true;
   }
   write_next_reply();
   release_writer_if_ending();
@@ -376,7 +376,7 @@ inline IncomingSnapshotStream::AcquireWriterResult IncomingSnapshotStream::try_a
     std::erase_if(core_->snapshot_writer_claims,
                   [](const auto& writer_claim) { return writer_claim.first.expired(); });
     SnapshotWriterClaim& claim = core_->snapshot_writer_claims[writer];
-    if (claim.is_closed) return AcquireWriterResult::kClosed;
+    if (claim.is_writer_closed) return AcquireWriterResult::kClosed;
     owning_stream = claim.owning_stream.lock();
     if (!owning_stream) claim.owning_stream = weak_from_this();
   }
@@ -396,7 +396,7 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
   {
     const std::lock_guard lock(mutex_);
     if (chunk->number != received_chunk_count_ + 1) return "a chunk out of order";
-    if (is_end_requested_ || has_final_reply_) return std::nullopt;
+    if (is_end_requested_ || has_sent_final_reply_) return std::nullopt;
     is_writer_busy_ = true;
     ++hold_open_count_;
   }
@@ -411,19 +411,20 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
 inline bool IncomingSnapshotStream::try_write_rows(const SnapshotChunk& chunk) {
   // No lock is needed: no other thread uses writer_ while is_writer_busy_ is set.
   SnapshotWriter& writer = *writer_;
-  buffered_rows_ += chunk.rows;
-  std::optional<std::string> fault;
-  if (fnv1a(chunk.rows) != chunk.checksum) fault = "a chunk has a wrong checksum";
-  if (buffered_rows_.size() > max_snapshot_chunk_bytes(core_->options.limits))
-    fault = "a row is too large";
-  if (!fault && chunk.is_partial && !chunk.last) return true;
-  if (!fault) fault = why_rows_are_invalid(buffered_rows_, writer.last_key());
-  if (fault) {
-    refuse_protocol_violation(*fault);
+  encoded_rows_buffer_ += chunk.rows;
+  std::optional<std::string> protocol_violation;
+  if (fnv1a(chunk.rows) != chunk.checksum) protocol_violation = "a chunk has a wrong checksum";
+  if (encoded_rows_buffer_.size() > max_snapshot_chunk_bytes(core_->options.limits))
+    protocol_violation = "a row is too large";
+  if (!protocol_violation && chunk.is_partial && !chunk.last) return true;
+  if (!protocol_violation)
+    protocol_violation = why_rows_are_invalid(encoded_rows_buffer_, writer.last_key());
+  if (protocol_violation) {
+    refuse_protocol_violation(*protocol_violation);
     return false;
   }
-  if (buffered_rows_.empty()) return true;
-  const Result<void> write_result = writer.write(std::exchange(buffered_rows_, {}));
+  if (encoded_rows_buffer_.empty()) return true;
+  const Result<void> write_result = writer.write(std::exchange(encoded_rows_buffer_, {}));
   if (!write_result) report_write_failure(write_result.error().text);
   return static_cast<bool>(write_result);
 }
@@ -460,16 +461,16 @@ inline void IncomingSnapshotStream::finish_snapshot() {
 // Releases the writer once the stream is ending and no thread uses the writer.
 inline void IncomingSnapshotStream::release_writer_if_ending() {
   std::shared_ptr<SnapshotWriter> writer;
-  bool should_notify = false;
+  bool should_report_interruption = false;
   std::string reason;
   {
     const std::lock_guard lock(mutex_);
     if (!is_end_requested_ || is_writer_busy_ || !writer_) return;
     writer = std::move(writer_);
-    should_notify = !is_replaced_;
+    should_report_interruption = !is_replaced_;
     reason = end_reason_;
   }
-  if (!release_writer(writer) || !should_notify)
+  if (!release_writer(writer) || !should_report_interruption)
     return core_->destroy_on_disk_thread(std::move(writer));
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_interrupted(group_, std::move(writer), reason);

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_sender.hpp - sends a snapshot to another node, on its own connection.
 //
-//   OutgoingSnapshot: the transfer       OutgoingSnapshotStream: one attempt
+//   OutgoingSnapshotTransfer             OutgoingSnapshotStream: one attempt
 //     tick() ── dials or redials ──────>   ── SnapshotOffer ─────────────>
 //                                          <─ kContinue after_key ────────
-//     schedule_next_read() ── rows ────>   ── SnapshotChunk 1, 2, 3 ... ─>  at most 4 MB are
-//                                          <─ kContinue received_chunk ───  unacknowledged
+//     schedule_disk_read() ── rows ────>   ── SnapshotChunk 1, 2, 3 ... ─>  at most 4 MB are
+//                                          <─ kContinue, chunk number ────  unacknowledged
 //     done <────────────────────────────   <─ kInstalled or kRefused ─────
 //
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues
@@ -55,12 +55,13 @@ using SnapshotResultCallback = std::function<void(Result<Index>)>;
 class OutgoingSnapshotStream;
 
 // The transfer of a snapshot to another node. Each attempt uses a new OutgoingSnapshotStream.
-class OutgoingSnapshot final : public SnapshotTransfer,
-                               public std::enable_shared_from_this<OutgoingSnapshot> {
+class OutgoingSnapshotTransfer final
+    : public SnapshotTransfer,
+      public std::enable_shared_from_this<OutgoingSnapshotTransfer> {
  public:
-  OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr, const SnapshotOffer& offer,
-                   std::shared_ptr<SnapshotReader> reader, SnapshotTransferOptions options,
-                   SnapshotResultCallback done);
+  OutgoingSnapshotTransfer(std::shared_ptr<NetworkCore> core, std::string addr,
+                           const SnapshotOffer& offer, std::shared_ptr<SnapshotReader> reader,
+                           SnapshotTransferOptions options, SnapshotResultCallback done);
 
   void cancel() override { fail_transfer("it was cancelled"); }
   [[nodiscard]] SnapshotProgress progress() const override {
@@ -93,14 +94,14 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void on_stream_lost(const OutgoingSnapshotStream& stream, const std::string& reason);
   // Reads the next rows on a disk thread, unless too many chunks are unacknowledged or the rate
   // limit is reached.
-  void schedule_next_read();
+  void schedule_disk_read();
 
  private:
   // Reads the batch of rows that follows `after_key`, and queues the rows on `stream`.
   void read_and_enqueue_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
                              const std::string& after_key);
   // Marks the read as finished. If the transfer has ended, destroys the reader on this thread.
-  void on_rows_read() {
+  void on_disk_read_ended() {
     std::shared_ptr<SnapshotReader> reader;
     const std::lock_guard lock(mutex_);
     is_reading_rows_ = false;
@@ -151,7 +152,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
 class OutgoingSnapshotStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingSnapshotStream(std::shared_ptr<NetworkCore> core,
-                         std::shared_ptr<OutgoingSnapshot> transfer)
+                         std::shared_ptr<OutgoingSnapshotTransfer> transfer)
       : ClientStreamReactor(core->callback_queue),
         core_(std::move(core)),
         transfer_(std::move(transfer)),
@@ -165,12 +166,12 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   [[nodiscard]] std::optional<std::string> key_to_read_after() const {
     const std::lock_guard lock(mutex_);
     const bool needs_rows =
-        is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
+        is_offer_accepted_ && !ended_at_ms_ && !are_all_rows_queued_ &&
         inflight_chunk_count() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
     return needs_rows ? std::optional(last_queued_key_) : std::nullopt;
   }
-  // Queues `rows` for sending, as one or more chunks.
-  void enqueue_rows(SnapshotRows rows);
+  // Queues `row_batch` for sending, as one or more chunks.
+  void enqueue_rows(SnapshotRows row_batch);
 
  private:
   void on_read_done(bool ok) override {
@@ -196,7 +197,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
     if (!handle_acknowledgement(reply))
       return abort_call("it acknowledged a chunk that was not sent");
     write_next_chunk();
-    transfer_->schedule_next_read();
+    transfer_->schedule_disk_read();
   }
   // Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
   [[nodiscard]] bool handle_acknowledgement(const SnapshotReply& reply);
@@ -232,14 +233,14 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   }
 
   const std::shared_ptr<NetworkCore> core_;
-  const std::shared_ptr<OutgoingSnapshot> transfer_;
+  const std::shared_ptr<OutgoingSnapshotTransfer> transfer_;
   grpc::ByteBuffer read_buffer_;
   grpc::ByteBuffer write_buffer_;
 
   // Whether the receiver accepts rows that are split over several chunks. Release 1.0 does not.
   std::atomic<bool> can_send_partial_chunks_ = false;
   mutable std::mutex mutex_;  // guards everything below
-  bool is_offer_answered_ = false;
+  bool is_offer_accepted_ = false;
   bool is_writing_ = true;  // true at first, because start() writes the offer
   bool has_read_failed_ = false;
   bool is_end_reported_ = false;
@@ -265,11 +266,12 @@ inline std::size_t choose_row_batch_bytes(const SnapshotTransferOptions& options
   return std::clamp<std::uint64_t>(bytes_per_second / 4, 16 * 1024, kSnapshotChunkSizeBytes);
 }
 
-inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr,
-                                          const SnapshotOffer& offer,
-                                          std::shared_ptr<SnapshotReader> reader,
-                                          SnapshotTransferOptions options,
-                                          SnapshotResultCallback done)
+inline OutgoingSnapshotTransfer::OutgoingSnapshotTransfer(std::shared_ptr<NetworkCore> core,
+                                                          std::string addr,
+                                                          const SnapshotOffer& offer,
+                                                          std::shared_ptr<SnapshotReader> reader,
+                                                          SnapshotTransferOptions options,
+                                                          SnapshotResultCallback done)
     : core_(std::move(core)),
       receiver_addr_(std::move(addr)),
       encoded_offer_(encode_message(offer)),
@@ -281,7 +283,7 @@ inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std
       token_bucket_bytes_(static_cast<std::int64_t>(row_batch_bytes_)),
       bucket_refilled_at_ms_(core_->now_ms()) {}
 
-inline void OutgoingSnapshot::tick() {
+inline void OutgoingSnapshotTransfer::tick() {
   std::shared_ptr<OutgoingSnapshotStream> new_stream;
   std::optional<std::string> stall_reason;
   {
@@ -302,10 +304,10 @@ inline void OutgoingSnapshot::tick() {
   }
   if (new_stream && core_->try_register_outgoing_rpc(new_stream))
     new_stream->start(receiver_addr_, encoded_offer_);
-  schedule_next_read();
+  schedule_disk_read();
 }
 
-inline void OutgoingSnapshot::schedule_next_read() {
+inline void OutgoingSnapshotTransfer::schedule_disk_read() {
   std::shared_ptr<OutgoingSnapshotStream> stream;
   std::optional<std::string> after_key;
   {
@@ -321,30 +323,31 @@ inline void OutgoingSnapshot::schedule_next_read() {
       core_->try_post_disk_work([self = shared_from_this(), stream, key = *after_key] {
         self->read_and_enqueue_rows(stream, key);
       });
-  if (!was_posted) on_rows_read();
+  if (!was_posted) on_disk_read_ended();
 }
 
-inline void OutgoingSnapshot::read_and_enqueue_rows(
+inline void OutgoingSnapshotTransfer::read_and_enqueue_rows(
     const std::shared_ptr<OutgoingSnapshotStream>& stream, const std::string& after_key) {
   std::shared_ptr<SnapshotReader> reader;
   {
     const std::lock_guard lock(mutex_);
     reader = reader_;
   }
-  Result<SnapshotRows> rows = reader->read(after_key, row_batch_bytes_);
+  Result<SnapshotRows> row_batch = reader->read(after_key, row_batch_bytes_);
   reader = nullptr;
   {
     const std::lock_guard lock(mutex_);
-    if (rows) token_bucket_bytes_ -= static_cast<std::int64_t>(rows->rows.size());
-    progress_.is_snapshot_unreadable = !rows;
+    if (row_batch) token_bucket_bytes_ -= static_cast<std::int64_t>(row_batch->rows.size());
+    progress_.is_snapshot_unreadable = !row_batch;
   }
-  if (rows) stream->enqueue_rows(std::move(*rows));  // ignored if the stream has ended
+  if (row_batch) stream->enqueue_rows(std::move(*row_batch));  // ignored if the stream has ended
   // Allow the next disk read only now, because enqueue_rows() records where that read must start.
-  on_rows_read();
-  rows ? schedule_next_read() : fail_transfer("its rows can't be read: " + rows.error().text);
+  on_disk_read_ended();
+  row_batch ? schedule_disk_read()
+            : fail_transfer("its rows can't be read: " + row_batch.error().text);
 }
 
-inline void OutgoingSnapshot::record_resume_key(const std::string& after_key) {
+inline void OutgoingSnapshotTransfer::record_resume_key(const std::string& after_key) {
   const std::lock_guard lock(mutex_);
   if (after_key <= highest_resume_key_) return;
   highest_resume_key_ = after_key;
@@ -352,8 +355,8 @@ inline void OutgoingSnapshot::record_resume_key(const std::string& after_key) {
   failed_attempt_count_ = 0;
 }
 
-inline void OutgoingSnapshot::on_stream_lost(const OutgoingSnapshotStream& stream,
-                                             const std::string& reason) {
+inline void OutgoingSnapshotTransfer::on_stream_lost(const OutgoingSnapshotStream& stream,
+                                                     const std::string& reason) {
   {
     const std::lock_guard lock(mutex_);
     if (stream_.get() != &stream) return;
@@ -366,7 +369,7 @@ inline void OutgoingSnapshot::on_stream_lost(const OutgoingSnapshotStream& strea
   }
 }
 
-inline void OutgoingSnapshot::finish_transfer(Result<Index> result) {
+inline void OutgoingSnapshotTransfer::finish_transfer(Result<Index> result) {
   std::shared_ptr<OutgoingSnapshotStream> stream;
   std::shared_ptr<SnapshotReader> reader;
   core_->run_completion_callback([&] {
@@ -408,7 +411,7 @@ inline void OutgoingSnapshotStream::tick() {
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
       is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
-    } else if (!is_offer_answered_) {
+    } else if (!is_offer_accepted_) {
       const bool is_overdue = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (is_overdue) failure_reason = "no answer to the offer";
     } else if (now_ms - last_received_at_ms_ > core_->options.liveness_timeout_ms) {
@@ -431,21 +434,21 @@ inline void OutgoingSnapshotStream::abort_call(std::string reason) {
   context_.TryCancel();
 }
 
-inline void OutgoingSnapshotStream::enqueue_rows(SnapshotRows rows) {
+inline void OutgoingSnapshotStream::enqueue_rows(SnapshotRows row_batch) {
   std::vector<SnapshotChunk> chunks;
-  std::string_view remaining_data = rows.rows;
+  std::string_view remaining_data = row_batch.rows;
   do {
     const std::string_view chunk_data = remaining_data.substr(
         0, can_send_partial_chunks_ ? kPartialChunkSizeBytes : remaining_data.size());
     remaining_data.remove_prefix(chunk_data.size());
     chunks.push_back({0, std::string(chunk_data), fnv1a(chunk_data),
-                      rows.is_last_chunk && remaining_data.empty(), !remaining_data.empty()});
+                      row_batch.is_last_chunk && remaining_data.empty(), !remaining_data.empty()});
   } while (!remaining_data.empty());
   {
     const std::lock_guard lock(mutex_);
     if (ended_at_ms_) return;
-    if (!rows.last_key.empty()) last_queued_key_ = std::move(rows.last_key);
-    are_all_rows_queued_ = rows.is_last_chunk;
+    if (!row_batch.last_key.empty()) last_queued_key_ = std::move(row_batch.last_key);
+    are_all_rows_queued_ = row_batch.is_last_chunk;
     std::ranges::move(chunks, std::back_inserter(unsent_chunks_));
   }
   write_next_chunk();
@@ -486,15 +489,15 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
   {
     const std::lock_guard lock(mutex_);
     last_received_at_ms_ = core_->now_ms();
-    if (reply.received_chunk > sent_chunk_count_) return false;
-    is_first_reply = !std::exchange(is_offer_answered_, true);
+    if (reply.received_chunk_number > sent_chunk_count_) return false;
+    is_first_reply = !std::exchange(is_offer_accepted_, true);
     if (is_first_reply) last_queued_key_ = reply.after_key;
     if (is_first_reply) can_send_partial_chunks_ = reply.takes_partial_chunks;
     // Once the last chunk is acknowledged, count every reply as progress. Otherwise the transfer
     // could time out while the receiver installs the snapshot.
-    has_progressed = reply.received_chunk > acknowledged_chunk_count_ ||
+    has_progressed = reply.received_chunk_number > acknowledged_chunk_count_ ||
                      (are_all_rows_queued_ && inflight_chunk_count() == 0);
-    acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk);
+    acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk_number);
   }
   if (is_first_reply) transfer_->record_resume_key(reply.after_key);
   if (has_progressed) transfer_->record_progress();

@@ -52,8 +52,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   OutgoingPeerStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
       : ClientStreamReactor(core->callback_queue),
         core_(std::move(core)),
-        owning_peer_ptr_(std::move(peer)),
-        peer_(*owning_peer_ptr_),
+        shared_peer_(std::move(peer)),
+        peer_(*shared_peer_),
         began_at_ms_(core_->now_ms()) {}
 
   void start(const Hello& hello, const IpAddresses& candidate_ips);
@@ -71,12 +71,12 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
     last_received_at_ms_ = core_->now_ms();
   }
   // Returns whether this stream has recently told the peer that the peer's frames arrive
-  // (Frame::heard). Returns false while this stream is busy with bulk data, which may delay that
+  // (Frame::confirms_receipt). Returns false while this stream is busy with bulk data, which may delay that
   // confirmation.
   [[nodiscard]] bool has_recently_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_carrying_bulk_data() && last_receipt_confirmed_at_ms_ &&
-           core_->now_ms() - *last_receipt_confirmed_at_ms_ < core_->keepalive_interval_ms;
+    return !peer_.link.is_carrying_bulk_data() && confirmation_sent_at_ms_ &&
+           core_->now_ms() - *confirmation_sent_at_ms_ < core_->keepalive_interval_ms;
   }
   [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
@@ -84,7 +84,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   }
   // Returns whether this is the current stream to `peer`. A peer with a current stream is not
   // dialed again.
-  [[nodiscard]] bool is_unfinished_stream_to(NodeId peer) const override {
+  [[nodiscard]] bool is_current_stream_to(NodeId peer) const override {
     return peer_.id == peer && peer_.current_stream().get() == this;
   }
 
@@ -130,7 +130,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   }
 
   const std::shared_ptr<NetworkCore> core_;
-  const std::shared_ptr<Peer> owning_peer_ptr_;
+  const std::shared_ptr<Peer> shared_peer_;
   Peer& peer_;
   grpc::ByteBuffer read_buffer_;
   grpc::ByteBuffer write_buffer_;
@@ -147,8 +147,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
-  // When this stream last told the peer that the peer's frames arrive (Frame::heard).
-  std::optional<std::uint64_t> last_receipt_confirmed_at_ms_;
+  // When this stream last told the peer that the peer's frames arrive (Frame::confirms_receipt).
+  std::optional<std::uint64_t> confirmation_sent_at_ms_;
   // The id by which the heartbeat connection refers to this stream. The id is 0 if the peer accepts
   // no heartbeat connection.
   std::uint64_t stream_token_ = 0;
@@ -177,7 +177,7 @@ inline void OutgoingPeerStream::ensure_heartbeat_stream() {
       core_->now_ms() < next_heartbeat_dial_at_ms_)
     return;
   next_heartbeat_dial_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
-  const auto heartbeat_stream = std::make_shared<OutgoingHeartbeatStream>(core_, owning_peer_ptr_);
+  const auto heartbeat_stream = std::make_shared<OutgoingHeartbeatStream>(core_, shared_peer_);
   heartbeat_stream_ = heartbeat_stream;
   lock.unlock();
   if (core_->try_register_outgoing_rpc(heartbeat_stream)) heartbeat_stream->start(stream_token_);
@@ -197,7 +197,7 @@ inline void OutgoingPeerStream::write_queued_frames() {
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
-    if (frame->heard) last_receipt_confirmed_at_ms_ = last_write_at_ms_;
+    if (frame->confirms_receipt) confirmation_sent_at_ms_ = last_write_at_ms_;
     lock.unlock();
     write_buffer_ = to_grpc_buffer(encode_message(*frame, size_bytes));
     if (!try_write_inline(write_buffer_)) return;
@@ -301,15 +301,15 @@ inline void OutgoingPeerStream::on_read_done(bool ok) {
 inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
                                                std::uint64_t stream_token) {
   const std::string ip = parse_grpc_address(context_.peer()).host;
-  if (reply.self.node_id != peer_.id && !core_->address_book->resolves_to(peer_.addr, ip))
+  if (reply.receiver_hello.node_id != peer_.id && !core_->address_book->resolves_to(peer_.addr, ip))
     return abort_call("another node answers at " + ip);
   std::string refusal_reason = reply.reason.empty() ? "it gave no reason" : reply.reason;
-  if (reply.self.node_id != peer_.id) {
-    const std::string id = std::to_string(peer_.id.value);
-    refusal_reason = "node " + std::to_string(reply.self.node_id.value) +
-                     " answers at this address, not node " + id +
-                     ": check node.id and node.advertise_addr there; only if node " + id +
-                     " is gone for good, remove it (seshat leave " + id + ")";
+  if (reply.receiver_hello.node_id != peer_.id) {
+    const std::string peer_id_text = std::to_string(peer_.id.value);
+    refusal_reason = "node " + std::to_string(reply.receiver_hello.node_id.value) +
+                     " answers at this address, not node " + peer_id_text +
+                     ": check node.id and node.advertise_addr there; only if node " + peer_id_text +
+                     " is gone for good, remove it (seshat leave " + peer_id_text + ")";
   } else if (reply.accepted) {
     refusal_reason.clear();
   }
@@ -322,7 +322,7 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
     state_ = refusal_reason.empty() ? State::kUp : State::kRefused;
     last_write_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
-      peer_.link.on_connected(core_->now_ms(), reply.self.max_protocol_version);
+      peer_.link.on_connected(core_->now_ms(), reply.receiver_hello.max_protocol_version);
       stream_token_ = stream_token;
       if (stream_token != 0) peer_.link.enable_send_window();
     }
@@ -331,7 +331,7 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
   core_->address_book->record_dial_success(peer_.addr, ip);
   core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
-    events.on_peer_up(peer_.id, reply.self);
+    events.on_peer_up(peer_.id, reply.receiver_hello);
   });
   ensure_heartbeat_stream();
   write_queued_frames();

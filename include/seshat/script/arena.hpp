@@ -4,7 +4,7 @@
 //   build the interpreter ──> save() ──> Image
 //   for each script: restore(image) ──> run ──> restore(image) ──> run ...
 //
-//   base                           kScriptRegionOffset        end          kMaxBytes
+//   base                           kScriptRegionOffset        used_end     kMaxBytes
 //    │ AllocatorState, interpreter │ the script's allocations │ free       │
 //
 // Every run starts from the same bytes. So no script can leave anything behind, and a script's
@@ -64,7 +64,7 @@ class Arena {
   // Makes all later allocations start at kScriptRegionOffset. Returns false if earlier allocations
   // already reach that offset.
   [[nodiscard]] bool try_begin_script_region();
-  [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
+  [[nodiscard]] std::size_t used_bytes() const { return allocator_state().used_end; }
   // Sets the memory limit. Memory reported through try_charge_external_bytes() also counts towards
   // it.
   void set_limit_bytes(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
@@ -116,12 +116,12 @@ class Arena {
 
   // The allocator's state, which is stored at the start of the arena.
   struct AllocatorState {
-    Offset end = 0;               // the end of the last block
-    Offset chunk_free_begin = 0;  // the start of the unused part of the current chunk
-    Offset chunk_end = 0;         // the end of the current chunk
-    Offset large_free_list = 0;   // the first free large block
+    Offset used_end = 0;              // the end of the last block
+    Offset chunk_free_begin = 0;      // the start of the unused part of the current chunk
+    Offset chunk_end = 0;             // the end of the current chunk
+    Offset large_free_list_head = 0;  // the first free large block
     Offset interpreter_end = 0;
-    std::array<Offset, kSizeClassCount> small_free_lists{};
+    std::array<Offset, kSizeClassCount> small_free_list_heads{};
   };
 
   struct FreeBlock {
@@ -130,20 +130,22 @@ class Arena {
   };
 
   [[nodiscard]] static std::size_t size_class_of(std::size_t size) {
-    const std::size_t unit_count =
+    const std::size_t granule_count =
         (std::max<std::size_t>(size, 1) + kBlockGranularityBytes - 1) / kBlockGranularityBytes;
-    if (unit_count <= kLinearSizeClassCount) return unit_count - 1;
-    // There are four size classes between 2^k units and the next power of two.
-    const auto k = static_cast<std::size_t>(std::bit_width(unit_count - 1)) - 1;
-    const std::size_t quarter_index = (unit_count - 1 - (std::size_t{1} << k)) >> (k - 2);
-    return kLinearSizeClassCount + 4 * (k - 5) + quarter_index;
+    if (granule_count <= kLinearSizeClassCount) return granule_count - 1;
+    // There are four size classes between each power of two and the next.
+    const auto log2_granules = static_cast<std::size_t>(std::bit_width(granule_count - 1)) - 1;
+    const std::size_t quarter_index =
+        (granule_count - 1 - (std::size_t{1} << log2_granules)) >> (log2_granules - 2);
+    return kLinearSizeClassCount + 4 * (log2_granules - 5) + quarter_index;
   }
 
   [[nodiscard]] static std::size_t size_class_bytes(std::size_t size_class) {
     if (size_class < kLinearSizeClassCount) return (size_class + 1) * kBlockGranularityBytes;
-    const std::size_t k = 5 + (size_class - kLinearSizeClassCount) / 4;
+    const std::size_t log2_granules = 5 + (size_class - kLinearSizeClassCount) / 4;
     const std::size_t quarter_index = (size_class - kLinearSizeClassCount) % 4;
-    return ((std::size_t{1} << k) + ((quarter_index + 1) << (k - 2))) * kBlockGranularityBytes;
+    return ((std::size_t{1} << log2_granules) + ((quarter_index + 1) << (log2_granules - 2))) *
+           kBlockGranularityBytes;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
   [[nodiscard]] static std::size_t rounded_block_bytes(std::size_t size) {
@@ -161,7 +163,8 @@ class Arena {
     return static_cast<Offset>(static_cast<const char*>(block) - base_);
   }
   [[nodiscard]] bool has_room(std::size_t size) const {
-    return size <= limit_bytes_ && allocator_state().end + external_bytes_ <= limit_bytes_ - size;
+    return size <= limit_bytes_ &&
+           allocator_state().used_end + external_bytes_ <= limit_bytes_ - size;
   }
   [[nodiscard]] Offset allocate(std::size_t size) {
     if (size > kMaxBytes) return 0;
@@ -171,7 +174,7 @@ class Arena {
 
   [[nodiscard]] Offset allocate_small(std::size_t size) {
     const std::size_t size_class = size_class_of(size);
-    Offset& free_list_head = allocator_state().small_free_lists[size_class];
+    Offset& free_list_head = allocator_state().small_free_list_heads[size_class];
     if (free_list_head != 0) {
       const Offset block = free_list_head;
       free_list_head = free_block_at(block).next;
@@ -192,44 +195,45 @@ class Arena {
   // Allocates a large block: the first free one that fits, or new memory. Returns 0 if there is no
   // room. A linear search suffices, because there are few large blocks.
   [[nodiscard]] Offset allocate_large(std::size_t size) {
-    Offset* link = &allocator_state().large_free_list;
-    while (*link != 0 && free_block_at(*link).size < size) link = &free_block_at(*link).next;
-    if (*link != 0) {
-      const Offset block = *link;
+    Offset* free_list_link = &allocator_state().large_free_list_head;
+    while (*free_list_link != 0 && free_block_at(*free_list_link).size < size)
+      free_list_link = &free_block_at(*free_list_link).next;
+    if (*free_list_link != 0) {
+      const Offset block = *free_list_link;
       const FreeBlock free_block = free_block_at(block);
-      *link = free_block.next;
+      *free_list_link = free_block.next;
       if (free_block.size > size) {
         const auto remainder_offset = static_cast<Offset>(block + size);
         free_block_at(remainder_offset) = {free_block.next,
                                            static_cast<std::uint32_t>(free_block.size - size)};
-        *link = remainder_offset;
+        *free_list_link = remainder_offset;
       }
       return block;
     }
-    const Offset block = allocator_state().end;
+    const Offset block = allocator_state().used_end;
     if (!has_room(size)) return 0;
-    allocator_state().end += static_cast<Offset>(size);
-    peak_bytes_ = std::max<std::size_t>(peak_bytes_, allocator_state().end);
+    allocator_state().used_end += static_cast<Offset>(size);
+    peak_bytes_ = std::max<std::size_t>(peak_bytes_, allocator_state().used_end);
     return block;
   }
 
   // Frees a block that was allocated with this `size`.
   void deallocate(Offset block, std::size_t size) {
     if (size > kMaxSmallBlockBytes) return deallocate_large(block, rounded_block_bytes(size));
-    Offset& free_list_head = allocator_state().small_free_lists[size_class_of(size)];
+    Offset& free_list_head = allocator_state().small_free_list_heads[size_class_of(size)];
     free_block_at(block).next = free_list_head;
     free_list_head = block;
   }
 
   // Frees a large block. Merges it with adjacent free blocks and with the unused end of the arena.
   void deallocate_large(Offset block, std::size_t size) {
-    Offset* link = &allocator_state().large_free_list;
+    Offset* free_list_link = &allocator_state().large_free_list_head;
     Offset* link_to_previous = nullptr;
-    while (*link != 0 && *link < block) {
-      link_to_previous = link;
-      link = &free_block_at(*link).next;
+    while (*free_list_link != 0 && *free_list_link < block) {
+      link_to_previous = free_list_link;
+      free_list_link = &free_block_at(*free_list_link).next;
     }
-    Offset next = *link;
+    Offset next = *free_list_link;
     if (next != 0 && block + size == next) {
       size += free_block_at(next).size;
       next = free_block_at(next).next;
@@ -238,22 +242,23 @@ class Arena {
         *link_to_previous + free_block_at(*link_to_previous).size == block) {
       block = *link_to_previous;
       size += free_block_at(block).size;
-      link = link_to_previous;
+      free_list_link = link_to_previous;
     }
-    if (next == 0 && block + size == allocator_state().end) {
-      allocator_state().end = block;
-      *link = 0;
+    if (next == 0 && block + size == allocator_state().used_end) {
+      allocator_state().used_end = block;
+      *free_list_link = 0;
       return;
     }
     free_block_at(block) = {next, static_cast<std::uint32_t>(size)};
-    *link = block;
+    *free_list_link = block;
   }
 
   // Returns the offset at which the used memory ends. The free part of the last chunk does not
   // count as used. save() copies the memory up to this offset.
   [[nodiscard]] Offset script_region_end() const {
-    return allocator_state().chunk_end == allocator_state().end ? allocator_state().chunk_free_begin
-                                                                : allocator_state().end;
+    return allocator_state().chunk_end == allocator_state().used_end
+               ? allocator_state().chunk_free_begin
+               : allocator_state().used_end;
   }
 
   char* base_ = nullptr;
@@ -275,16 +280,16 @@ namespace arena_detail {
 inline char* map_aligned_range() {
   constexpr std::uintptr_t kAlignment = std::uintptr_t{1} << 32;
   constexpr int kMaxAttempts = 1000;
-  char* hint = nullptr;
+  char* address_hint = nullptr;
   for (int attempt = 0; attempt < kMaxAttempts; ++attempt) {
-    void* const mapped = mmap(hint, Arena::kMaxBytes, PROT_READ | PROT_WRITE,
+    void* const mapped = mmap(address_hint, Arena::kMaxBytes, PROT_READ | PROT_WRITE,
                               MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (mapped == MAP_FAILED) return nullptr;
     char* const range_start = static_cast<char*>(mapped);
     const std::uintptr_t misalignment = reinterpret_cast<std::uintptr_t>(range_start) % kAlignment;
     if (misalignment == 0) return range_start;
     munmap(mapped, Arena::kMaxBytes);
-    hint = attempt == 0 ? range_start - misalignment : hint - kAlignment;
+    address_hint = attempt == 0 ? range_start - misalignment : address_hint - kAlignment;
   }
   return nullptr;
 }
@@ -326,7 +331,7 @@ inline Arena::Arena() {
 
 inline void Arena::clear() {
   allocator_state() = AllocatorState{};
-  allocator_state().end =
+  allocator_state().used_end =
       static_cast<Offset>((sizeof(AllocatorState) + kPageBytes - 1) / kPageBytes * kPageBytes);
 }
 
@@ -353,10 +358,10 @@ inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t ne
 
 inline bool Arena::try_begin_script_region() {
   AllocatorState& state = allocator_state();
-  if (state.end >= kScriptRegionOffset) return false;
+  if (state.used_end >= kScriptRegionOffset) return false;
   AllocatorState script_region_state;
-  script_region_state.interpreter_end = state.end;
-  script_region_state.end = kScriptRegionOffset;
+  script_region_state.interpreter_end = state.used_end;
+  script_region_state.used_end = kScriptRegionOffset;
   state = script_region_state;
   peak_bytes_ = kScriptRegionOffset;
   return true;
@@ -371,7 +376,7 @@ inline void Arena::restore(const Image& image) {
   release_excess_pages();
   std::memcpy(base_, image.interpreter_memory.data(), image.interpreter_memory.size());
   std::memcpy(base_ + kScriptRegionOffset, image.script_memory.data(), image.script_memory.size());
-  peak_bytes_ = allocator_state().end;
+  peak_bytes_ = allocator_state().used_end;
 }
 
 }  // namespace seshat::script

@@ -42,7 +42,7 @@ inline constexpr const char* kScriptChunkName = "@user_script";
 inline constexpr const char* kLibraryChunkName = "@user_function";
 
 // Pushes what tostring() returns for the value at `index`.
-inline void push_as_text(lua_State* lua, int index) {
+inline void push_tostring_result(lua_State* lua, int index) {
   if (luaL_callmeta(lua, index, "__tostring") != 0) return;
   switch (lua_type(lua, index)) {
     case LUA_TNUMBER:
@@ -71,7 +71,7 @@ namespace base_library {
 
 inline int tostring(lua_State* lua) {
   luaL_checkany(lua, 1);
-  push_as_text(lua, 1);
+  push_tostring_result(lua, 1);
   return 1;
 }
 
@@ -122,12 +122,13 @@ inline constexpr std::size_t kStepsPerSourceByte = 8;
 // the script's work limit. The charge grows with the longest chain in the compiler's hash tables.
 // Otherwise, an attacker could use colliding names to make 1 MB of source compile for a minute.
 // Finding the longest chain takes longer as the tables grow, so the pieces grow with the tables.
-inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
+inline const char* read_source_piece(lua_State* lua, void* user_data,
+                                     std::size_t* piece_bytes_out) {
   constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
   constexpr std::size_t kBucketsPerStep = 1;
-  std::string_view& unread_source = *static_cast<std::string_view*>(data);
-  *size = 0;
+  std::string_view& unread_source = *static_cast<std::string_view*>(user_data);
+  *piece_bytes_out = 0;
   if (unread_source.empty()) return nullptr;
   const vm::HashChainStats chain_stats = vm::measure_compiler_hash_chains(lua);
   if (chain_stats.longest_chain_length == vm::HashChainStats::kMaxCountedLength)
@@ -139,7 +140,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
                             hash_collision_steps(chain_stats.longest_chain_length));
   const char* const piece = unread_source.data();
   unread_source.remove_prefix(piece_bytes);
-  *size = piece_bytes;
+  *piece_bytes_out = piece_bytes;
   return piece;
 }
 
@@ -221,7 +222,7 @@ inline int load_from_function(lua_State* lua) {
 // ---- Tables and lists ---------------------------------------------------------------------------
 
 // Returns a number that identifies the table key at `index` within one run of a script.
-inline std::uint64_t key_identity(lua_State* lua, int index) {
+inline std::uint64_t table_key_id(lua_State* lua, int index) {
   switch (lua_type(lua, index)) {
     case LUA_TNUMBER:
       return std::bit_cast<std::uint64_t>(lua_tonumber(lua, index));
@@ -246,12 +247,12 @@ inline int next(lua_State* lua) {
       vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
   TraversalCursors& traversal_cursors = Runtime::from_lua_state(lua).traversal_cursors;
   if (!is_small_table &&
-      (lua_isnil(lua, 2) || !traversal_cursors.is_last_returned_key(table, key_identity(lua, 2)))) {
+      (lua_isnil(lua, 2) || !traversal_cursors.is_last_returned_key(table, table_key_id(lua, 2)))) {
     begin_table_traversal(lua, 1);
     lua_pop(lua, 1);
   }
   if (next_table_entry(lua, 1)) {
-    if (!is_small_table) traversal_cursors.set_last_returned_key(table, key_identity(lua, -2));
+    if (!is_small_table) traversal_cursors.set_last_returned_key(table, table_key_id(lua, -2));
     return 2;
   }
   lua_pushnil(lua);
@@ -286,11 +287,11 @@ inline int pairs(lua_State* lua) {
 
 // Implements the iterator function that ipairs() returns.
 inline int ipairs_next(lua_State* lua) {
-  const int index = static_cast<int>(integer_argument(lua, 2) + 1);
+  const int element_index = static_cast<int>(integer_argument(lua, 2) + 1);
   luaL_checktype(lua, 1, LUA_TTABLE);
-  charge_integer_key_lookups(lua, 1, index, index);
-  lua_pushinteger(lua, index);
-  lua_rawgeti(lua, 1, index);
+  charge_integer_key_lookups(lua, 1, element_index, element_index);
+  lua_pushinteger(lua, element_index);
+  lua_rawgeti(lua, 1, element_index);
   return lua_isnil(lua, -1) ? 0 : 2;
 }
 
@@ -373,40 +374,41 @@ inline int collect_garbage_stub(lua_State* lua) {
 
 inline constexpr int kResumeFailed = -1;
 
-// Returns the status of the coroutine `thread`, as coroutine.status() reports it.
-[[nodiscard]] inline const char* coroutine_status_name(lua_State* lua, lua_State* thread) {
-  if (lua == thread) return "running";
-  if (lua_status(thread) == LUA_YIELD) return "suspended";
-  if (lua_status(thread) != 0) return "dead";
+// Returns the status of the coroutine `coroutine`, as coroutine.status() reports it.
+[[nodiscard]] inline const char* coroutine_status_name(lua_State* lua, lua_State* coroutine) {
+  if (lua == coroutine) return "running";
+  if (lua_status(coroutine) == LUA_YIELD) return "suspended";
+  if (lua_status(coroutine) != 0) return "dead";
   lua_Debug frame;
-  if (lua_getstack(thread, 0, &frame) > 0) return "normal";
-  return lua_gettop(thread) == 0 ? "dead" : "suspended";
+  if (lua_getstack(coroutine, 0, &frame) > 0) return "normal";
+  return lua_gettop(coroutine) == 0 ? "dead" : "suspended";
 }
 
-// Resumes `thread` with the arguments at the top of the stack. Returns how many results were
+// Resumes `coroutine` with the arguments at the top of the stack. Returns how many results were
 // pushed. On failure, pushes the error and returns kResumeFailed.
-inline int resume_with_arguments(lua_State* lua, lua_State* thread, int argument_count) {
-  if (std::string_view(coroutine_status_name(lua, thread)) != "suspended") {
-    lua_pushfstring(lua, "cannot resume %s coroutine", coroutine_status_name(lua, thread));
+inline int resume_with_arguments(lua_State* lua, lua_State* coroutine, int argument_count) {
+  if (std::string_view(coroutine_status_name(lua, coroutine)) != "suspended") {
+    lua_pushfstring(lua, "cannot resume %s coroutine", coroutine_status_name(lua, coroutine));
     return kResumeFailed;
   }
-  if (lua_checkstack(thread, argument_count) == 0) raise_error(lua, "too many arguments to resume");
+  if (lua_checkstack(coroutine, argument_count) == 0)
+    raise_error(lua, "too many arguments to resume");
   Runtime& runtime = Runtime::from_lua_state(lua);
   charge_steps(lua, 32 + static_cast<std::uint64_t>(argument_count));
-  lua_xmove(lua, thread, argument_count);
-  lua_setlevel(lua, thread);
-  runtime.set_current_thread(thread);
-  const int status = lua_resume(thread, argument_count);
+  lua_xmove(lua, coroutine, argument_count);
+  lua_setlevel(lua, coroutine);
+  runtime.set_current_thread(coroutine);
+  const int status = lua_resume(coroutine, argument_count);
   runtime.set_current_thread(lua);
   enforce_limits_after_pcall(lua, status != 0 && status != LUA_YIELD);
   if (status != 0 && status != LUA_YIELD) {
-    lua_xmove(thread, lua, 1);
+    lua_xmove(coroutine, lua, 1);
     return kResumeFailed;
   }
-  const int result_count = lua_gettop(thread);
+  const int result_count = lua_gettop(coroutine);
   charge_steps(lua, static_cast<std::uint64_t>(result_count));
   if (lua_checkstack(lua, result_count + 1) == 0) raise_error(lua, "too many results to resume");
-  lua_xmove(thread, lua, result_count);
+  lua_xmove(coroutine, lua, result_count);
   return result_count;
 }
 
@@ -417,20 +419,20 @@ inline int create_coroutine(lua_State* lua) {
   charge_steps(lua, Runtime::kMaxInstructionsBetweenHooks);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
-  lua_State* const thread = lua_newthread(lua);
+  lua_State* const coroutine = lua_newthread(lua);
   // Give the coroutine its own random interval for the hook that samples instruction costs. With an
   // inherited interval, the hook would sample the same instruction in every coroutine.
-  Runtime::from_lua_state(lua).schedule_metering_hook(thread);
+  Runtime::from_lua_state(lua).schedule_metering_hook(coroutine);
   lua_pushvalue(lua, 1);
-  lua_xmove(lua, thread, 1);
+  lua_xmove(lua, coroutine, 1);
   return 1;
 }
 
 // Implements coroutine.resume().
 inline int resume_coroutine(lua_State* lua) {
-  lua_State* const thread = lua_tothread(lua, 1);
-  luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
-  const int result_count = resume_with_arguments(lua, thread, lua_gettop(lua) - 1);
+  lua_State* const coroutine = lua_tothread(lua, 1);
+  luaL_argcheck(lua, coroutine != nullptr, 1, "coroutine expected");
+  const int result_count = resume_with_arguments(lua, coroutine, lua_gettop(lua) - 1);
   lua_pushboolean(lua, result_count == kResumeFailed ? 0 : 1);
   lua_insert(lua, result_count == kResumeFailed ? -2 : -(result_count + 1));
   return result_count == kResumeFailed ? 2 : result_count + 1;
@@ -439,8 +441,8 @@ inline int resume_coroutine(lua_State* lua) {
 // Implements the function that coroutine.wrap() returns: resumes the coroutine and rethrows its
 // errors.
 inline int resume_wrapped_coroutine(lua_State* lua) {
-  lua_State* const thread = lua_tothread(lua, lua_upvalueindex(1));
-  const int result_count = resume_with_arguments(lua, thread, lua_gettop(lua));
+  lua_State* const coroutine = lua_tothread(lua, lua_upvalueindex(1));
+  const int result_count = resume_with_arguments(lua, coroutine, lua_gettop(lua));
   if (result_count != kResumeFailed) return result_count;
   if (lua_isstring(lua, -1) != 0) {
     luaL_where(lua, 1);
@@ -458,9 +460,9 @@ inline int wrap_coroutine(lua_State* lua) {
 
 // Implements coroutine.status().
 inline int coroutine_status(lua_State* lua) {
-  lua_State* const thread = lua_tothread(lua, 1);
-  luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
-  lua_pushstring(lua, coroutine_status_name(lua, thread));
+  lua_State* const coroutine = lua_tothread(lua, 1);
+  luaL_argcheck(lua, coroutine != nullptr, 1, "coroutine expected");
+  lua_pushstring(lua, coroutine_status_name(lua, coroutine));
   return 1;
 }
 

@@ -34,8 +34,8 @@ struct DoubleDouble {
 // Returns a + b as the rounded sum and its rounding error (Knuth's TwoSum).
 inline DoubleDouble exact_sum(double a, double b) {
   const double sum = a + b;
-  const double b_part = sum - a;
-  return {sum, (a - (sum - b_part)) + (b - b_part)};
+  const double rounded_b = sum - a;
+  return {sum, (a - (sum - rounded_b)) + (b - rounded_b)};
 }
 // Returns high + low as a pair: the rounded sum and its rounding error.
 inline DoubleDouble fast_two_sum(double high, double low) {
@@ -52,8 +52,8 @@ inline DoubleDouble operator+(DoubleDouble a, DoubleDouble b) {
 inline DoubleDouble operator-(DoubleDouble a, DoubleDouble b) { return a + -b; }
 inline DoubleDouble operator*(DoubleDouble a, DoubleDouble b) {
   const double product = a.high * b.high;
-  const double error = std::fma(a.high, b.high, -product);
-  return fast_two_sum(product, std::fma(a.high, b.low, std::fma(a.low, b.high, error)));
+  const double product_error = std::fma(a.high, b.high, -product);
+  return fast_two_sum(product, std::fma(a.high, b.low, std::fma(a.low, b.high, product_error)));
 }
 inline DoubleDouble operator/(DoubleDouble a, DoubleDouble b) {
   const DoubleDouble first_quotient{a.high / b.high, 0};
@@ -81,60 +81,66 @@ inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 inline constexpr double kExpOverflowThreshold = 710;
 inline constexpr double kExpUnderflowThreshold = -746;
 
-// Returns e^x. The result must not overflow. Splits x into k * log 2 + r, and
-// computes e^r as (e^(r/256))^256.
+// Returns e^x. The result must not overflow. Splits x into ln2_count * log 2 + r, and
+// computes e^r as (e^(r/256))^256. `reduced_x` holds r, and then r/256.
 inline DoubleDouble double_double_exp(DoubleDouble x) {
   constexpr int kArgumentHalvings = 8;
-  const double k = std::nearbyint(x.high / kLn2.high);
-  DoubleDouble r = x - DoubleDouble{k, 0} * kLn2;
-  r = {std::ldexp(r.high, -kArgumentHalvings), std::ldexp(r.low, -kArgumentHalvings)};
+  const double ln2_count = std::nearbyint(x.high / kLn2.high);
+  DoubleDouble reduced_x = x - DoubleDouble{ln2_count, 0} * kLn2;
+  reduced_x = {std::ldexp(reduced_x.high, -kArgumentHalvings),
+               std::ldexp(reduced_x.low, -kArgumentHalvings)};
   // Sum the Taylor series without its leading 1. Adding the 1 now would lose precision.
-  DoubleDouble term = r;
-  DoubleDouble sum = r;
+  DoubleDouble term = reduced_x;
+  DoubleDouble sum = reduced_x;
   for (int i = 2; i <= 10; ++i) {
-    term = term * r / DoubleDouble{static_cast<double>(i), 0};
+    term = term * reduced_x / DoubleDouble{static_cast<double>(i), 0};
     sum = sum + term;
   }
   for (int i = 0; i < kArgumentHalvings; ++i) sum = sum * sum + sum + sum;
   sum = sum + DoubleDouble{1, 0};
-  const int exponent = static_cast<int>(k);
+  const int exponent = static_cast<int>(ln2_count);
   return {std::ldexp(sum.high, exponent), std::ldexp(sum.low, exponent)};
 }
 
-// Returns x + x * square / 3 + x * square^2 / 5 + ..., up to the term with the divisor `last_divisor`.
-inline DoubleDouble sum_odd_power_series(DoubleDouble x, DoubleDouble square, int last_divisor) {
+// Returns x + x * q / 3 + x * q^2 / 5 + ..., where q is `power_ratio`. The last term has the
+// divisor `last_divisor`.
+inline DoubleDouble sum_odd_power_series(DoubleDouble x, DoubleDouble power_ratio,
+                                         int last_divisor) {
   DoubleDouble power = x;
   DoubleDouble sum = x;
   for (int i = 3; i <= last_divisor; i += 2) {
-    power = power * square;
+    power = power * power_ratio;
     sum = sum + power / DoubleDouble{static_cast<double>(i), 0};
   }
   return sum;
 }
 
-// Returns log x. Splits x into m * 2^k with m near 1; then log m = 2 artanh((m - 1) / (m + 1)).
+// Returns log x. Splits x into m * 2^exponent, with a mantissa m near 1. Then
+// log m = 2 artanh((m - 1) / (m + 1)).
 inline DoubleDouble double_double_log(double x) {
-  int k = 0;
-  double m = std::frexp(x, &k);
-  if (m < 0.7071067811865476) {
-    m *= 2;
-    --k;
+  int exponent = 0;
+  double mantissa = std::frexp(x, &exponent);
+  if (mantissa < 0.7071067811865476) {
+    mantissa *= 2;
+    --exponent;
   }
-  const DoubleDouble z = (DoubleDouble{m, 0} - DoubleDouble{1, 0}) / exact_sum(m, 1);
-  const DoubleDouble sum = sum_odd_power_series(z, z * z, 45);
-  return sum + sum + DoubleDouble{static_cast<double>(k), 0} * kLn2;
+  const DoubleDouble artanh_argument =
+      (DoubleDouble{mantissa, 0} - DoubleDouble{1, 0}) / exact_sum(mantissa, 1);
+  const DoubleDouble sum =
+      sum_odd_power_series(artanh_argument, artanh_argument * artanh_argument, 45);
+  return sum + sum + DoubleDouble{static_cast<double>(exponent), 0} * kLn2;
 }
 
-// Evaluates the polynomial leading[0] + leading[1] x + ... + tail[0] x^n + ..., where n is the size of
-// `leading`. The terms of `tail` must be so small that their rounding errors do not matter.
+// Evaluates the polynomial whose coefficients, from degree 0 up, are `leading_coefficients` and then
+// `tail_coefficients`. The tail's terms must be so small that their rounding errors do not matter.
 template <std::size_t kLeadingCount, std::size_t kTailCount>
-DoubleDouble evaluate_polynomial(DoubleDouble x,
-                                 const std::array<DoubleDouble, kLeadingCount>& leading,
-                                 const std::array<double, kTailCount>& tail) {
+DoubleDouble evaluate_polynomial(
+    DoubleDouble x, const std::array<DoubleDouble, kLeadingCount>& leading_coefficients,
+    const std::array<double, kTailCount>& tail_coefficients) {
   double tail_sum = 0;
-  for (std::size_t i = kTailCount; i-- > 0;) tail_sum = tail_sum * x.high + tail[i];
+  for (std::size_t i = kTailCount; i-- > 0;) tail_sum = tail_sum * x.high + tail_coefficients[i];
   DoubleDouble sum{tail_sum, 0};
-  for (std::size_t i = kLeadingCount; i-- > 0;) sum = sum * x + leading[i];
+  for (std::size_t i = kLeadingCount; i-- > 0;) sum = sum * x + leading_coefficients[i];
   return sum;
 }
 
@@ -213,17 +219,18 @@ inline ReducedAngle reduce_angle(double x) {
   // Angles above this limit are first reduced with fmod(), which loses precision.
   constexpr double kMaxExactAngle = 1e15;
   if (std::abs(x) > kMaxExactAngle) x = std::fmod(x, 4 * kHalfPi.high);
-  const double k = std::nearbyint(x / kHalfPi.high);
+  const double right_angle_count = std::nearbyint(x / kHalfPi.high);
   // Subtract k * pi / 2. This takes three steps, because pi / 2 is stored in three doubles for
   // precision.
-  const double high_product = k * kHalfPi.high;
-  const double low_product = k * kHalfPi.low;
+  const double high_product = right_angle_count * kHalfPi.high;
+  const double low_product = right_angle_count * kHalfPi.low;
   DoubleDouble remainder =
-      DoubleDouble{x - high_product, 0} - DoubleDouble{std::fma(k, kHalfPi.high, -high_product), 0};
+      DoubleDouble{x - high_product, 0} -
+      DoubleDouble{std::fma(right_angle_count, kHalfPi.high, -high_product), 0};
   remainder = remainder - DoubleDouble{low_product, 0} -
-              DoubleDouble{std::fma(k, kHalfPi.low, -low_product), 0};
-  return {remainder - DoubleDouble{k * kHalfPiResidual, 0},
-          static_cast<int>(std::fmod(k, 4) + 4) % 4};
+              DoubleDouble{std::fma(right_angle_count, kHalfPi.low, -low_product), 0};
+  return {remainder - DoubleDouble{right_angle_count * kHalfPiResidual, 0},
+          static_cast<int>(std::fmod(right_angle_count, 4) + 4) % 4};
 }
 
 inline DoubleDouble double_double_sin(const ReducedAngle& angle) {
@@ -276,12 +283,12 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (magnitude == 0 || std::isinf(magnitude))
     return (magnitude == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
   if (x < 0 && std::trunc(y) != y) return kNan;
-  const DoubleDouble exponent = double_double_log(magnitude) * DoubleDouble{y, 0};
-  if (std::isnan(exponent.high) || exponent.high > kExpOverflowThreshold ||
-      exponent.high < kExpUnderflowThreshold) {
+  const DoubleDouble log_of_result = double_double_log(magnitude) * DoubleDouble{y, 0};
+  if (std::isnan(log_of_result.high) || log_of_result.high > kExpOverflowThreshold ||
+      log_of_result.high < kExpUnderflowThreshold) {
     return (magnitude > 1) == (y > 0) ? sign * kInfinity : sign * 0.0;
   }
-  return sign * double_double_exp(exponent).to_double();
+  return sign * double_double_exp(log_of_result).to_double();
 }
 
 [[nodiscard]] inline double log10(double x) {
@@ -343,9 +350,9 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
         asin_near_0(precise_magnitude, precise_magnitude * precise_magnitude).to_double(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
-  const DoubleDouble square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
-  const DoubleDouble half_complement = asin_near_0(double_double_sqrt(square), square);
-  return std::copysign((kHalfPi - half_complement - half_complement).to_double(), x);
+  const DoubleDouble reduced_square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
+  const DoubleDouble half_acos = asin_near_0(double_double_sqrt(reduced_square), reduced_square);
+  return std::copysign((kHalfPi - half_acos - half_acos).to_double(), x);
 }
 
 [[nodiscard]] inline double acos(double x) {

@@ -101,7 +101,7 @@ class Interpreter {
                                resp::Writer& reply);
   // Returns the cost of the last run() in steps (simple Lua instructions). Compiling is not
   // counted.
-  [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
+  [[nodiscard]] std::uint64_t last_run_steps() const { return last_run_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
     const bool is_compiled = compile_or_load_cached(script, false, reply) != nullptr;
@@ -140,16 +140,16 @@ class Interpreter {
   // Marks a cached script or function as one that writes. The caller can then skip its usual first
   // attempt, which runs the script as a read. The mark is lost when the script is evicted from the
   // cache.
-  void record_script_write(const ScriptCall& script) {
+  void mark_as_known_to_write(const ScriptCall& script) {
     const auto cached = script_cache_.find(cache_key(script));
     if (cached != script_cache_.end())
-      cached->second.writing_functions.emplace(script.function_name.value_or(""));
+      cached->second.writing_function_names.emplace(script.function_name.value_or(""));
   }
-  // Returns whether record_script_write() has recorded a write by this script or function.
+  // Returns whether mark_as_known_to_write() has recorded a write by this script or function.
   [[nodiscard]] bool is_known_to_write(const ScriptCall& script) const {
     const auto cached = script_cache_.find(cache_key(script));
     return cached != script_cache_.end() &&
-           cached->second.writing_functions.contains(script.function_name.value_or(""));
+           cached->second.writing_function_names.contains(script.function_name.value_or(""));
   }
 
  private:
@@ -157,10 +157,10 @@ class Interpreter {
   struct CachedScript {
     Arena::Image image;
     // The value of `lru_clock_` when this entry was last used.
-    std::uint64_t last_use_number = 0;
+    std::uint64_t last_use_tick = 0;
     LoadedLibrary library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
-    std::set<std::string, std::less<>> writing_functions = {};
+    std::set<std::string, std::less<>> writing_function_names = {};
   };
 
   // Returns the key of `script` in the cache of compiled scripts. A script and a library get
@@ -184,7 +184,7 @@ class Interpreter {
   [[nodiscard]] const LoadedLibrary* compile_or_load_cached(const ScriptCall& script,
                                                             bool must_finish_quickly,
                                                             resp::Writer& reply);
-  [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t steps,
+  [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t max_steps,
                                   resp::Writer& reply);
   // Runs the compiled library, so that it registers its functions. Returns false after an error.
   [[nodiscard]] bool run_library_body(resp::Writer& reply);
@@ -223,7 +223,7 @@ class Interpreter {
   std::size_t max_script_cache_bytes_ = 2 * kMaxImageBytes;
   // The number of hits and insertions in the script cache; serves as the clock for LRU eviction.
   std::uint64_t lru_clock_ = 0;
-  std::uint64_t used_steps_ = 0;
+  std::uint64_t last_run_steps_ = 0;
   CompileResult last_compile_result_;
   LoadedLibrary last_loaded_library_;
 };
@@ -261,16 +261,17 @@ inline int add_error_location(lua_State* lua) {
     lua_rawget(lua, 1);
     text = lua_type(lua, -1) == LUA_TSTRING ? std::string(string_at(lua, -1)) : "ERR unknown error";
   } else {
-    push_as_text(lua, 1);
+    push_tostring_result(lua, 1);
     text = "ERR " + std::string(string_at(lua, -1));
   }
   lua_Debug frame{};
-  bool is_in_script = false;
-  for (int level = 1; !is_in_script && lua_getstack(lua, level, &frame) != 0; ++level) {
+  bool has_found_script_frame = false;
+  for (int stack_level = 1; !has_found_script_frame && lua_getstack(lua, stack_level, &frame) != 0;
+       ++stack_level) {
     lua_getinfo(lua, "Sl", &frame);
-    is_in_script = std::string_view(frame.what) != "C";
+    has_found_script_frame = std::string_view(frame.what) != "C";
   }
-  if (is_in_script) {
+  if (has_found_script_frame) {
     text += " script: " + Runtime::from_lua_state(lua).script_id_for_errors + ", on " +
             frame.source + ":" + std::to_string(frame.currentline) + ".";
   }
@@ -451,7 +452,7 @@ inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
   const std::string key = cache_key(script);
   const auto cached = script_cache_.find(key);
   if (cached != script_cache_.end()) {
-    cached->second.last_use_number = ++lru_clock_;
+    cached->second.last_use_tick = ++lru_clock_;
     runtime_.arena.restore(cached->second.image);
     last_compile_result_ = {cached->second.library.steps, true, true, false};
     return &cached->second.library;
@@ -481,9 +482,9 @@ inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
 
 // Compiles the script's body into a function in Lua's registry. On failure, appends an error to
 // `reply` and returns false.
-inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t steps,
+inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t max_steps,
                                       resp::Writer& reply) {
-  runtime_.begin_script(lua_, steps, 0);
+  runtime_.begin_script(lua_, max_steps, 0);
   struct CompileJob {
     std::string_view body;
     const char* chunk_name;
@@ -491,21 +492,21 @@ inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t ste
   } compile_job{script.body, script.function_name ? kLibraryChunkName : kScriptChunkName};
   const auto compile_source = [](lua_State* lua) {
     CompileJob& job = *static_cast<CompileJob*>(lua_touserdata(lua, 1));
-    const std::size_t min_steps = job.body.size() * base_library::kStepsPerSourceByte;
-    if (std::cmp_greater(min_steps, Runtime::from_lua_state(lua).steps_left()))
+    const std::size_t min_compile_steps = job.body.size() * base_library::kStepsPerSourceByte;
+    if (std::cmp_greater(min_compile_steps, Runtime::from_lua_state(lua).steps_left()))
       stop_script(lua, StopReason::kStepLimit);
     job.compile_status = base_library::compile(lua, job.body, job.chunk_name);
     rethrow_if_stopped(lua);
     lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
     return 0;
   };
-  const bool is_stopped = lua_cpcall(lua_, compile_source, &compile_job) != 0;
+  const bool was_stopped = lua_cpcall(lua_, compile_source, &compile_job) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
-  last_loaded_library_.steps = kStepsToSaveImage + steps_used_of_budget(steps);
-  if (!is_stopped && compile_job.compile_status == 0) return true;
+  last_loaded_library_.steps = kStepsToSaveImage + steps_used_of_budget(max_steps);
+  if (!was_stopped && compile_job.compile_status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
-  const std::string_view failure_reason = is_stopped ? "it is too large" : string_at(lua_, -1);
+  const std::string_view failure_reason = was_stopped ? "it is too large" : string_at(lua_, -1);
   reply.error((script.function_name ? "ERR Error compiling function: "
                                     : "ERR Error compiling script (new function): ") +
               std::string(failure_reason));
@@ -520,7 +521,7 @@ inline bool Interpreter::try_cache_image(const std::string& key) {
   while (!script_cache_.empty() && (script_cache_.size() >= kMaxCachedScripts ||
                                     script_cache_bytes_ > max_script_cache_bytes_)) {
     const auto least_recently_used = std::ranges::min_element(
-        script_cache_, {}, [](const auto& entry) { return entry.second.last_use_number; });
+        script_cache_, {}, [](const auto& entry) { return entry.second.last_use_tick; });
     script_cache_bytes_ -= least_recently_used->second.image.size_bytes();
     script_cache_.erase(least_recently_used);
   }
@@ -544,13 +545,13 @@ inline bool Interpreter::run_library_body(resp::Writer& reply) {
   runtime_.host = nullptr;
   runtime_.registered_functions = &last_loaded_library_.functions;
   runtime_.begin_script(lua_, kMaxLibraryLoadSteps, 0);
-  const bool is_stopped =
+  const bool was_stopped =
       lua_cpcall(lua_, &interpreter_detail::load_library_in_pcall, &error_message) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
   runtime_.registered_functions = nullptr;
   last_loaded_library_.steps += steps_used_of_budget(kMaxLibraryLoadSteps);
-  if (is_stopped) {
+  if (was_stopped) {
     const bool hit_step_limit = runtime_.stop_reason() == StopReason::kStepLimit;
     error_message =
         hit_step_limit ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
@@ -565,7 +566,7 @@ inline bool Interpreter::run_library_body(resp::Writer& reply) {
 inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limits, ScriptHost& host,
                                    resp::Writer& reply) {
   const std::size_t reply_start_offset = reply.size();
-  used_steps_ = 0;
+  last_run_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
   const LoadedLibrary* const compiled =
       compile_or_load_cached(script, limits.must_finish_quickly, reply);
@@ -586,7 +587,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   const int status = lua_cpcall(lua_, &interpreter_detail::run_script_in_pcall, &run_arguments);
   runtime_.end_script();
   if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(StopReason::kStepLimit);
-  used_steps_ = steps_used_of_budget(limits.max_steps);
+  last_run_steps_ = steps_used_of_budget(limits.max_steps);
   if (runtime_.stop_reason() != StopReason::kNone) {
     reply.cut_back(reply_start_offset);
   } else if (status != 0) {

@@ -117,7 +117,7 @@ class Encoder {
         return out_.append("null");
       raise_encode_error("must not be NaN or Inf");
     }
-    out_.append(format_lua_number(lua_, number, settings_.precision));
+    out_.append(format_lua_number(lua_, number, settings_.significant_digits));
   }
 
   // Returns the array length of the table at the top of the stack. Returns nullopt if the table
@@ -139,7 +139,7 @@ class Encoder {
     }
     const bool is_sparse = settings_.sparse_array_ratio > 0 &&
                            max_index > key_count * settings_.sparse_array_ratio &&
-                           max_index > settings_.always_dense_array_size;
+                           max_index > settings_.max_never_sparse_length;
     if (is_sparse && !settings_.encodes_sparse_array_as_object)
       raise_encode_error("excessively sparse array");
     if (is_sparse || max_index == 0) return std::nullopt;
@@ -152,7 +152,8 @@ class Encoder {
         lua_checkstack(lua_, 3) == 0) {
       raise_error(lua_, "Cannot serialise, excessive nesting (%d)", depth);
     }
-    if (const std::optional<int> size = table_length_if_array()) return append_array(*size, depth);
+    if (const std::optional<int> array_length = table_length_if_array())
+      return append_array(*array_length, depth);
     out_.append('{');
     bool is_first = true;
     begin_table_traversal(lua_, -1);
@@ -167,9 +168,9 @@ class Encoder {
     out_.append('}');
   }
 
-  void append_array(int size, int depth) {
+  void append_array(int array_length, int depth) {
     out_.append('[');
-    for (int i = 1; i <= size; ++i) {
+    for (int i = 1; i <= array_length; ++i) {
       if (i > 1) out_.append(',');
       lua_rawgeti(lua_, -1, i);
       append_value(depth);
@@ -212,11 +213,11 @@ inline int encode(lua_State* lua) {
 class Decoder {
  public:
   Decoder(lua_State* lua, std::string_view text)
-      : lua_(lua), settings_(Runtime::from_lua_state(lua).json_settings), text_(text) {}
+      : lua_(lua), settings_(Runtime::from_lua_state(lua).json_settings), input_(text) {}
 
   // Parses the JSON text, and pushes the decoded value onto the Lua stack.
   void decode() {
-    if (text_.size() >= 2 && (text_[0] == '\0' || text_[1] == '\0')) {
+    if (input_.size() >= 2 && (input_[0] == '\0' || input_[1] == '\0')) {
       raise_error(lua_, "JSON parser does not support UTF-16 or UTF-32");
     }
     read_next_token();
@@ -233,8 +234,8 @@ class Decoder {
   // The token type for invalid input.
   static constexpr char kErrorToken = '!';
 
-  [[nodiscard]] char char_at(std::size_t position) const {
-    return position < text_.size() ? text_[position] : '\0';
+  [[nodiscard]] char char_at(std::size_t offset) const {
+    return offset < input_.size() ? input_[offset] : '\0';
   }
 
   [[noreturn]] void raise_unexpected_token(const char* expected) {
@@ -250,7 +251,7 @@ class Decoder {
 
   void set_error_token(const char* error_message) {
     token_type_ = kErrorToken;
-    token_offset_ = position_;
+    token_offset_ = read_offset_;
     token_error_ = error_message;
   }
 
@@ -258,15 +259,15 @@ class Decoder {
   void read_next_token() {
     charge_steps(lua_, 2);
     constexpr std::string_view kPunctuation = "{}[]:,";
-    token_offset_ = std::min(text_.find_first_not_of(" \t\n\r", position_), text_.size());
-    charge_for_scan(lua_, token_offset_ - position_);
-    position_ = token_offset_;
-    const char c = char_at(position_);
+    token_offset_ = std::min(input_.find_first_not_of(" \t\n\r", read_offset_), input_.size());
+    charge_for_scan(lua_, token_offset_ - read_offset_);
+    read_offset_ = token_offset_;
+    const char c = char_at(read_offset_);
     if (c == '\0') {
       token_type_ = kEndToken;
     } else if (kPunctuation.find(c) != kPunctuation.npos) {
       token_type_ = c;
-      ++position_;
+      ++read_offset_;
     } else if (c == '"') {
       read_json_string();
     } else if (c == '-' || (c >= '0' && c <= '9')) {
@@ -281,91 +282,91 @@ class Decoder {
     }
   }
 
-  // Consumes `word` (for example "true") as the next token. Returns false if the input does not
-  // continue with `word`.
-  [[nodiscard]] bool try_read_literal(std::string_view word) {
-    if (!text_.substr(position_).starts_with(word)) return false;
-    token_type_ = word[0];
-    position_ += word.size();
+  // Consumes `literal` (for example "true") as the next token. Returns false if the input does not
+  // continue with `literal`.
+  [[nodiscard]] bool try_read_literal(std::string_view literal) {
+    if (!input_.substr(read_offset_).starts_with(literal)) return false;
+    token_type_ = literal[0];
+    read_offset_ += literal.size();
     return true;
   }
 
   // ---- Strings
 
   void read_json_string() {
-    StringBuilder text(lua_);
-    ++position_;
-    while (char_at(position_) != '"') {
-      const std::size_t end =
-          std::min(text_.find_first_of(kSpecialStringCharacters, position_), text_.size());
-      charge_steps(lua_, kStepsPerEscape + end - position_);
-      text.append(text_.substr(position_, end - position_));
-      position_ = end;
-      if (char_at(position_) == '\0') return set_error_token("unexpected end of string");
-      if (char_at(position_) == '\\' && !try_read_escape(text)) return;
+    StringBuilder decoded_text(lua_);
+    ++read_offset_;
+    while (char_at(read_offset_) != '"') {
+      const std::size_t plain_run_end =
+          std::min(input_.find_first_of(kPlainRunTerminators, read_offset_), input_.size());
+      charge_steps(lua_, kStepsPerEscape + plain_run_end - read_offset_);
+      decoded_text.append(input_.substr(read_offset_, plain_run_end - read_offset_));
+      read_offset_ = plain_run_end;
+      if (char_at(read_offset_) == '\0') return set_error_token("unexpected end of string");
+      if (char_at(read_offset_) == '\\' && !try_read_escape(decoded_text)) return;
     }
-    ++position_;
-    text.push_result();
+    ++read_offset_;
+    decoded_text.push_result();
     token_type_ = '"';
   }
 
-  [[nodiscard]] bool try_read_escape(StringBuilder& text) {
-    const char c = char_at(position_ + 1);
+  [[nodiscard]] bool try_read_escape(StringBuilder& decoded_text) {
+    const char c = char_at(read_offset_ + 1);
     if (c == 'u') {
-      if (try_read_code_point(text)) return true;
+      if (try_read_unicode_escape(decoded_text)) return true;
       set_error_token("invalid unicode escape code");
       return false;
     }
-    const std::size_t escape_index = c == '\0' ? text_.npos : kEscapeLetters.find(c);
-    if (escape_index == text_.npos) {
+    const std::size_t escape_index = c == '\0' ? input_.npos : kEscapeLetters.find(c);
+    if (escape_index == input_.npos) {
       set_error_token("invalid escape code");
       return false;
     }
-    text.append(kEscapedCharacters[escape_index]);
-    position_ += 2;
+    decoded_text.append(kEscapedCharacters[escape_index]);
+    read_offset_ += 2;
     return true;
   }
 
-  // Parses an escape such as "\u00e9" that starts at `position`. Returns nullopt if it is invalid.
-  [[nodiscard]] std::optional<std::uint32_t> parse_unicode_escape(std::size_t position) const {
-    if (char_at(position) != '\\' || char_at(position + 1) != 'u' || position + 6 > text_.size())
+  // Parses an escape such as "\u00e9" that starts at `offset`. Returns nullopt if it is invalid.
+  [[nodiscard]] std::optional<std::uint32_t> parse_unicode_escape(std::size_t offset) const {
+    if (char_at(offset) != '\\' || char_at(offset + 1) != 'u' || offset + 6 > input_.size())
       return {};
-    std::uint32_t code = 0;
-    const char* const end = text_.data() + position + 6;
-    const auto [parsed_end, error] = std::from_chars(end - 4, end, code, 16);
-    return error == std::errc() && parsed_end == end ? std::optional(code) : std::nullopt;
+    std::uint32_t code_unit = 0;
+    const char* const end = input_.data() + offset + 6;
+    const auto [parsed_end, error] = std::from_chars(end - 4, end, code_unit, 16);
+    return error == std::errc() && parsed_end == end ? std::optional(code_unit) : std::nullopt;
   }
 
-  [[nodiscard]] bool try_read_code_point(StringBuilder& text) {
-    const std::optional<std::uint32_t> first_code_unit = parse_unicode_escape(position_);
+  [[nodiscard]] bool try_read_unicode_escape(StringBuilder& decoded_text) {
+    const std::optional<std::uint32_t> first_code_unit = parse_unicode_escape(read_offset_);
     if (!first_code_unit) return false;
     std::uint32_t code_point = *first_code_unit;
-    position_ += 6;
+    read_offset_ += 6;
     if ((code_point & 0xf800) == 0xd800) {
-      const std::optional<std::uint32_t> low_surrogate = parse_unicode_escape(position_);
+      const std::optional<std::uint32_t> low_surrogate = parse_unicode_escape(read_offset_);
       if ((code_point & 0x400) != 0 || !low_surrogate || (*low_surrogate & 0xfc00) != 0xdc00) {
-        position_ -= 6;
+        read_offset_ -= 6;
         return false;
       }
       code_point = 0x10000 + ((code_point & 0x3ff) << 10 | (*low_surrogate & 0x3ff));
-      position_ += 6;
+      read_offset_ += 6;
     }
-    append_utf8(code_point, text);
+    append_utf8(code_point, decoded_text);
     return true;
   }
 
-  static void append_utf8(std::uint32_t code_point, StringBuilder& text) {
+  static void append_utf8(std::uint32_t code_point, StringBuilder& decoded_text) {
     const auto append_continuation_byte = [&](int shift) {
-      text.append(static_cast<char>(0x80 | (code_point >> shift & 63)));
+      decoded_text.append(static_cast<char>(0x80 | (code_point >> shift & 63)));
     };
-    if (code_point < 0x80) return text.append(static_cast<char>(code_point));
+    if (code_point < 0x80) return decoded_text.append(static_cast<char>(code_point));
     if (code_point < 0x800) {
-      text.append(static_cast<char>(0xc0 | code_point >> 6));
+      decoded_text.append(static_cast<char>(0xc0 | code_point >> 6));
     } else if (code_point < 0x10000) {
-      text.append(static_cast<char>(0xe0 | code_point >> 12));
+      decoded_text.append(static_cast<char>(0xe0 | code_point >> 12));
       append_continuation_byte(6);
     } else {
-      text.append(static_cast<char>(0xf0 | code_point >> 18));
+      decoded_text.append(static_cast<char>(0xf0 | code_point >> 18));
       append_continuation_byte(12);
       append_continuation_byte(6);
     }
@@ -377,8 +378,8 @@ class Decoder {
   // Returns whether the token starts with "+", a leading zero, "0x", "inf" or "nan". JSON allows
   // none of these.
   [[nodiscard]] bool is_at_nonstandard_number() const {
-    if (char_at(position_) == '+') return true;
-    const std::size_t digits_start = position_ + (char_at(position_) == '-' ? 1 : 0);
+    if (char_at(read_offset_) == '+') return true;
+    const std::size_t digits_start = read_offset_ + (char_at(read_offset_) == '-' ? 1 : 0);
     const auto lowercase_char_at = [&](std::size_t i) {
       return static_cast<char>(char_at(digits_start + i) | 0x20);
     };
@@ -394,7 +395,7 @@ class Decoder {
 
   // Reads and pushes a number in the syntax of strtod(), which is more lenient than JSON.
   void read_number() {
-    std::string_view unread_text = text_.substr(position_);
+    std::string_view unread_text = input_.substr(read_offset_);
     const bool is_negative = unread_text.starts_with('-');
     if (is_negative || unread_text.starts_with('+')) unread_text.remove_prefix(1);
     const bool is_hex =
@@ -407,15 +408,16 @@ class Decoder {
     double number = 0;
     const auto [parsed_end, error] = read_double(unread_text, number, is_hex);
     if (error == std::errc::invalid_argument) return set_error_token("invalid number");
-    const std::string_view digits(unread_text.data(),
-                                  static_cast<std::size_t>(parsed_end - unread_text.data()));
+    const std::string_view number_text(unread_text.data(),
+                                       static_cast<std::size_t>(parsed_end - unread_text.data()));
     if (error == std::errc::result_out_of_range) {
-      const bool is_underflow = digits.find("e-") != digits.npos ||
-                                digits.find("E-") != digits.npos || digits.starts_with("0.");
+      const bool is_underflow = number_text.find("e-") != number_text.npos ||
+                                number_text.find("E-") != number_text.npos ||
+                                number_text.starts_with("0.");
       number = is_underflow ? 0 : std::numeric_limits<double>::infinity();
     }
-    charge_steps(lua_, 10 + digits.size());
-    position_ = static_cast<std::size_t>(parsed_end - text_.data());
+    charge_steps(lua_, 10 + number_text.size());
+    read_offset_ = static_cast<std::size_t>(parsed_end - input_.data());
     token_type_ = '0';
     lua_pushnumber(lua_, is_negative ? -number : number);
   }
@@ -449,7 +451,7 @@ class Decoder {
         lua_checkstack(lua_, stack_slot_count) != 0)
       return;
     raise_error(lua_, "Found too many nested data structures (%d) at character %d", depth,
-                static_cast<int>(position_));
+                static_cast<int>(read_offset_));
   }
 
   void parse_and_push_object(int depth) {
@@ -485,12 +487,12 @@ class Decoder {
   }
 
   // The bytes that end a run of plain characters in a JSON string.
-  static constexpr std::string_view kSpecialStringCharacters{"\"\\\0", 3};
+  static constexpr std::string_view kPlainRunTerminators{"\"\\\0", 3};
 
   lua_State* lua_;
   const JsonSettings& settings_;
-  std::string_view text_;
-  std::size_t position_ = 0;
+  std::string_view input_;
+  std::size_t read_offset_ = 0;
   // The type, offset and error message of the most recently read token.
   char token_type_ = kEndToken;
   std::size_t token_offset_ = 0;
@@ -510,14 +512,14 @@ inline int decode(lua_State* lua) {
 
 inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
-// Pushes the value of `setting`. If the script passed an argument at `index`, first assigns that
+// Pushes the value of `setting`. If the script passed an argument at `argument_index`, first assigns that
 // argument to `setting`.
-inline int update_and_push_setting(lua_State* lua, int index, int& setting, int minimum,
+inline int update_and_push_setting(lua_State* lua, int argument_index, int& setting, int minimum,
                                    int maximum = kMaxInt) {
-  if (!lua_isnoneornil(lua, index)) {
-    const std::int64_t number = integer_argument(lua, index);
+  if (!lua_isnoneornil(lua, argument_index)) {
+    const std::int64_t number = integer_argument(lua, argument_index);
     if (number < minimum || number > maximum) {
-      luaL_argerror(lua, index,
+      luaL_argerror(lua, argument_index,
                     ("expected integer between " + std::to_string(minimum) + " and " +
                      std::to_string(maximum))
                         .c_str());
@@ -528,17 +530,17 @@ inline int update_and_push_setting(lua_State* lua, int index, int& setting, int 
   return 1;
 }
 
-inline int update_and_push_setting(lua_State* lua, int index, bool& setting) {
-  if (!lua_isnoneornil(lua, index)) setting = lua_toboolean(lua, index) != 0;
+inline int update_and_push_setting(lua_State* lua, int argument_index, bool& setting) {
+  if (!lua_isnoneornil(lua, argument_index)) setting = lua_toboolean(lua, argument_index) != 0;
   lua_pushboolean(lua, setting ? 1 : 0);
   return 1;
 }
 
-// Gets or sets the cjson setting selected by the member pointer kSetting. For an integer setting,
+// Gets or sets the cjson setting selected by the member pointer kSettingMember. For an integer setting,
 // kMinAndMax holds the minimum and, optionally, the maximum.
-template <auto kSetting, int... kMinAndMax>
+template <auto kSettingMember, int... kMinAndMax>
 int get_or_set_setting(lua_State* lua) {
-  return update_and_push_setting(lua, 1, Runtime::from_lua_state(lua).json_settings.*kSetting,
+  return update_and_push_setting(lua, 1, Runtime::from_lua_state(lua).json_settings.*kSettingMember,
                                  kMinAndMax...);
 }
 
@@ -547,7 +549,7 @@ inline int encode_sparse_array(lua_State* lua) {
   lua_settop(lua, 3);
   return update_and_push_setting(lua, 1, settings.encodes_sparse_array_as_object) +
          update_and_push_setting(lua, 2, settings.sparse_array_ratio, 0) +
-         update_and_push_setting(lua, 3, settings.always_dense_array_size, 0);
+         update_and_push_setting(lua, 3, settings.max_never_sparse_length, 0);
 }
 // Implements cjson.encode_invalid_numbers(), the setting for how NaN and infinity are encoded.
 inline int encode_invalid_numbers(lua_State* lua) {
@@ -586,7 +588,8 @@ inline int new_cjson_table(lua_State* lua) {
        {"encode_invalid_numbers", &lib::encode_invalid_numbers},
        {"encode_keep_buffer", &lib::get_or_set_setting<&JsonSettings::keeps_encode_buffer>},
        {"encode_max_depth", &lib::get_or_set_setting<&JsonSettings::max_encode_depth, 1>},
-       {"encode_number_precision", &lib::get_or_set_setting<&JsonSettings::precision, 1, 14>},
+       {"encode_number_precision",
+        &lib::get_or_set_setting<&JsonSettings::significant_digits, 1, 14>},
        {"encode_sparse_array", &lib::encode_sparse_array},
        {"new", &lib::new_cjson_table}});
   lua_pushlightuserdata(lua, nullptr);

@@ -29,18 +29,18 @@ namespace seshat::script {
 
 namespace math_library {
 
-// Wraps the math function kFunction as a Lua function. Each call charges kSteps to the script's
+// Wraps the math function kFunction as a Lua function. Each call charges kStepsPerCall to the script's
 // work limit.
-template <double (*kFunction)(double), std::uint64_t kSteps = 200>
+template <double (*kFunction)(double), std::uint64_t kStepsPerCall = 200>
 int call_unary_function(lua_State* lua) {
-  charge_steps(lua, kSteps);
+  charge_steps(lua, kStepsPerCall);
   lua_pushnumber(lua, with_canonical_nan(kFunction(luaL_checknumber(lua, 1))));
   return 1;
 }
 
-template <double (*kFunction)(double, double), std::uint64_t kSteps>
+template <double (*kFunction)(double, double), std::uint64_t kStepsPerCall>
 int call_binary_function(lua_State* lua) {
-  charge_steps(lua, kSteps);
+  charge_steps(lua, kStepsPerCall);
   const double first_argument = luaL_checknumber(lua, 1);
   lua_pushnumber(lua, with_canonical_nan(kFunction(first_argument, luaL_checknumber(lua, 2))));
   return 1;
@@ -55,7 +55,7 @@ inline double truncated_remainder(double number, double divisor) {
 
 inline int random(lua_State* lua) {
   constexpr std::uint32_t kMaxRandom = 0x7fffffff;
-  const std::uint32_t random_number = Runtime::from_lua_state(lua).random.next();
+  const std::uint32_t random_number = Runtime::from_lua_state(lua).math_random.next();
   const double fraction = static_cast<double>(random_number % kMaxRandom) / kMaxRandom;
   if (lua_gettop(lua) == 0) {
     lua_pushnumber(lua, fraction);
@@ -71,7 +71,8 @@ inline int random(lua_State* lua) {
 }
 
 inline int randomseed(lua_State* lua) {
-  Runtime::from_lua_state(lua).random.seed(static_cast<std::uint32_t>(integer_argument(lua, 1)));
+  Runtime::from_lua_state(lua).math_random.seed(
+      static_cast<std::uint32_t>(integer_argument(lua, 1)));
   return 0;
 }
 
@@ -126,12 +127,13 @@ inline int tobit(lua_State* lua) { return push_int32(lua, uint32_argument(lua, 1
 // Implements bit.bnot().
 inline int bitwise_not(lua_State* lua) { return push_int32(lua, ~uint32_argument(lua, 1)); }
 
-// Combines all arguments with the bitwise operator Combine, and pushes the result.
-template <class Combine>
+// Combines all arguments with BitwiseOperator, and pushes the result.
+template <class BitwiseOperator>
 int fold_arguments(lua_State* lua) {
-  std::uint32_t number = uint32_argument(lua, 1);
-  for (int i = lua_gettop(lua); i > 1; --i) number = Combine()(number, uint32_argument(lua, i));
-  return push_int32(lua, number);
+  std::uint32_t result = uint32_argument(lua, 1);
+  for (int i = lua_gettop(lua); i > 1; --i)
+    result = BitwiseOperator()(result, uint32_argument(lua, i));
+  return push_int32(lua, result);
 }
 
 // Returns the second Lua argument as a shift distance from 0 to 31.
@@ -163,12 +165,12 @@ inline int to_hex(lua_State* lua) {
   std::uint32_t number = uint32_argument(lua, 1);
   const std::int64_t signed_digit_count =
       lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(uint32_argument(lua, 2));
-  const char* const digits = signed_digit_count < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
+  const char* const hex_alphabet = signed_digit_count < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
   std::string text(static_cast<std::size_t>(std::min<std::int64_t>(
                        signed_digit_count < 0 ? -signed_digit_count : signed_digit_count, 8)),
                    '0');
   for (auto digit = text.rbegin(); digit != text.rend(); ++digit, number >>= 4) {
-    *digit = digits[number & 15];
+    *digit = hex_alphabet[number & 15];
   }
   push_string(lua, text);
   return 1;

@@ -26,10 +26,10 @@ namespace msgpack_library {
 
 inline constexpr int kMaxPackNestingDepth = 16;  // tables that are nested deeper are packed as nil
 
-// Appends the `type` byte, followed by `number` as `size_bytes` big-endian bytes.
-inline void append_tagged_number(StringBuilder& out, std::uint8_t type, std::uint64_t number,
+// Appends the `type_byte` byte, followed by `number` as `size_bytes` big-endian bytes.
+inline void append_tagged_number(StringBuilder& out, std::uint8_t type_byte, std::uint64_t number,
                                  std::size_t size_bytes) {
-  out.append(static_cast<char>(type));
+  out.append(static_cast<char>(type_byte));
   out.append({to_big_endian(number).data() + 8 - size_bytes, size_bytes});
 }
 
@@ -75,14 +75,15 @@ inline void append_string(StringBuilder& out, std::string_view text) {
   out.append(text);
 }
 
-// Appends the header of an array or a map. `short_form_type` is the type byte to use for up to 15 elements,
-// and `type_16` for up to 65535.
+// Appends the header of an array or a map. `short_form_type_byte` is the type byte to use for up to 15 elements,
+// and `type_byte_for_16_bit_count` for up to 65535.
 inline void append_container_header(StringBuilder& out, std::size_t count,
-                                    std::uint8_t short_form_type, std::uint8_t type_16) {
+                                    std::uint8_t short_form_type_byte,
+                                    std::uint8_t type_byte_for_16_bit_count) {
   if (count <= 15)
-    return append_tagged_number(out, static_cast<std::uint8_t>(short_form_type | count), 0, 0);
-  if (count <= 0xffff) return append_tagged_number(out, type_16, count, 2);
-  append_tagged_number(out, static_cast<std::uint8_t>(type_16 + 1), count, 4);
+    return append_tagged_number(out, static_cast<std::uint8_t>(short_form_type_byte | count), 0, 0);
+  if (count <= 0xffff) return append_tagged_number(out, type_byte_for_16_bit_count, count, 2);
+  append_tagged_number(out, static_cast<std::uint8_t>(type_byte_for_16_bit_count + 1), count, 4);
 }
 
 // The number of keys in a Lua table, and whether the table is an array.
@@ -182,17 +183,19 @@ class Decoder {
  private:
   void read_tagged_value() {
     charge_steps(lua_, 10);
-    const auto type = static_cast<std::uint8_t>(take_bytes(1)[0]);
-    if (type <= 0x7f || type >= 0xe0) return lua_pushnumber(lua_, static_cast<std::int8_t>(type));
-    if (type <= 0x8f) return read_map(type & 0xf);
-    if (type <= 0x9f) return read_array(type & 0xf);
-    if (type <= 0xbf) return push_string(lua_, take_bytes(type & 0x1f));
-    if (type >= 0xcc && type <= 0xcf) {
+    const auto type_byte = static_cast<std::uint8_t>(take_bytes(1)[0]);
+    if (type_byte <= 0x7f || type_byte >= 0xe0)
+      return lua_pushnumber(lua_, static_cast<std::int8_t>(type_byte));
+    if (type_byte <= 0x8f) return read_map(type_byte & 0xf);
+    if (type_byte <= 0x9f) return read_array(type_byte & 0xf);
+    if (type_byte <= 0xbf) return push_string(lua_, take_bytes(type_byte & 0x1f));
+    if (type_byte >= 0xcc && type_byte <= 0xcf) {
       return lua_pushnumber(
-          lua_, static_cast<double>(take_unsigned_integer(std::size_t{1} << (type - 0xcc))));
+          lua_, static_cast<double>(take_unsigned_integer(std::size_t{1} << (type_byte - 0xcc))));
     }
-    if (type >= 0xd0 && type <= 0xd3) return read_signed_integer(std::size_t{1} << (type - 0xd0));
-    read_other_value(type);
+    if (type_byte >= 0xd0 && type_byte <= 0xd3)
+      return read_signed_integer(std::size_t{1} << (type_byte - 0xd0));
+    read_other_value(type_byte);
   }
   // Consumes and returns the next `size` bytes. Raises a Lua error if the input is too short.
   [[nodiscard]] std::string_view take_bytes(std::size_t size) {
@@ -214,13 +217,13 @@ class Decoder {
   }
   // Decodes the types that read_tagged_value() does not handle itself, such as nil, booleans and
   // floats.
-  void read_other_value(std::uint8_t type) {
-    switch (type) {
+  void read_other_value(std::uint8_t type_byte) {
+    switch (type_byte) {
       case 0xc0:
         return lua_pushnil(lua_);
       case 0xc2:
       case 0xc3:
-        return lua_pushboolean(lua_, type == 0xc3 ? 1 : 0);
+        return lua_pushboolean(lua_, type_byte == 0xc3 ? 1 : 0);
       case 0xca:
         return lua_pushnumber(
             lua_, std::bit_cast<float>(static_cast<std::uint32_t>(take_unsigned_integer(4))));
@@ -230,13 +233,13 @@ class Decoder {
       case 0xda:
       case 0xdb:
         return push_string(lua_,
-                           take_bytes(take_unsigned_integer(std::size_t{1} << (type - 0xd9))));
+                           take_bytes(take_unsigned_integer(std::size_t{1} << (type_byte - 0xd9))));
       case 0xdc:
       case 0xdd:
-        return read_array(take_unsigned_integer(type == 0xdc ? 2 : 4));
+        return read_array(take_unsigned_integer(type_byte == 0xdc ? 2 : 4));
       case 0xde:
       case 0xdf:
-        return read_map(take_unsigned_integer(type == 0xde ? 2 : 4));
+        return read_map(take_unsigned_integer(type_byte == 0xde ? 2 : 4));
       default:
         raise_error(lua_, "Bad data format in input.");
     }

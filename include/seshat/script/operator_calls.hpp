@@ -75,8 +75,9 @@ class Lexer {
   }
   [[nodiscard]] static bool is_digit(char c) { return c >= '0' && c <= '9'; }
   [[nodiscard]] static bool is_name_character(char c) {
-    const int lower = c | 0x20;
-    return (lower >= 'a' && lower <= 'z') || is_digit(c) || c == '_' || (c & 0x80) != 0;
+    const int lowercase_char = c | 0x20;
+    return (lowercase_char >= 'a' && lowercase_char <= 'z') || is_digit(c) || c == '_' ||
+           (c & 0x80) != 0;
   }
   void skip_spaces_and_comments() {
     for (;;) {
@@ -180,10 +181,10 @@ class OperatorRewriter {
       lexer_.advance();
       const std::size_t right_operand_start = lexer_.token_begin();
       parse_factor();
-      const std::string_view divisor =
+      const std::string_view right_operand =
           source_.substr(right_operand_start, lexer_.previous_token_end() - right_operand_start);
       if (source_[operator_offset] == '%' ||
-          (source_[operator_offset] == '/' && !is_nonzero_literal(divisor)))
+          (source_[operator_offset] == '/' && !is_nonzero_literal(right_operand)))
         replace_operator_with_call(left_operand_start, operator_offset);
     }
     // If the expression now ends with an inserted call and the next statement begins with "(",
@@ -262,9 +263,9 @@ class OperatorRewriter {
   // a % b % c becomes two nested calls that both begin at `a`. The parser finds the outer call
   // last, but that call must be written first. So kCallOpening edits sort in reverse order.
   void add_edit(std::size_t offset, EditKind edit_kind, char operator_symbol = 0) {
-    const auto sort_order = static_cast<std::int32_t>(edits_.size());
+    const auto edit_index = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(offset),
-                      edit_kind == EditKind::kCallOpening ? -sort_order : sort_order, edit_kind,
+                      edit_kind == EditKind::kCallOpening ? -edit_index : edit_index, edit_kind,
                       operator_symbol});
   }
 
@@ -280,18 +281,18 @@ inline std::optional<std::string> OperatorRewriter::rewrite() {
   std::ranges::sort(edits_, {},
                     [](const Edit& edit) { return std::pair(edit.offset, edit.sort_order); });
   std::string out;
-  std::size_t copied_bytes = 0;
+  std::size_t next_source_offset = 0;
   for (const Edit& edit : edits_) {
-    out += source_.substr(copied_bytes, edit.offset - copied_bytes);
+    out += source_.substr(next_source_offset, edit.offset - next_source_offset);
     // A comma replaces the operator, so skip the operator's character.
-    copied_bytes = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
+    next_source_offset = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
     if (edit.edit_kind == EditKind::kCallOpening)
       out.append("((\"\")[\"").append(1, edit.operator_symbol).append("\"](");
     if (edit.edit_kind == EditKind::kComma) out += ',';
     if (edit.edit_kind == EditKind::kCallClosing) out += "))";
     if (edit.edit_kind == EditKind::kSemicolon) out += ';';
   }
-  return out.append(source_.substr(copied_bytes));
+  return out.append(source_.substr(next_source_offset));
 }
 
 }  // namespace operator_calls

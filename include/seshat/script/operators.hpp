@@ -42,16 +42,16 @@ inline int call_metamethod(lua_State* lua, const char* metamethod_name) {
   return 1;
 }
 
-// Applies the arithmetic operator `compute` to the two Lua arguments. If either is not a number,
+// Applies the arithmetic operator `operation` to the two Lua arguments. If either is not a number,
 // calls the metamethod named `metamethod_name` instead.
-template <class Compute>
-int apply_operator(lua_State* lua, const char* metamethod_name, Compute compute) {
+template <class Operation>
+int apply_operator(lua_State* lua, const char* metamethod_name, Operation operation) {
   // Keep exactly two operands. The right-hand operand may be a call, which can return any number of
   // values.
   lua_settop(lua, 2);
   if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0)
     return call_metamethod(lua, metamethod_name);
-  lua_pushnumber(lua, with_canonical_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
+  lua_pushnumber(lua, with_canonical_nan(operation(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
   return 1;
 }
 

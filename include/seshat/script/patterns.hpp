@@ -47,21 +47,21 @@ class PatternMatcher {
 
   // Pushes the captures of the last match, and returns their number. If there are none and
   // `falls_back_to_whole_match` is set, pushes the whole match instead.
-  int push_captures(std::size_t subject_offset, std::size_t match_end,
+  int push_captures(std::size_t match_begin, std::size_t match_end,
                     bool falls_back_to_whole_match = true) {
     const std::size_t result_count =
         capture_count_ == 0 && falls_back_to_whole_match ? 1 : capture_count_;
     luaL_checkstack(lua_, static_cast<int>(result_count), "too many captures");
-    for (std::size_t i = 0; i < result_count; ++i) push_capture(i, subject_offset, match_end);
+    for (std::size_t i = 0; i < result_count; ++i) push_capture(i, match_begin, match_end);
     return static_cast<int>(result_count);
   }
 
   // Pushes one capture of the last match onto the Lua stack. `capture_index` is the capture's zero-based
   // index.
-  void push_capture(std::size_t capture_index, std::size_t subject_offset, std::size_t match_end) {
+  void push_capture(std::size_t capture_index, std::size_t match_begin, std::size_t match_end) {
     if (capture_index >= capture_count_) {
       if (capture_index != 0) raise_error(lua_, "invalid capture index");
-      return push_string(lua_, subject_.substr(subject_offset, match_end - subject_offset));
+      return push_string(lua_, subject_.substr(match_begin, match_end - match_begin));
     }
     const Capture& capture = captures_[capture_index];
     if (capture.size == kUnfinishedCapture) raise_error(lua_, "unfinished capture");
@@ -177,9 +177,9 @@ class PatternMatcher {
 
   [[nodiscard]] std::size_t open_capture_and_match_rest(std::size_t subject_offset,
                                                         std::size_t pattern_offset,
-                                                        std::size_t initial_size) {
+                                                        std::size_t size_marker) {
     if (capture_count_ == kMaxCaptures) raise_error(lua_, "too many captures");
-    captures_[capture_count_] = {subject_offset, initial_size};
+    captures_[capture_count_] = {subject_offset, size_marker};
     ++capture_count_;
     const std::size_t match_end = match_remaining_pattern(subject_offset, pattern_offset);
     if (match_end == kNoMatch) --capture_count_;
@@ -204,24 +204,25 @@ class PatternMatcher {
   // Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_balanced(std::size_t subject_offset, std::size_t pattern_offset) {
     if (pattern_offset + 2 > pattern_.size()) raise_error(lua_, "unbalanced pattern");
-    const char opening = pattern_[pattern_offset];
-    const char closing = pattern_[pattern_offset + 1];
-    if (subject_offset >= subject_.size() || subject_[subject_offset] != opening) return kNoMatch;
+    const char opening_char = pattern_[pattern_offset];
+    const char closing_char = pattern_[pattern_offset + 1];
+    if (subject_offset >= subject_.size() || subject_[subject_offset] != opening_char)
+      return kNoMatch;
     std::size_t depth = 1;
     for (std::size_t i = subject_offset + 1; i < subject_.size(); ++i) {
       charge_match_attempts();
-      if (subject_[i] == closing) {
+      if (subject_[i] == closing_char) {
         if (--depth == 0) return i + 1;
-      } else if (subject_[i] == opening) {
+      } else if (subject_[i] == opening_char) {
         ++depth;
       }
     }
     return kNoMatch;
   }
 
-  [[nodiscard]] std::size_t match_back_reference(std::size_t subject_offset, char digit) {
+  [[nodiscard]] std::size_t match_back_reference(std::size_t subject_offset, char capture_digit) {
     // "%0" wraps, and fails below.
-    const auto capture_index = static_cast<std::size_t>(digit - '1');
+    const auto capture_index = static_cast<std::size_t>(capture_digit - '1');
     if (capture_index >= capture_count_ || captures_[capture_index].size == kUnfinishedCapture)
       raise_error(lua_, "invalid capture index");
     if (captures_[capture_index].size == kPositionCapture) return kNoMatch;
@@ -318,7 +319,7 @@ class PatternMatcher {
     const bool is_digit = c >= '0' && c <= '9';
     const bool is_lower = c >= 'a' && c <= 'z';
     const bool is_upper = c >= 'A' && c <= 'Z';
-    const bool is_visible = code > 32 && code < 127;
+    const bool is_graphic = code > 32 && code < 127;
     const bool is_negated = class_letter <= 'Z';
     switch (class_letter | 0x20) {
       case 'a':
@@ -330,7 +331,7 @@ class PatternMatcher {
       case 'l':
         return is_negated != is_lower;
       case 'p':
-        return is_negated != (is_visible && !is_digit && !is_lower && !is_upper);
+        return is_negated != (is_graphic && !is_digit && !is_lower && !is_upper);
       case 's':
         return is_negated != (c == ' ' || (code >= 9 && code <= 13));
       case 'u':

@@ -56,30 +56,30 @@ struct CommandArguments {
   // The cost of formatting one number, in steps (simple Lua instructions).
   static constexpr std::uint64_t kStepsPerFormattedNumber = 60;
 
-  std::vector<std::string_view> words;
-  std::vector<std::string> formatted_numbers;  // storage for the formatted numbers in `words`
-  std::size_t size_bytes = 0;
+  std::vector<std::string_view> strings;
+  std::vector<std::string> formatted_numbers;  // storage for the formatted numbers in `strings`
+  std::size_t total_bytes = 0;
 
   // Reads the arguments from the Lua stack. Returns an error message, or null on success.
   [[nodiscard]] const char* read_from_stack(lua_State* lua) {
     const int argument_count = lua_gettop(lua);
     if (argument_count == 0)
       return "ERR Please specify at least one argument for this redis lib call";
-    words.reserve(static_cast<std::size_t>(argument_count));
+    strings.reserve(static_cast<std::size_t>(argument_count));
     for (int i = 1; i <= argument_count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
         formatted_numbers.reserve(
-            static_cast<std::size_t>(argument_count));  // keeps the views in `words` valid
+            static_cast<std::size_t>(argument_count));  // keeps the views in `strings` valid
         charge_steps(lua, kStepsPerFormattedNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
-        words.push_back(formatted_numbers.emplace_back(
+        strings.push_back(formatted_numbers.emplace_back(
             std::isnan(number) ? "-nan" : resp::number_text(number)));
       } else if (lua_type(lua, i) == LUA_TSTRING) {
-        words.push_back(string_at(lua, i));
+        strings.push_back(string_at(lua, i));
       } else {
         return "ERR Lua redis lib command arguments must be strings or integers";
       }
-      size_bytes += words.back().size();
+      total_bytes += strings.back().size();
     }
     return nullptr;
   }
@@ -97,16 +97,16 @@ inline bool run_command_and_push_reply(lua_State* lua) {
     push_error_table(lua, error_message);
     return true;
   }
-  charge_steps(lua, kStepsPerCommand + arguments.size_bytes / kCharsScannedPerStep);
+  charge_steps(lua, kStepsPerCommand + arguments.total_bytes / kCharsScannedPerStep);
   Runtime& runtime = Runtime::from_lua_state(lua);
-  charge_steps(lua, runtime.host->extra_steps_for_command(arguments.words));
+  charge_steps(lua, runtime.host->extra_steps_for_command(arguments.strings));
   // Check the total size of the arguments against the memory limit. A script may pass one large
   // string many times, and the command would copy it each time.
-  if (arguments.size_bytes > runtime.arena.limit_bytes())
+  if (arguments.total_bytes > runtime.arena.limit_bytes())
     stop_script(lua, StopReason::kMemoryLimit);
   std::string reply;
   if (!runtime.sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
-  if (!runtime.host->run_command(arguments.words, runtime.protocol, reply)) {
+  if (!runtime.host->run_command(arguments.strings, runtime.command_reply_protocol, reply)) {
     stop_script(lua, StopReason::kAbortedByHost);
   }
   if (!runtime.sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
@@ -138,8 +138,8 @@ inline int acl_check_cmd(lua_State* lua) {
     push_error_table(lua, error_message);
     return lua_error(lua);
   }
-  charge_steps(lua, kStepsPerAclCheck + 16 * arguments.words.size() + arguments.size_bytes);
-  const std::optional<bool> is_allowed = host->is_command_allowed(arguments.words);
+  charge_steps(lua, kStepsPerAclCheck + 16 * arguments.strings.size() + arguments.total_bytes);
+  const std::optional<bool> is_allowed = host->is_command_allowed(arguments.strings);
   if (!Runtime::from_lua_state(lua).sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
   if (!is_allowed) raise_redis_error(lua, "Invalid command passed to redis.acl_check_cmd()");
   lua_pushboolean(lua, *is_allowed ? 1 : 0);
@@ -180,7 +180,7 @@ inline int set_protocol(lua_State* lua) {
   if (version != 2 && version != 3) {
     raise_redis_error(lua, "RESP version must be 2 or 3.");
   }
-  Runtime::from_lua_state(lua).protocol =
+  Runtime::from_lua_state(lua).command_reply_protocol =
       version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
   return 0;
 }
@@ -287,7 +287,7 @@ inline LibraryFunction read_positional_arguments(lua_State* lua) {
 inline LibraryFunction read_named_arguments(lua_State* lua) {
   constexpr int kTableStackIndex = 1;
   constexpr int kCallbackStackIndex = 2;
-  constexpr int kNameStackIndex = 3;
+  constexpr int kKeyStackIndex = 3;
   constexpr int kValueStackIndex = 4;
   if (!lua_istable(lua, kTableStackIndex)) {
     raise_redis_error(
@@ -296,36 +296,36 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
         "(representing named arguments).");
   }
   LibraryFunction function;
-  bool has_name = false;
+  bool has_function_name = false;
   lua_pushnil(lua);
   begin_table_traversal(lua, kTableStackIndex);
-  for (; next_table_entry(lua, kTableStackIndex); lua_settop(lua, kNameStackIndex)) {
-    const bool is_name_string = lua_type(lua, kNameStackIndex) == LUA_TSTRING;
-    const std::string_view name =
-        is_name_string ? string_at(lua, kNameStackIndex) : std::string_view();
-    if (equals_ignoring_case(name, "function_name")) {
-      has_name = true;
+  for (; next_table_entry(lua, kTableStackIndex); lua_settop(lua, kKeyStackIndex)) {
+    const bool is_key_string = lua_type(lua, kKeyStackIndex) == LUA_TSTRING;
+    const std::string_view argument_name =
+        is_key_string ? string_at(lua, kKeyStackIndex) : std::string_view();
+    if (equals_ignoring_case(argument_name, "function_name")) {
+      has_function_name = true;
       function.name = string_or_raise(
           lua, kValueStackIndex,
           "function_name argument given to redis.register_function must be a string");
-    } else if (equals_ignoring_case(name, "description")) {
+    } else if (equals_ignoring_case(argument_name, "description")) {
       function.description =
           string_or_raise(lua, kValueStackIndex,
                           "description argument given to redis.register_function must be a string");
-    } else if (equals_ignoring_case(name, "callback")) {
+    } else if (equals_ignoring_case(argument_name, "callback")) {
       if (!lua_isfunction(lua, kValueStackIndex)) {
         raise_redis_error(lua,
                           "callback argument given to redis.register_function must be a function");
       }
       lua_pushvalue(lua, kValueStackIndex);
       lua_replace(lua, kCallbackStackIndex);
-    } else if (equals_ignoring_case(name, "flags")) {
+    } else if (equals_ignoring_case(argument_name, "flags")) {
       function.flags = read_function_flags(lua, kValueStackIndex);
     } else {
       raise_redis_error(lua, "unknown argument given to redis.register_function");
     }
   }
-  if (!has_name)
+  if (!has_function_name)
     raise_redis_error(lua, "redis.register_function must get a function name argument");
   if (lua_isnil(lua, kCallbackStackIndex)) {
     raise_redis_error(lua, "redis.register_function must get a callback argument");
@@ -347,8 +347,9 @@ inline int register_function(lua_State* lua) {
   }
   LibraryFunction function =
       argument_count == 1 ? read_named_arguments(lua) : read_positional_arguments(lua);
-  const std::size_t size_bytes = function.name.size() + function.description.value_or("").size();
-  charge_steps(lua, 100 + registered_functions->size() / 16 + size_bytes);
+  const std::size_t metadata_bytes =
+      function.name.size() + function.description.value_or("").size();
+  charge_steps(lua, 100 + registered_functions->size() / 16 + metadata_bytes);
   if (!is_valid_function_name(function.name)) {
     push_error_table(lua, kInvalidLibraryNameError);
     return lua_error(lua);

@@ -37,47 +37,49 @@ class RespToLuaConverter {
   RespToLuaConverter(lua_State* lua, std::string_view reply)
       : lua_(lua),
         unread_input_(reply),
-        is_resp3_(Runtime::from_lua_state(lua).protocol == resp::Protocol::kResp3) {}
+        is_resp3_(Runtime::from_lua_state(lua).command_reply_protocol == resp::Protocol::kResp3) {}
 
   // Parses the next RESP value, and pushes it onto the Lua stack.
   void push_next_value() {
     luaL_checkstack(lua_, 4, "the reply is nested too deep");
     charge_steps(lua_, 12);
     const char type = unread_input_.at(0);
-    const std::string_view line = take_line().substr(1);
+    const std::string_view line_payload = take_line().substr(1);
     switch (type) {
       case ':':
-        return lua_pushnumber(lua_, static_cast<double>(parse_integer_or_zero(line)));
+        return lua_pushnumber(lua_, static_cast<double>(parse_integer_or_zero(line_payload)));
       case '+':
-        return push_single_field_table("ok", line);
+        return push_single_field_table("ok", line_payload);
       case '-':
-        push_error_table(lua_, line);
+        push_error_table(lua_, line_payload);
         lua_pushboolean(lua_, 1);
         return lua_setfield(lua_, -2, "ignore_error_stats_update");
       case '$':
-        return parse_integer_or_zero(line) < 0 ? push_null()
-                                               : push_string(lua_, take_bulk_string(line));
+        return parse_integer_or_zero(line_payload) < 0
+                   ? push_null()
+                   : push_string(lua_, take_bulk_string(line_payload));
       case '*':
       case '>':
-        return parse_integer_or_zero(line) < 0 ? push_null()
-                                               : push_array(parse_integer_or_zero(line));
+        return parse_integer_or_zero(line_payload) < 0
+                   ? push_null()
+                   : push_array(parse_integer_or_zero(line_payload));
       case '_':
         return push_null();
       case '#':
-        return lua_pushboolean(lua_, line == "t" ? 1 : 0);
+        return lua_pushboolean(lua_, line_payload == "t" ? 1 : 0);
       case '%':
-        return push_map_or_set("map", parse_integer_or_zero(line), true);
+        return push_map_or_set("map", parse_integer_or_zero(line_payload), true);
       case '~':
-        return push_map_or_set("set", parse_integer_or_zero(line), false);
+        return push_map_or_set("set", parse_integer_or_zero(line_payload), false);
       case ',':
-        push_string(lua_, line);
+        push_string(lua_, line_payload);
         lua_pushnumber(lua_, lua_tonumber(lua_, -1));
         lua_remove(lua_, -2);
         return wrap_in_table("double");
       case '(':
-        return push_single_field_table("big_number", line);
+        return push_single_field_table("big_number", line_payload);
       case '=':
-        return push_verbatim_string(take_bulk_string(line));
+        return push_verbatim_string(take_bulk_string(line_payload));
       default:
         return lua_pushnil(lua_);
     }
@@ -102,7 +104,7 @@ class RespToLuaConverter {
     return text;
   }
   void push_null() { is_resp3_ ? lua_pushnil(lua_) : lua_pushboolean(lua_, 0); }
-  // Replaces the value at the top of the Lua stack by the table {name = value}.
+  // Replaces the value at the top of the Lua stack by the table {field_name = value}.
   void wrap_in_table(const char* field_name) {
     lua_createtable(lua_, 0, 1);
     lua_insert(lua_, -2);
@@ -120,7 +122,7 @@ class RespToLuaConverter {
       lua_rawseti(lua_, -2, static_cast<int>(i));
     }
   }
-  // Reads a map or a set, and pushes {name = table}. Members of a set become keys with the value
+  // Reads a map or a set, and pushes {field_name = table}. Members of a set become keys with the value
   // true.
   void push_map_or_set(const char* field_name, std::int64_t count, bool is_map) {
     lua_createtable(lua_, 0, static_cast<int>(count));
@@ -162,13 +164,13 @@ class LuaToRespConverter {
       append_value(depth);
     }
     lua_pop(lua_, 1);
-    const std::size_t size = reply_.size() - reply_start_offset_;
-    if (size > max_reply_bytes_)
-      stop_script(lua_, size > Runtime::from_lua_state(lua_).arena.limit_bytes()
+    const std::size_t reply_bytes = reply_.size() - reply_start_offset_;
+    if (reply_bytes > max_reply_bytes_)
+      stop_script(lua_, reply_bytes > Runtime::from_lua_state(lua_).arena.limit_bytes()
                             ? StopReason::kMemoryLimit
                             : StopReason::kReplyTooLarge);
-    charge_steps(lua_, 12 + (size - charged_bytes_) / kBytesCopiedPerStep);
-    charged_bytes_ = size;
+    charge_steps(lua_, 12 + (reply_bytes - charged_bytes_) / kBytesCopiedPerStep);
+    charged_bytes_ = reply_bytes;
   }
 
  private:
@@ -193,18 +195,18 @@ class LuaToRespConverter {
   }
 
   void append_boolean(bool value) {
-    if (Runtime::from_lua_state(lua_).protocol == resp::Protocol::kResp3)
+    if (Runtime::from_lua_state(lua_).command_reply_protocol == resp::Protocol::kResp3)
       return reply_.boolean(value);
     value ? reply_.integer(1) : reply_.null();
   }
 
   // Pushes the field `name` of the table at the top of the stack. Returns false and pushes nothing
-  // if the field does not have the Lua type `type`.
-  [[nodiscard]] bool try_push_field(const char* name, int type) {
+  // if the field does not have the Lua type `expected_type`.
+  [[nodiscard]] bool try_push_field(const char* name, int expected_type) {
     lua_pushstring(lua_, name);
     charge_table_lookup(lua_, -2, -1);
     lua_rawget(lua_, -2);
-    if (lua_type(lua_, -1) == type) return true;
+    if (lua_type(lua_, -1) == expected_type) return true;
     lua_pop(lua_, 1);
     return false;
   }
@@ -233,9 +235,9 @@ class LuaToRespConverter {
 
   // Appends a big number. CR and LF become spaces, because they would end the reply early.
   void append_big_number() {
-    std::string number(string_at(lua_, -1));
-    for (char& c : number) c = c == '\r' || c == '\n' ? ' ' : c;
-    reply_.big_number(number);
+    std::string digits(string_at(lua_, -1));
+    for (char& c : digits) c = c == '\r' || c == '\n' ? ' ' : c;
+    reply_.big_number(digits);
   }
 
   // Appends a RESP3 verbatim string, from the Lua table's fields "format" and "string".

@@ -115,12 +115,12 @@ struct JsonSettings {
   int max_encode_depth = 1000;
   int max_decode_depth = 1000;
   // The number of significant digits with which numbers are encoded.
-  int precision = 14;
+  int significant_digits = 14;
   bool encodes_sparse_array_as_object = false;
   // An array is too sparse if its greatest index exceeds `sparse_array_ratio` times its element
-  // count. Indexes up to `always_dense_array_size` are always accepted.
+  // count. Indexes up to `max_never_sparse_length` are always accepted.
   int sparse_array_ratio = 2;
-  int always_dense_array_size = 10;
+  int max_never_sparse_length = 10;
   bool keeps_encode_buffer = true;  // set by cjson.encode_keep_buffer(); has no effect
   InvalidNumberEncoding invalid_number_encoding = InvalidNumberEncoding::kRefused;
   bool decodes_invalid_numbers = true;
@@ -174,10 +174,10 @@ class Runtime {
   // Resets the state for a new script. Resource usage is counted from now until end_script().
   void begin_script(lua_State* lua, std::int64_t max_steps, std::uint32_t seed) {
     constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
-    protocol = resp::Protocol::kResp2;
+    command_reply_protocol = resp::Protocol::kResp2;
     json_settings = {};
     traversal_cursors = {};
-    random.seed(seed);
+    math_random.seed(seed);
     cost_sampling_rng_.seed(seed * kSeedMixer + kSeedMixer);
     steps_left_ = max_steps;
     spent_steps_ = 0;
@@ -287,8 +287,8 @@ class Runtime {
   std::vector<LibraryFunction>* registered_functions = nullptr;
   std::string script_id_for_errors;
   // RESP version of redis.call() replies.
-  resp::Protocol protocol = resp::Protocol::kResp2;
-  Random random;
+  resp::Protocol command_reply_protocol = resp::Protocol::kResp2;
+  Random math_random;
   JsonSettings json_settings;
   TraversalCursors traversal_cursors;
   // The instruction hook, which Lua calls to count the script's work.
@@ -306,12 +306,13 @@ class Runtime {
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
   // nodes.
-  [[nodiscard]] static bool is_hash_part_allocation(std::size_t old_size, std::size_t size) {
+  [[nodiscard]] static bool is_hash_part_allocation(std::size_t old_size, std::size_t new_size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::HashNode);
-    return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
+    return old_size == 0 && new_size % kNodeBytes == 0 &&
+           std::has_single_bit(new_size / kNodeBytes);
   }
-  [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
-    return size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, size);
+  [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t new_size) {
+    return new_size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, new_size);
   }
   // Returns the cost of rehashing the table that is now growing. `node_count` is the table's new number
   // of hash slots. Small tables cost nothing.
@@ -379,11 +380,12 @@ inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught_error) {
 }
 
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
-[[nodiscard]] inline std::uint64_t string_collision_steps(lua_State* lua, const vm::Value& text) {
+[[nodiscard]] inline std::uint64_t string_collision_steps(lua_State* lua,
+                                                          const vm::Value& lua_string) {
   constexpr std::size_t kMaxUnchargedCollisions = 4;
-  const std::size_t chain_length = vm::string_chain_length(lua, text);
+  const std::size_t chain_length = vm::interned_string_chain_length(lua, lua_string);
   const std::uint64_t steps_per_comparison = 2 + Runtime::from_lua_state(lua).cache_miss_steps() +
-                                             vm::string_length(text) / kBytesCopiedPerStep;
+                                             vm::string_length(lua_string) / kBytesCopiedPerStep;
   return chain_length <= kMaxUnchargedCollisions ? 0 : chain_length * steps_per_comparison;
 }
 
@@ -434,8 +436,8 @@ template <class... Arguments>
   return truncate_to_int64(luaL_checknumber(lua, index));
 }
 [[nodiscard]] inline std::int64_t integer_argument(lua_State* lua, int index,
-                                                   std::int64_t fallback) {
-  return lua_isnoneornil(lua, index) ? fallback : integer_argument(lua, index);
+                                                   std::int64_t default_value) {
+  return lua_isnoneornil(lua, index) ? default_value : integer_argument(lua, index);
 }
 
 // If the value at `index` is a number, charges the script for converting it to a string, and
@@ -476,10 +478,10 @@ inline void prepare_number_for_tostring(lua_State* lua, int index) {
   constexpr std::uint64_t kFormattingSteps = 40;
   charge_steps(lua, kFormattingSteps);
   if (std::isnan(number)) return "-nan";
-  std::array<char, 40> text{};
-  const auto format_result = std::to_chars(text.begin(), text.end(), number,
+  std::array<char, 40> buffer{};
+  const auto format_result = std::to_chars(buffer.begin(), buffer.end(), number,
                                            std::chars_format::general, significant_digits);
-  return {text.data(), format_result.ptr};
+  return {buffer.data(), format_result.ptr};
 }
 
 inline void push_string(lua_State* lua, std::string_view text) {
@@ -504,11 +506,11 @@ class StringBuilder {
   StringBuilder(const StringBuilder&) = delete;
   StringBuilder& operator=(const StringBuilder&) = delete;
   void append(std::string_view text) {
-    charge_bytes(text.size());
+    charge_for_append(text.size());
     bytes_.append(text);
   }
   void append(std::size_t count, char c) {
-    charge_bytes(count);
+    charge_for_append(count);
     bytes_.append(count, c);
   }
   void append(char c) { append(std::string_view(&c, 1)); }
@@ -522,7 +524,7 @@ class StringBuilder {
  private:
   // Charges `size` more bytes to the script's memory and work limits. Stops the script if that
   // exceeds either limit.
-  void charge_bytes(std::size_t size) {
+  void charge_for_append(std::size_t size) {
     // Appending this many bytes costs one step, including the time for page faults.
     constexpr std::size_t kBytesAppendedPerStep = 8;
     if (size > kMaxLuaStringBytes - bytes_.size() ||
@@ -544,21 +546,21 @@ class StringBuilder {
 // ---- Tables -------------------------------------------------------------------------------------
 
 // The functions below charge the script for the time that Lua spends on empty slots and hash
-// collisions. `index` is the position of the table on the Lua stack.
+// collisions. `table_index` is the position of the table on the Lua stack.
 
 // Charges for scanning all slots of the table, and pushes nil as the initial key for
 // next_table_entry().
-inline void begin_table_traversal(lua_State* lua, int index) {
+inline void begin_table_traversal(lua_State* lua, int table_index) {
   constexpr std::size_t kSlotsPerStep = 8;
-  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
+  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
   charge_steps(lua, vm::capacity_of(table) / kSlotsPerStep);
   lua_pushnil(lua);
 }
 
 // Charges for looking up the key at `key_index` in the table. Must be called before the lookup.
-inline void charge_table_lookup(lua_State* lua, int index, int key_index) {
+inline void charge_table_lookup(lua_State* lua, int table_index, int key_index) {
   if (!Runtime::from_lua_state(lua).should_sample_cost() || lua_isnil(lua, key_index)) return;
-  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
+  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
   lua_pushvalue(lua, key_index);
   const std::size_t chain_length = vm::key_chain_length(table, vm::stack_value_at(lua, -1));
   lua_pop(lua, 1);
@@ -569,22 +571,22 @@ inline void charge_table_lookup(lua_State* lua, int index, int key_index) {
 }
 
 // Calls lua_next(), and charges for the lookup.
-[[nodiscard]] inline bool next_table_entry(lua_State* lua, int index) {
-  charge_table_lookup(lua, index, -1);
-  return lua_next(lua, index) != 0;
+[[nodiscard]] inline bool next_table_entry(lua_State* lua, int table_index) {
+  charge_table_lookup(lua, table_index, -1);
+  return lua_next(lua, table_index) != 0;
 }
 
 // Calls lua_rawset(), and charges for the lookup.
-inline void raw_set_field(lua_State* lua, int index) {
-  charge_table_lookup(lua, index, -2);
-  lua_rawset(lua, index);
+inline void raw_set_field(lua_State* lua, int table_index) {
+  charge_table_lookup(lua, table_index, -2);
+  lua_rawset(lua, table_index);
 }
 
-// Charges the script for accessing table[first] to table[last]. `accesses_per_key` is the number of accesses
+// Charges the script for accessing table[first_key] to table[last_key]. `accesses_per_key` is the number of accesses
 // to each element. Call this function before the accesses.
-inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t first_key,
+inline void charge_integer_key_lookups(lua_State* lua, int table_index, std::int64_t first_key,
                                        std::int64_t last_key, std::uint64_t accesses_per_key = 1) {
-  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
+  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
   if (std::size_t{1} << table.header.log2_hash_node_count <= vm::kMaxUnchargedChainLength) return;
   for (std::int64_t i = first_key; i <= last_key; ++i) {
     vm::LookupCostCounter lookup_cost(lua);
@@ -593,12 +595,13 @@ inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t f
   }
 }
 
-// Returns the length (`#`) of the table at `index`, and charges the script for the computation.
-[[nodiscard]] inline int table_length(lua_State* lua, int index) {
+// Returns the length (`#`) of the table at `table_index`, and charges the script for the computation.
+[[nodiscard]] inline int table_length(lua_State* lua, int table_index) {
   vm::LookupCostCounter lookup_cost(lua);
-  lookup_cost.add_length_operator_cost(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
+  lookup_cost.add_length_operator_cost(
+      *static_cast<const vm::Table*>(lua_topointer(lua, table_index)));
   charge_steps(lua, lookup_cost.steps());
-  return static_cast<int>(lua_objlen(lua, index));
+  return static_cast<int>(lua_objlen(lua, table_index));
 }
 
 // A C function, and the name by which Lua scripts call it.

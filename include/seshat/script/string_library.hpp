@@ -38,6 +38,8 @@ namespace string_library {
 
 // ---- Simple functions ---------------------------------------------------------------------------
 
+// Returns the part of `text` between the positions in Lua arguments 2 and 3. `first_position` and
+// `last_position` are the defaults for missing arguments.
 [[nodiscard]] inline std::string_view substring_from_arguments(lua_State* lua,
                                                                std::string_view text,
                                                                std::int64_t first_position,
@@ -86,7 +88,7 @@ inline int length(lua_State* lua) {
   return 1;
 }
 
-// Calls change() on a copy of the string in Lua argument 1, and pushes the result.
+// Calls transform() on a copy of the string in Lua argument 1, and pushes the result.
 template <class Transform>
 int push_transformed_string(lua_State* lua, Transform transform) {
   StringBuilder text(lua);
@@ -150,14 +152,15 @@ inline int find_or_match(lua_State* lua, bool wants_positions) {
       absolute_position(integer_argument(lua, 3, 1), text.size()) - 1;
   std::size_t start_offset =
       std::min(static_cast<std::size_t>(std::max<std::int64_t>(requested_offset, 0)), text.size());
-  const auto push_range = [&](std::size_t begin, std::size_t end) {
+  const auto push_match_positions = [&](std::size_t begin, std::size_t end) {
     lua_pushnumber(lua, static_cast<double>(begin + 1));
     lua_pushnumber(lua, static_cast<double>(end));
   };
   if (wants_positions && (lua_toboolean(lua, 4) != 0 || is_literal_pattern(pattern))) {
     const std::size_t relative_offset = find_substring(lua, text.substr(start_offset), pattern);
     if (relative_offset != text.npos) {
-      push_range(start_offset + relative_offset, start_offset + relative_offset + pattern.size());
+      push_match_positions(start_offset + relative_offset,
+                           start_offset + relative_offset + pattern.size());
       return 2;
     }
     lua_pushnil(lua);
@@ -169,7 +172,7 @@ inline int find_or_match(lua_State* lua, bool wants_positions) {
   for (; start_offset <= text.size(); ++start_offset) {
     const std::size_t match_end = matcher.match(start_offset);
     if (match_end != PatternMatcher::kNoMatch) {
-      if (wants_positions) push_range(start_offset, match_end);
+      if (wants_positions) push_match_positions(start_offset, match_end);
       return (wants_positions ? 2 : 0) +
              matcher.push_captures(start_offset, match_end, !wants_positions);
     }
@@ -208,7 +211,7 @@ inline int gmatch(lua_State* lua) {
 }
 
 // One match that gsub() replaces.
-struct Match {
+struct GsubMatch {
   PatternMatcher& matcher;
   std::string_view subject;
   std::size_t begin;
@@ -217,7 +220,7 @@ struct Match {
 
 // Appends the replacement string of gsub(). "%1" expands to the first capture, and "%0" to the
 // whole match. A "%" before a non-digit escapes that character.
-inline void expand_replacement_string(lua_State* lua, const Match& match, StringBuilder& out) {
+inline void expand_replacement_string(lua_State* lua, const GsubMatch& match, StringBuilder& out) {
   const std::string_view replacement = string_at(lua, 3);
   for (std::size_t i = 0; i < replacement.size(); ++i) {
     if (replacement[i] != '%') {
@@ -241,7 +244,7 @@ inline void expand_replacement_string(lua_State* lua, const Match& match, String
 
 // Appends the replacement for one match of string.gsub(). The replacement comes from the third Lua
 // argument: a string, number, function or table.
-inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
+inline void append_gsub_replacement(lua_State* lua, const GsubMatch& match, StringBuilder& out) {
   const int replacement_type = lua_type(lua, 3);
   if (replacement_type == LUA_TSTRING || replacement_type == LUA_TNUMBER)
     return expand_replacement_string(lua, match, out);
@@ -304,7 +307,7 @@ inline int gsub(lua_State* lua) {
 
 // One specifier of string.format(), such as "%-5.2f".
 struct FormatSpecifier {
-  std::array<char, 24> format{};  // printf() format, including the length modifier
+  std::array<char, 24> printf_format{};  // printf() format, including the length modifier
   // The conversion character: 'f' for "%.2f".
   char conversion = '\0';
   bool has_precision = false;
@@ -323,16 +326,16 @@ inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& 
       unread_format.substr(0, kFlagCharacters.size() + 1).find_first_not_of(kFlagCharacters),
       unread_format.size());
   if (specifier_end > kFlagCharacters.size()) raise_error(lua, "invalid format (repeated flags)");
-  const auto skip_number = [&] {
+  const auto skip_up_to_two_digits = [&] {
     for (int digit_count = 0; digit_count < 2 && is_digit(char_at(specifier_end)); ++digit_count)
       ++specifier_end;
   };
   FormatSpecifier specifier;
-  skip_number();
+  skip_up_to_two_digits();
   if (char_at(specifier_end) == '.') {
     specifier.has_precision = true;
     const std::size_t precision_start = ++specifier_end;
-    skip_number();
+    skip_up_to_two_digits();
     (void)std::from_chars(unread_format.data() + precision_start,
                           unread_format.data() + specifier_end, specifier.precision);
   }
@@ -344,7 +347,7 @@ inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& 
   std::string format = "%" + std::string(unread_format.substr(0, specifier_end));
   if (is_integer) format += "ll";
   format += specifier.conversion;
-  std::copy(format.begin(), format.end(), specifier.format.begin());
+  std::copy(format.begin(), format.end(), specifier.printf_format.begin());
   unread_format.remove_prefix(std::min(specifier_end + 1, unread_format.size()));
   return specifier;
 }
@@ -369,9 +372,9 @@ inline void append_quoted(std::string_view text, StringBuilder& out) {
 // Lua 5.1.
 template <class Value>
 void append_with_snprintf(const FormatSpecifier& specifier, Value value, StringBuilder& out) {
-  std::array<char, 512> printed{};  // "%99.99f" of the largest number has 409 characters
-  (void)std::snprintf(printed.data(), printed.size(), specifier.format.data(), value);
-  out.append(std::string_view(printed.data()));
+  std::array<char, 512> buffer{};  // "%99.99f" of the largest number has 409 characters
+  (void)std::snprintf(buffer.data(), buffer.size(), specifier.printf_format.data(), value);
+  out.append(std::string_view(buffer.data()));
 }
 
 // Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
@@ -403,8 +406,8 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& spe
     append_quoted(string_argument(lua, index), out);
   } else if (conversion == 's') {
     const std::string_view text = string_argument(lua, index);
-    const bool is_verbatim = !specifier.has_precision && text.size() >= kMinBytesToBypassPrintf;
-    is_verbatim ? out.append(text) : append_with_snprintf(specifier, text.data(), out);
+    const bool bypasses_printf = !specifier.has_precision && text.size() >= kMinBytesToBypassPrintf;
+    bypasses_printf ? out.append(text) : append_with_snprintf(specifier, text.data(), out);
   } else {
     raise_error(lua, "invalid option '%%%c' to 'format'", conversion);
   }

@@ -31,7 +31,7 @@ namespace seshat::script::string_table {
 // luaS_newudata.
 void* reallocate(lua_State* lua, void* block, std::size_t old_size,
                  std::size_t size) asm("_Z13luaM_realloc_P9lua_StatePvmm");
-inline void resize(lua_State* lua, int bucket_count) asm("_Z11luaS_resizeP9lua_Statei");
+inline void resize_buckets(lua_State* lua, int bucket_count) asm("_Z11luaS_resizeP9lua_Statei");
 // Returns the interned Lua string with these bytes, and creates it if necessary.
 inline vm::String* intern(lua_State* lua, const char* bytes,
                           std::size_t size) asm("_Z12luaS_newlstrP9lua_StatePKcm");
@@ -61,58 +61,62 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 }
 
 // Returns the head of the bucket for `hash` in Lua's table of interned strings.
-[[nodiscard]] inline vm::String*& bucket_head(vm::GlobalState& global, std::uint32_t hash) {
-  return global.string_buckets[hash & static_cast<std::uint32_t>(global.string_bucket_count - 1)];
+[[nodiscard]] inline vm::String*& bucket_head(vm::GlobalState& global_state, std::uint32_t hash) {
+  return global_state
+      .string_buckets[hash & static_cast<std::uint32_t>(global_state.string_bucket_count - 1)];
 }
 
-// Allocates an object followed by `size + padding_bytes` bytes. Raises a Lua error if memory runs out.
+// Allocates an object followed by `payload_bytes + terminator_bytes` bytes. Raises a Lua error if
+// memory runs out.
 template <class Object>
-[[nodiscard]] Object& allocate_gc_object(lua_State* lua, std::uint8_t type, std::size_t size,
-                                         std::size_t padding_bytes) {
+[[nodiscard]] Object& allocate_gc_object(lua_State* lua, std::uint8_t type,
+                                         std::size_t payload_bytes, std::size_t terminator_bytes) {
   constexpr std::size_t kMaxAllocationBytes = std::numeric_limits<std::size_t>::max() / 2;
   auto& object = *new (reallocate(
-      lua, nullptr, 0, sizeof(Object) + std::min(size, kMaxAllocationBytes) + padding_bytes))
-                     Object{};
+      lua, nullptr, 0,
+      sizeof(Object) + std::min(payload_bytes, kMaxAllocationBytes) + terminator_bytes)) Object{};
   object.type = type;
-  object.gc_mark_bits = global_state_of(lua).current_white & kGcWhiteBits;
-  object.size = size;
+  object.gc_mark_bits = global_state_of(lua).current_white_mark & kGcWhiteBits;
+  object.size = payload_bytes;
   return object;
 }
 
-[[gnu::used]] inline void resize(lua_State* lua, int bucket_count) {
+[[gnu::used]] inline void resize_buckets(lua_State* lua, int bucket_count) {
   constexpr std::uint8_t kSweepStringsPhase = 2;
-  vm::GlobalState& global = global_state_of(lua);
-  if (global.collector_state == kSweepStringsPhase) return;
-  const std::span old_buckets(global.string_buckets,
-                              static_cast<std::size_t>(global.string_bucket_count));
-  global.string_buckets = static_cast<vm::String**>(
+  vm::GlobalState& global_state = global_state_of(lua);
+  if (global_state.collector_state == kSweepStringsPhase) return;
+  const std::span old_buckets(global_state.string_buckets,
+                              static_cast<std::size_t>(global_state.string_bucket_count));
+  global_state.string_buckets = static_cast<vm::String**>(
       reallocate(lua, nullptr, 0, static_cast<std::size_t>(bucket_count) * sizeof(void*)));
-  global.string_bucket_count = bucket_count;
-  std::fill_n(global.string_buckets, bucket_count, nullptr);
-  for (vm::String* chain : old_buckets) {
-    while (chain != nullptr) {
-      vm::String* const interned = std::exchange(chain, chain->next);
-      interned->next = std::exchange(bucket_head(global, interned->hash), interned);
+  global_state.string_bucket_count = bucket_count;
+  std::fill_n(global_state.string_buckets, bucket_count, nullptr);
+  for (vm::String* next_in_chain : old_buckets) {
+    while (next_in_chain != nullptr) {
+      vm::String* const interned = std::exchange(next_in_chain, next_in_chain->next);
+      interned->next = std::exchange(bucket_head(global_state, interned->hash), interned);
     }
   }
   (void)reallocate(lua, old_buckets.data(), old_buckets.size_bytes(), 0);
 }
 
 [[gnu::used]] inline vm::String* intern(lua_State* lua, const char* bytes, std::size_t size) {
-  vm::GlobalState& global = global_state_of(lua);
+  vm::GlobalState& global_state = global_state_of(lua);
   const std::string_view wanted_text(bytes, size);
-  const bool is_seshat_state = global.allocate == &Runtime::allocate;
+  const bool is_seshat_interpreter = global_state.allocate == &Runtime::allocate;
   Runtime* const runtime =
-      is_seshat_state ? static_cast<Runtime*>(global.allocator_user_data) : nullptr;
-  const ClusterVersion version = is_seshat_state ? runtime->cluster_version : ClusterVersion::k1_0;
+      is_seshat_interpreter ? static_cast<Runtime*>(global_state.allocator_user_data) : nullptr;
+  const ClusterVersion version =
+      is_seshat_interpreter ? runtime->cluster_version : ClusterVersion::k1_0;
   const std::uint32_t hash = hash_of(wanted_text, version);
-  for (vm::String* interned = bucket_head(global, hash); interned != nullptr;
+  for (vm::String* interned = bucket_head(global_state, hash); interned != nullptr;
        interned = interned->next) {
     if (interned->hash != hash ||
         wanted_text != std::string_view(reinterpret_cast<char*>(interned + 1), interned->size))
       continue;
-    const bool was_garbage = (interned->gc_mark_bits & ~global.current_white & kGcWhiteBits) != 0;
-    if (was_garbage) interned->gc_mark_bits ^= kGcWhiteBits;
+    const bool is_awaiting_sweep =
+        (interned->gc_mark_bits & ~global_state.current_white_mark & kGcWhiteBits) != 0;
+    if (is_awaiting_sweep) interned->gc_mark_bits ^= kGcWhiteBits;
     // The string already exists. Charge the lookup to the script's work limit. If the limit is
     // exceeded, the instruction hook stops the script later.
     if (version >= ClusterVersion::k1_1)
@@ -122,10 +126,10 @@ template <class Object>
   auto& interned = allocate_gc_object<vm::String>(lua, LUA_TSTRING, size, 1);
   *std::copy_n(bytes, size, reinterpret_cast<char*>(&interned + 1)) = '\0';
   interned.hash = hash;
-  interned.next = std::exchange(bucket_head(global, hash), &interned);
-  const int bucket_count = global.string_bucket_count;
-  if (std::cmp_greater(++global.string_count, bucket_count) && bucket_count < 1 << 30)
-    resize(lua, 2 * bucket_count);
+  interned.next = std::exchange(bucket_head(global_state, hash), &interned);
+  const int bucket_count = global_state.string_bucket_count;
+  if (std::cmp_greater(++global_state.string_count, bucket_count) && bucket_count < 1 << 30)
+    resize_buckets(lua, 2 * bucket_count);
   return &interned;
 }
 

@@ -44,17 +44,17 @@ class FormatParser {
     charge_for_scan(lua, unread_format_.size());
   }
 
-  // Reads the next format code, such as 'i'. `position` is the current offset in the packed
+  // Reads the next format code, such as 'i'. `data_offset` is the current offset in the packed
   // data, and determines the padding. Returns false at the end of the format string.
-  [[nodiscard]] bool read_next_format_code(std::size_t position) {
+  [[nodiscard]] bool read_next_format_code(std::size_t data_offset) {
     if (unread_format_.empty()) return false;
     format_code_ = unread_format_[0];
     unread_format_.remove_prefix(1);
     value_size_bytes_ = read_value_size_bytes();
     padding_bytes_ = 0;
     if (value_size_bytes_ != 0 && format_code_ != 'c') {
-      const std::size_t alignment = std::min(value_size_bytes_, alignment_bytes_);
-      padding_bytes_ = (alignment - (position & (alignment - 1))) & (alignment - 1);
+      const std::size_t alignment = std::min(value_size_bytes_, max_alignment_bytes_);
+      padding_bytes_ = (alignment - (data_offset & (alignment - 1))) & (alignment - 1);
     }
     charge_steps(lua_, 12 + value_size_bytes_ / kBytesCopiedPerStep);
     return true;
@@ -72,9 +72,10 @@ class FormatParser {
     if (format_code_ == '<' || format_code_ == '>') {
       is_little_endian_ = format_code_ == '<';
     } else if (format_code_ == '!') {
-      alignment_bytes_ = read_number(8);
-      if (!std::has_single_bit(alignment_bytes_)) {
-        raise_error(lua_, "alignment %d is not a power of 2", static_cast<int>(alignment_bytes_));
+      max_alignment_bytes_ = read_number(8);
+      if (!std::has_single_bit(max_alignment_bytes_)) {
+        raise_error(lua_, "alignment %d is not a power of 2",
+                    static_cast<int>(max_alignment_bytes_));
       }
     } else if (format_code_ != ' ') {
       luaL_argerror(lua_, 1, lua_pushfstring(lua_, "invalid format option '%c'", format_code_));
@@ -82,12 +83,12 @@ class FormatParser {
   }
 
  private:
-  // Consumes a decimal number from the format string. Returns `fallback` if no digit follows.
-  [[nodiscard]] std::size_t read_number(std::size_t fallback) {
+  // Consumes a decimal number from the format string. Returns `default_value` if no digit follows.
+  [[nodiscard]] std::size_t read_number(std::size_t default_value) {
     const auto is_next_char_digit = [&] {
       return !unread_format_.empty() && unread_format_[0] >= '0' && unread_format_[0] <= '9';
     };
-    if (!is_next_char_digit()) return fallback;
+    if (!is_next_char_digit()) return default_value;
     std::size_t number = 0;
     for (; is_next_char_digit(); unread_format_.remove_prefix(1)) {
       number = 10 * number + static_cast<std::size_t>(unread_format_[0] - '0');
@@ -122,7 +123,7 @@ class FormatParser {
   std::size_t value_size_bytes_ = 0;
   std::size_t padding_bytes_ = 0;
   bool is_little_endian_ = true;
-  std::size_t alignment_bytes_ = 1;
+  std::size_t max_alignment_bytes_ = 1;
 };
 
 // ---- Bytes --------------------------------------------------------------------------------------
@@ -144,48 +145,51 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
 [[nodiscard]] inline double integer_to_lua_number(std::uint64_t number, std::size_t size_bytes,
                                                   bool is_signed) {
   if (!is_signed) return static_cast<double>(number);
-  const int unused_bits = static_cast<int>(size_bytes < 8 ? 64 - 8 * size_bytes : 0);
+  const int unused_bit_count = static_cast<int>(size_bytes < 8 ? 64 - 8 * size_bytes : 0);
   if (size_bytes == 0) return 0;
-  return static_cast<double>(static_cast<std::int64_t>(number << unused_bits) >> unused_bits);
+  return static_cast<double>(static_cast<std::int64_t>(number << unused_bit_count) >>
+                             unused_bit_count);
 }
 
 // ---- Functions ----------------------------------------------------------------------------------
 
 // Appends the string argument at `argument_index` to the output of struct.pack().
-inline void pack_string(lua_State* lua, const FormatParser& format, int argument_index,
+inline void pack_string(lua_State* lua, const FormatParser& format_parser, int argument_index,
                         StringBuilder& out) {
   const std::string_view text = string_argument(lua, argument_index);
-  const std::size_t size = format.value_size_bytes() == 0 ? text.size() : format.value_size_bytes();
+  const std::size_t size =
+      format_parser.value_size_bytes() == 0 ? text.size() : format_parser.value_size_bytes();
   luaL_argcheck(lua, text.size() >= size, argument_index + 1, "string too short");
   out.append(text.substr(0, size));
-  if (format.format_code() == 's') out.append('\0');
+  if (format_parser.format_code() == 's') out.append('\0');
 }
 
 inline int pack(lua_State* lua) {
-  FormatParser format(lua, string_argument(lua, 1));
+  FormatParser format_parser(lua, string_argument(lua, 1));
   StringBuilder out(lua);
   int argument_index = 1;
-  while (format.read_next_format_code(out.bytes().size())) {
-    out.append(format.padding_bytes(), '\0');
-    const bool is_little_endian = format.is_little_endian();
-    if (format.is_integer_format_code()) {
+  while (format_parser.read_next_format_code(out.bytes().size())) {
+    out.append(format_parser.padding_bytes(), '\0');
+    const bool is_little_endian = format_parser.is_little_endian();
+    if (format_parser.is_integer_format_code()) {
       append_integer(out, truncate_to_uint64(luaL_checknumber(lua, ++argument_index)),
-                     format.value_size_bytes(), is_little_endian);
-    } else if (format.format_code() == 'x') {
+                     format_parser.value_size_bytes(), is_little_endian);
+    } else if (format_parser.format_code() == 'x') {
       out.append('\0');
-    } else if (format.format_code() == 'f') {
-      const auto number =
+    } else if (format_parser.format_code() == 'f') {
+      const auto float_value =
           static_cast<float>(with_canonical_nan(luaL_checknumber(lua, ++argument_index)));
-      append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little_endian);
-    } else if (format.format_code() == 'd') {
+      append_integer(out, std::bit_cast<std::uint32_t>(float_value), sizeof(float),
+                     is_little_endian);
+    } else if (format_parser.format_code() == 'd') {
       append_integer(
           out,
           std::bit_cast<std::uint64_t>(with_canonical_nan(luaL_checknumber(lua, ++argument_index))),
           sizeof(double), is_little_endian);
-    } else if (format.format_code() == 'c' || format.format_code() == 's') {
-      pack_string(lua, format, ++argument_index, out);
+    } else if (format_parser.format_code() == 'c' || format_parser.format_code() == 's') {
+      pack_string(lua, format_parser, ++argument_index, out);
     } else {
-      format.set_byte_order_or_alignment();
+      format_parser.set_byte_order_or_alignment();
     }
   }
   return out.push_result();
@@ -193,10 +197,10 @@ inline int pack(lua_State* lua) {
 
 // Unpacks and pushes a string for the format code "s" or "c". Returns the number of bytes consumed.
 // For "c0", the previously unpacked value is popped and used as the length.
-inline std::size_t unpack_string(lua_State* lua, const FormatParser& format,
+inline std::size_t unpack_string(lua_State* lua, const FormatParser& format_parser,
                                  std::string_view unread_data, int& result_count) {
-  std::size_t size = format.value_size_bytes();
-  if (format.format_code() == 's') {
+  std::size_t size = format_parser.value_size_bytes();
+  if (format_parser.format_code() == 's') {
     size = unread_data.find('\0');
     if (size == unread_data.npos) {
       charge_for_scan(lua, unread_data.size());
@@ -220,59 +224,59 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format,
 }
 
 inline int unpack(lua_State* lua) {
-  FormatParser format(lua, string_argument(lua, 1));
+  FormatParser format_parser(lua, string_argument(lua, 1));
   const std::string_view data = string_argument(lua, 2);
   const std::int64_t start_position = integer_argument(lua, 3, 1);
   luaL_argcheck(lua, start_position > 0, 3, "offset must be 1 or greater");
-  std::size_t position = static_cast<std::size_t>(start_position - 1);
+  std::size_t data_offset = static_cast<std::size_t>(start_position - 1);
   int result_count = 0;
-  while (format.read_next_format_code(position)) {
-    position += format.padding_bytes();
-    std::size_t size = format.value_size_bytes();
-    luaL_argcheck(lua, size <= data.size() && position <= data.size() - size, 2,
+  while (format_parser.read_next_format_code(data_offset)) {
+    data_offset += format_parser.padding_bytes();
+    std::size_t size = format_parser.value_size_bytes();
+    luaL_argcheck(lua, size <= data.size() && data_offset <= data.size() - size, 2,
                   "data string too short");
     luaL_checkstack(lua, 2, "too many results");
-    const std::string_view unread_data = data.substr(position);
+    const std::string_view unread_data = data.substr(data_offset);
     const std::uint64_t value_bits =
-        format.format_code() == 'c'
+        format_parser.format_code() == 'c'
             ? 0
-            : read_integer(unread_data.substr(0, size), format.is_little_endian());
-    if (format.is_integer_format_code()) {
-      const bool is_signed = format.format_code() >= 'a';
+            : read_integer(unread_data.substr(0, size), format_parser.is_little_endian());
+    if (format_parser.is_integer_format_code()) {
+      const bool is_signed = format_parser.format_code() >= 'a';
       lua_pushnumber(lua, integer_to_lua_number(value_bits, size, is_signed));
       ++result_count;
-    } else if (format.format_code() == 'f') {
+    } else if (format_parser.format_code() == 'f') {
       lua_pushnumber(lua, std::bit_cast<float>(static_cast<std::uint32_t>(value_bits)));
       ++result_count;
-    } else if (format.format_code() == 'd') {
+    } else if (format_parser.format_code() == 'd') {
       lua_pushnumber(lua, std::bit_cast<double>(value_bits));
       ++result_count;
-    } else if (format.format_code() == 'c' || format.format_code() == 's') {
-      size = unpack_string(lua, format, unread_data, result_count);
-    } else if (format.format_code() != 'x') {
-      format.set_byte_order_or_alignment();
+    } else if (format_parser.format_code() == 'c' || format_parser.format_code() == 's') {
+      size = unpack_string(lua, format_parser, unread_data, result_count);
+    } else if (format_parser.format_code() != 'x') {
+      format_parser.set_byte_order_or_alignment();
     }
-    position += size;
+    data_offset += size;
   }
-  lua_pushnumber(lua, static_cast<double>(position + 1));
+  lua_pushnumber(lua, static_cast<double>(data_offset + 1));
   return result_count + 1;
 }
 
 inline int size(lua_State* lua) {
-  FormatParser format(lua, string_argument(lua, 1));
-  std::size_t position = 0;
-  while (format.read_next_format_code(position)) {
-    position += format.padding_bytes();
-    const char format_code = format.format_code();
+  FormatParser format_parser(lua, string_argument(lua, 1));
+  std::size_t data_offset = 0;
+  while (format_parser.read_next_format_code(data_offset)) {
+    data_offset += format_parser.padding_bytes();
+    const char format_code = format_parser.format_code();
     if (format_code == 's') luaL_argerror(lua, 1, "option 's' has no fixed size");
-    if (format_code == 'c' && format.value_size_bytes() == 0) {
+    if (format_code == 'c' && format_parser.value_size_bytes() == 0) {
       luaL_argerror(lua, 1, "option 'c0' has no fixed size");
     }
-    if (format.value_size_bytes() == 0 && !format.is_integer_format_code())
-      format.set_byte_order_or_alignment();
-    position += format.value_size_bytes();
+    if (format_parser.value_size_bytes() == 0 && !format_parser.is_integer_format_code())
+      format_parser.set_byte_order_or_alignment();
+    data_offset += format_parser.value_size_bytes();
   }
-  lua_pushnumber(lua, static_cast<double>(position));
+  lua_pushnumber(lua, static_cast<double>(data_offset));
   return 1;
 }
 

@@ -19,7 +19,7 @@ namespace seshat::script {
 
 namespace table_library {
 
-inline constexpr std::uint64_t kStepsToMoveElement = 4;
+inline constexpr std::uint64_t kStepsPerMovedElement = 4;
 
 // Returns the length of the table in the first argument.
 inline int table_argument_length(lua_State* lua) {
@@ -28,8 +28,8 @@ inline int table_argument_length(lua_State* lua) {
 }
 
 // Returns an optional integer argument, clamped to half the range of int.
-inline int clamped_index_argument(lua_State* lua, int argument_index, int fallback) {
-  const std::int64_t number = integer_argument(lua, argument_index, fallback);
+inline int clamped_index_argument(lua_State* lua, int argument_index, int default_index) {
+  const std::int64_t number = integer_argument(lua, argument_index, default_index);
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max() / 2;
   return static_cast<int>(std::clamp(number, -kMaxIndex, kMaxIndex));
 }
@@ -57,39 +57,40 @@ inline int concat(lua_State* lua) {
   return text.push_result();
 }
 
-// Moves the elements in the range [from, to) up by one place. Element `to` is overwritten.
-inline void shift_elements_up(lua_State* lua, int from, int to) {
-  if (to > from) charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(to - from));
-  for (int i = to; i > from; --i) {
+// Moves the elements in the range [first_index, last_index) up by one place. Element `last_index` is overwritten.
+inline void shift_elements_up(lua_State* lua, int first_index, int last_index) {
+  if (last_index > first_index)
+    charge_steps(lua, kStepsPerMovedElement * static_cast<std::uint64_t>(last_index - first_index));
+  for (int i = last_index; i > first_index; --i) {
     lua_rawgeti(lua, 1, i - 1);
     lua_rawseti(lua, 1, i);
   }
 }
 
 inline int insert(lua_State* lua) {
-  const int end_index = table_argument_length(lua) + 1;
-  int position = end_index;
+  const int append_index = table_argument_length(lua) + 1;
+  int element_index = append_index;
   if (lua_gettop(lua) == 3) {
     (void)luaL_checknumber(lua, 2);
-    position = clamped_index_argument(lua, 2, end_index);
-    charge_integer_key_lookups(lua, 1, position, end_index, 2);
-    shift_elements_up(lua, position, std::max(position, end_index));
+    element_index = clamped_index_argument(lua, 2, append_index);
+    charge_integer_key_lookups(lua, 1, element_index, append_index, 2);
+    shift_elements_up(lua, element_index, std::max(element_index, append_index));
   } else if (lua_gettop(lua) != 2) {
     raise_error(lua, "wrong number of arguments to 'insert'");
   }
-  charge_integer_key_lookups(lua, 1, position, position);
-  lua_rawseti(lua, 1, position);
+  charge_integer_key_lookups(lua, 1, element_index, element_index);
+  lua_rawseti(lua, 1, element_index);
   return 0;
 }
 
 inline int remove(lua_State* lua) {
   const int last_index = table_argument_length(lua);
-  const int position = clamped_index_argument(lua, 2, last_index);
-  if (position >= 1) charge_integer_key_lookups(lua, 1, position, last_index, 2);
-  if (position < 1 || position > last_index) return 0;
-  charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last_index - position));
-  lua_rawgeti(lua, 1, position);
-  for (int i = position; i < last_index; ++i) {
+  const int element_index = clamped_index_argument(lua, 2, last_index);
+  if (element_index >= 1) charge_integer_key_lookups(lua, 1, element_index, last_index, 2);
+  if (element_index < 1 || element_index > last_index) return 0;
+  charge_steps(lua, kStepsPerMovedElement * static_cast<std::uint64_t>(last_index - element_index));
+  lua_rawgeti(lua, 1, element_index);
+  for (int i = element_index; i < last_index; ++i) {
     lua_rawgeti(lua, 1, i + 1);
     lua_rawseti(lua, 1, i);
   }

@@ -35,7 +35,7 @@ struct Value {
     const GcHeader* object;
     double number;
     int boolean;
-    std::uint64_t bits;
+    std::uint64_t raw_bits;
   };
   int type;
 };
@@ -98,11 +98,11 @@ struct GlobalState {
   lua_Alloc allocate;
   void* allocator_user_data;
   // The garbage collector's current "white" color: the mark of objects not yet reached.
-  std::uint8_t current_white;
+  std::uint8_t current_white_mark;
   std::uint8_t collector_state;
-  std::uint64_t unused[17];
+  std::uint64_t unused_fields[17];
   GcHeader* main_thread;
-  std::uint64_t open_upvalues[5];
+  std::uint64_t open_upvalue_list_head[5];
   const Table* metatables[9];            // indexed by Lua type
   const GcHeader* metamethod_names[17];  // __index, __newindex, ...
 };
@@ -125,7 +125,7 @@ enum Opcode : std::uint8_t {
   kGetTable = 6,
   kSetGlobal = 7,
   kSetTable = 9,
-  kSelf = 11,
+  kLoadMethod = 11,
   kAdd = 12,
   kPower = 17,
   kUnaryMinus = 18,
@@ -138,7 +138,7 @@ enum Opcode : std::uint8_t {
   kTailCall = 29,
   kReturn = 30,
   kForPrepare = 32,
-  kForIn = 33,
+  kGenericForLoop = 33,
   kSetList = 34,
   kVarArg = 37,
 };
@@ -230,8 +230,9 @@ class Frame {
 // bucket. Every access to that bucket then walks through all of these keys.
 
 // Returns the length of a hash chain, but stops counting at `max_length`.
-template <class Link>
-[[nodiscard]] std::size_t hash_chain_length(const Link* next, std::size_t max_length = 1 << 20) {
+template <class ChainNode>
+[[nodiscard]] std::size_t hash_chain_length(const ChainNode* next,
+                                            std::size_t max_length = 1 << 20) {
   std::size_t length = 0;
   for (; next != nullptr && length < max_length; ++length) next = next->next;
   return length;
@@ -240,17 +241,17 @@ template <class Link>
 // Returns the hash bucket of `key` in a Lua table that has `bucket_count` buckets.
 [[nodiscard]] inline std::size_t bucket_of(const Value& key, std::size_t bucket_count) {
   std::uint32_t hash = 0;
-  std::size_t bucket = 0;
+  std::size_t bucket_index = 0;
   if (key.type == LUA_TSTRING) {
-    bucket = reinterpret_cast<const String*>(key.object)->hash & (bucket_count - 1);
+    bucket_index = reinterpret_cast<const String*>(key.object)->hash & (bucket_count - 1);
   } else if (key.type == LUA_TBOOLEAN) {
-    bucket = static_cast<std::size_t>(key.boolean) & (bucket_count - 1);
+    bucket_index = static_cast<std::size_t>(key.boolean) & (bucket_count - 1);
   } else {
-    hash = static_cast<std::uint32_t>(key.bits);
-    if (key.type == LUA_TNUMBER) hash += static_cast<std::uint32_t>(key.bits >> 32);
-    bucket = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((bucket_count - 1) | 1);
+    hash = static_cast<std::uint32_t>(key.raw_bits);
+    if (key.type == LUA_TNUMBER) hash += static_cast<std::uint32_t>(key.raw_bits >> 32);
+    bucket_index = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((bucket_count - 1) | 1);
   }
-  return bucket;
+  return bucket_index;
 }
 
 // Returns the length of the hash chain that Lua searches for this key.
@@ -261,9 +262,10 @@ template <class Link>
 }
 
 // Returns the length of the hash chain that Lua searches when it interns this string.
-[[nodiscard]] inline std::size_t string_chain_length(lua_State* lua, const Value& text) {
+[[nodiscard]] inline std::size_t interned_string_chain_length(lua_State* lua,
+                                                              const Value& string_value) {
   const GlobalState& global_state = *reinterpret_cast<const Thread*>(lua)->global_state;
-  const std::uint32_t hash = reinterpret_cast<const String*>(text.object)->hash;
+  const std::uint32_t hash = reinterpret_cast<const String*>(string_value.object)->hash;
   return hash_chain_length(
       global_state
           .string_buckets[hash & static_cast<std::uint32_t>(global_state.string_bucket_count - 1)]);
@@ -280,10 +282,10 @@ struct HashChainStats {
 // keeps each function's constants in such a table. Must be called from the lua_Reader callback.
 [[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
   HashChainStats chain_stats;
-  const auto measure_chain = [&](const auto* next) {
+  const auto measure_chain = [&](const auto* chain_head) {
     chain_stats.longest_chain_length =
         std::max(chain_stats.longest_chain_length,
-                 hash_chain_length(next, HashChainStats::kMaxCountedLength));
+                 hash_chain_length(chain_head, HashChainStats::kMaxCountedLength));
     ++chain_stats.bucket_count;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);
@@ -294,8 +296,8 @@ struct HashChainStats {
   for (const Value* value = thread.base; value < thread.top; ++value) {
     if (value->type != LUA_TTABLE) continue;
     const Table& table = *reinterpret_cast<const Table*>(value->object);
-    const std::size_t nodes = std::size_t{1} << table.header.log2_hash_node_count;
-    for (std::size_t i = 0; i < nodes; ++i) measure_chain(table.nodes + i);
+    const std::size_t node_count = std::size_t{1} << table.header.log2_hash_node_count;
+    for (std::size_t i = 0; i < node_count; ++i) measure_chain(table.nodes + i);
   }
   return chain_stats;
 }

@@ -35,8 +35,8 @@ namespace seshat::script {
 // letters, such as " -0xff", "inf" or "nan(abc)". Returns 0 if `text` does not begin like that.
 [[nodiscard]] inline std::size_t length_of_number_with_letters(const char* text) {
   const char* const after_sign = text + std::strspn(text, "+- \t\n\v\f\r");
-  const auto begins_with = [&](const char* word) {
-    return strncasecmp(after_sign, word, std::strlen(word)) == 0;
+  const auto begins_with = [&](const char* prefix) {
+    return strncasecmp(after_sign, prefix, std::strlen(prefix)) == 0;
   };
   if (begins_with("nan(")) return std::strlen(text);
   if (!begins_with("0x") && !begins_with("inf") && !begins_with("nan")) return 0;
@@ -50,8 +50,8 @@ namespace seshat::script {
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
   if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) {
-    if (const std::size_t length = length_of_number_with_letters(text); length != 0)
-      return kBaseParseSteps + length;
+    if (const std::size_t parsed_length = length_of_number_with_letters(text); parsed_length != 0)
+      return kBaseParseSteps + parsed_length;
   }
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t numeric_prefix_length =
@@ -63,13 +63,15 @@ namespace seshat::script {
 // Returns the cost of a call instruction. The cost includes parsing each string argument as a
 // number, because any library function may do that.
 [[nodiscard]] inline std::uint64_t call_instruction_steps(lua_State* lua, const vm::Frame& frame,
-                                                          vm::Instruction call) {
+                                                          vm::Instruction call_instruction) {
   constexpr std::uint64_t kStepsPerCall = 10;
   const std::uint64_t value_count =
-      call.operand_b() == 0 ? frame.value_count_to_stack_top(call.operand_a()) : call.operand_b();
+      call_instruction.operand_b() == 0
+          ? frame.value_count_to_stack_top(call_instruction.operand_a())
+          : call_instruction.operand_b();
   std::uint64_t steps = kStepsPerCall + value_count;
   for (unsigned i = 1; i < value_count; ++i)
-    steps += steps_to_parse_number(lua, frame.register_value(call.operand_a() + i));
+    steps += steps_to_parse_number(lua, frame.register_value(call_instruction.operand_a() + i));
   return steps;
 }
 
@@ -94,7 +96,7 @@ namespace seshat::script {
       for (unsigned i = 0; i < 3; ++i)
         steps += steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + i));
       return steps;
-    case vm::kForIn:
+    case vm::kGenericForLoop:
       if (Runtime::from_lua_state(lua).cluster_version < ClusterVersion::k1_1)
         return kStepsPerIteratorCall;
       // The iterator may be a library function that parses its two arguments as numbers.
@@ -103,9 +105,10 @@ namespace seshat::script {
              steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + 2));
     case vm::kConcat:
       for (unsigned i = instruction.operand_b(); i <= instruction.operand_c(); ++i) {
-        const vm::Value& part = frame.register_value(i);
-        steps += part.type == LUA_TNUMBER ? kStepsToFormatNumber
-                                          : 2 + vm::string_length(part) / kBytesCopiedPerStep;
+        const vm::Value& concat_operand = frame.register_value(i);
+        steps += concat_operand.type == LUA_TNUMBER
+                     ? kStepsToFormatNumber
+                     : 2 + vm::string_length(concat_operand) / kBytesCopiedPerStep;
       }
       return kStepsPerConcat + steps;
     case vm::kLess:
@@ -153,7 +156,7 @@ namespace seshat::script {
           vm::key_chain_length(frame.globals(), frame.constant(instruction.operand_bx()));
       break;
     case vm::kGetTable:
-    case vm::kSelf:
+    case vm::kLoadMethod:
       add_table_lookup_cost(frame.register_value(instruction.operand_b()),
                             frame.register_or_constant(instruction.operand_c()));
       break;

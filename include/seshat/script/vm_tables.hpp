@@ -63,32 +63,33 @@ class LookupCostCounter {
       return;
     }
     while (nil_index - non_nil_index > 1) {
-      const std::int64_t middle = (non_nil_index + nil_index) / 2;
-      (probe_integer_key(table, middle) ? non_nil_index : nil_index) = middle;
+      const std::int64_t middle_index = (non_nil_index + nil_index) / 2;
+      (probe_integer_key(table, middle_index) ? non_nil_index : nil_index) = middle_index;
     }
   }
   // Adds the cost of looking up every metamethod of `value`.
   void add_metamethod_lookup_cost(const Value& value) {
-    for (const GcHeader* name : global_state_.metamethod_names) (void)find_metamethod(value, name);
+    for (const GcHeader* metamethod_name : global_state_.metamethod_names)
+      (void)find_metamethod(value, metamethod_name);
   }
-  // Calls visit(table) for each table in the __index chain that starts at `value`. If `is_store` is
+  // Calls visit(table) for each table in the __index chain that starts at `value`. If `is_assignment` is
   // set, follows __newindex instead.
   template <class Visit>
-  void for_each_table_in_index_chain(const Value& value, bool is_store, Visit visit) {
+  void for_each_table_in_index_chain(const Value& value, bool is_assignment, Visit visit) {
     const Value* current_value = &value;
     for (int i = 0; i < kMaxMetatableChainLength && current_value != nullptr; ++i) {
       if (const Table* table = as_table(*current_value)) visit(*table);
       if (current_value->type == LUA_TFUNCTION) return;
       current_value =
-          find_metamethod(*current_value, global_state_.metamethod_names[is_store ? 1 : 0]);
+          find_metamethod(*current_value, global_state_.metamethod_names[is_assignment ? 1 : 0]);
     }
   }
-  // Adds the cost of looking up `key` along the __index chain of `value`. If `is_store` is set,
+  // Adds the cost of looking up `key` along the __index chain of `value`. If `is_assignment` is set,
   // follows __newindex instead.
-  void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_store) {
+  void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_assignment) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int visited_table_count = 0;
-    for_each_table_in_index_chain(value, is_store, [&](const Table& table) {
+    for_each_table_in_index_chain(value, is_assignment, [&](const Table& table) {
       if (visited_table_count++ == 0 && value.type == LUA_TTABLE) return;
       steps_ += kStepsPerTable;
       add_hash_chain_cost(key_chain_length(table, key));
@@ -105,19 +106,20 @@ class LookupCostCounter {
     const HashNode* node =
         table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count);
     std::size_t chain_length = 0;
-    for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits);
+    for (; node != nullptr && !(node->key.type == key.type && node->key.raw_bits == key.raw_bits);
          ++chain_length) {
       node = node->next;
     }
     add_hash_chain_cost(chain_length);
     return node != nullptr && node->value.type != LUA_TNIL ? &node->value : nullptr;
   }
-  const Value* find_metamethod(const Value& value, const GcHeader* name) {
+  const Value* find_metamethod(const Value& value, const GcHeader* metamethod_name) {
     if (value.type != LUA_TTABLE && value.type != LUA_TSTRING) return nullptr;
     const void* const metatable = value.type == LUA_TTABLE ? as_table(value)->metatable
                                                            : global_state_.metatables[LUA_TSTRING];
     if (metatable == nullptr) return nullptr;
-    return find_table_value(*static_cast<const Table*>(metatable), {{.object = name}, LUA_TSTRING});
+    return find_table_value(*static_cast<const Table*>(metatable),
+                            {{.object = metamethod_name}, LUA_TSTRING});
   }
 
   const GlobalState& global_state_;
@@ -135,7 +137,7 @@ class LookupCostCounter {
   const auto add_metamethod_cost_if_table = [&](const Value& value) {
     if (value.type == LUA_TTABLE) cost_counter.add_metamethod_lookup_cost(value);
   };
-  if (opcode == kGetTable || opcode == kSelf) {
+  if (opcode == kGetTable || opcode == kLoadMethod) {
     cost_counter.add_inherited_lookup_cost(frame.register_value(instruction.operand_b()),
                                            frame.register_or_constant(instruction.operand_c()),
                                            false);
@@ -196,9 +198,9 @@ class LookupCostCounter {
   for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_hash_node_count; ++i) {
     const HashNode& node = table.nodes[i];
     if (node.value.type == LUA_TNIL) continue;
-    const double number = node.key.type == LUA_TNUMBER ? node.key.number : 0;
-    const bool moves_to_array_part =
-        number >= 1 && number <= table.array_size && number == static_cast<int>(number);
+    const double numeric_key = node.key.type == LUA_TNUMBER ? node.key.number : 0;
+    const bool moves_to_array_part = numeric_key >= 1 && numeric_key <= table.array_size &&
+                                     numeric_key == static_cast<int>(numeric_key);
     if (moves_to_array_part) continue;
     const std::uint32_t chain_length = ++chain_lengths[bucket_of(node.key, bucket_count)];
     steps += chain_length > kMaxUnchargedChainLength ? chain_length : 0;

@@ -95,8 +95,8 @@ class AclLog {
     for (std::string* text : {&entry.denied_object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }
-    const auto search_end = entries_.begin() + static_cast<std::ptrdiff_t>(std::min(
-                                                   kDuplicateSearchDepth, entries_.size()));
+    const auto search_end = entries_.begin() + static_cast<std::ptrdiff_t>(
+                                                   std::min(kMaxEntriesToSearch, entries_.size()));
     const auto duplicate =
         std::find_if(entries_.begin(), search_end, [&](const Entry& existing_entry) {
           return existing_entry.reason == entry.reason && existing_entry.context == entry.context &&
@@ -130,7 +130,7 @@ class AclLog {
   // Identical denials are merged into one entry if they occur within this time of each other.
   static constexpr std::uint64_t kMergeWindowMs = 60'000;
   // add() looks for a duplicate only among this many recent entries, to keep the search fast.
-  static constexpr std::size_t kDuplicateSearchDepth = 10;
+  static constexpr std::size_t kMaxEntriesToSearch = 10;
   // The texts of an entry are truncated to this length.
   static constexpr std::size_t kMaxTextBytes = 1024;
 
@@ -164,15 +164,17 @@ class AccessControl {
   // user, so that the timing does not reveal which names exist.
   [[nodiscard]] const Account* authenticate(std::string_view user_name,
                                             std::string_view password) const {
-    static const acl::User kNobody;
+    static const acl::User kUnknownUser;
     const Account* account = users.find(user_name);
-    bool is_accepted = (account == nullptr ? kNobody : account->user).accepts_password(password);
+    bool is_password_valid =
+        (account == nullptr ? kUnknownUser : account->user).accepts_password(password);
     if (account == nullptr || !account->user.is_enabled) return nullptr;
     if (user_name == kDefaultUserName && !default_user_password.empty()) {
-      const bool matches_acl_password = is_accepted && !account->user.accepts_any_password;
-      is_accepted = constant_time_equals(password, default_user_password) || matches_acl_password;
+      const bool matches_acl_password = is_password_valid && !account->user.accepts_any_password;
+      is_password_valid =
+          constant_time_equals(password, default_user_password) || matches_acl_password;
     }
-    return is_accepted ? account : nullptr;
+    return is_password_valid ? account : nullptr;
   }
   [[nodiscard]] bool is_denied_by_protected_mode(std::string_view client_address,
                                                  std::string_view local_address) const {

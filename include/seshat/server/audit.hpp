@@ -57,13 +57,13 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
   constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
                                                 "read",   "done",  "end"};
   const std::string_view name = command.name;
-  if (server.client_logger == nullptr ||
+  if (server.client_event_logger == nullptr ||
       (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))
     return;
   const bool has_subcommands =
       command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
   if (has_subcommands && std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) != 0) return;
-  server.client_logger->info(
+  server.client_event_logger->info(
       "a client requests " + std::string(name),
       {{"user", session.user},
        {"client", session.address},

@@ -71,8 +71,8 @@ struct AwaitedKeys {
   bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
   // A label shared by requests that compete for the same elements. Each data type and each stream
   // consumer group has its own label.
-  std::string competition_label = {};
-  std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
+  std::string wait_queue_name = {};
+  std::optional<std::string> destination_key = {};  // for BLMOVE: the key that gets the element
 };
 
 // Tracks the requests that block on keys, such as BLPOP, and wakes them when a key gains elements.
@@ -95,7 +95,7 @@ class BlockedClients {
   // Records that the request's keys have moved to `group`.
   void set_request_raft_group(Id id, GroupId group) {
     requests_.at(id).awaited_keys.group = group;
-    last_redirect_state_by_group_.try_emplace(group);
+    was_redirecting_by_group_.try_emplace(group);
   }
   // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the
   // request may not have seen elements that arrived while it ran.
@@ -127,7 +127,8 @@ class BlockedClients {
   // Returns the time by which run_wakeups_and_timeouts() must be called, or nullopt if no timeout
   // or retry is pending.
   [[nodiscard]] std::optional<std::uint64_t> next_deadline_ms() const {
-    return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
+    return due_times_and_ids_.empty() ? std::nullopt
+                                      : std::optional(due_times_and_ids_.begin()->first);
   }
   // Returns the number of blocked requests, including those that are being retried right now.
   [[nodiscard]] std::size_t blocked_request_count() const { return requests_.size(); }
@@ -146,24 +147,27 @@ class BlockedClients {
     // Set if the request was unblocked while its command was running. If the command then finds no
     // element, the request ends for this reason instead of waiting again.
     std::optional<UnblockReason> unblock_reason = {};
-    std::uint64_t due_at_ms = 0;  // time of the next timeout or retry; 0 if there is none
+    // Time of the next timeout or retry; 0 if there is none.
+    std::uint64_t timeout_or_retry_at_ms = 0;
   };
-  // The requests that wait for one key, grouped by the fields `takes_elements` and `competition_label`
+  // The requests that wait for one key, grouped by the fields `takes_elements` and `wait_queue_name`
   // of AwaitedKeys. A request is not listed while its command is running.
   using WaitingRequestQueues = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
-  // Replaces the request's entry in deadlines_ with the time `due_at_ms`. If `due_at_ms` is 0, removes the entry.
-  void set_due_time(Id id, RequestState& request_state, std::uint64_t due_at_ms) {
-    if (request_state.due_at_ms != 0) deadlines_.erase({request_state.due_at_ms, id});
-    request_state.due_at_ms = due_at_ms;
-    if (due_at_ms != 0) deadlines_.emplace(due_at_ms, id);
+  // Replaces the request's entry in due_times_and_ids_ with the time `timeout_or_retry_at_ms`. If `timeout_or_retry_at_ms` is 0, removes the entry.
+  void set_timeout_or_retry_time(Id id, RequestState& request_state,
+                                 std::uint64_t timeout_or_retry_at_ms) {
+    if (request_state.timeout_or_retry_at_ms != 0)
+      due_times_and_ids_.erase({request_state.timeout_or_retry_at_ms, id});
+    request_state.timeout_or_retry_at_ms = timeout_or_retry_at_ms;
+    if (timeout_or_retry_at_ms != 0) due_times_and_ids_.emplace(timeout_or_retry_at_ms, id);
   }
   void set_attempt_in_flight(Id id, RequestState& request_state, bool has_attempt_in_flight);
   // Retries a blocked request, unless a retry is already in flight. `woken_for_key` is the key
   // whose change caused the retry, if any.
   void start_attempt(Id id, const std::optional<DatabaseAndKey>& woken_for_key);
   // Retries a blocked request, and keeps the request's `woken_for_key` unchanged.
-  void repeat_attempt(Id id) {
+  void retry_with_same_wake_key(Id id) {
     const auto found = requests_.find(id);
     if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
   }
@@ -171,7 +175,7 @@ class BlockedClients {
   // Wakes the longest-waiting request for `key`, separately for each consumer group.
   void wake_oldest_waiter(const DatabaseAndKey& key);
   // Retries all blocked requests that wait for keys of `group`.
-  void wake_all_in_group(GroupId group);
+  void wake_all_in_raft_group(GroupId group);
   // Wakes the requests that wait for a list to which a BLMOVE is about to add an element. A woken
   // request may be another BLMOVE, so the function repeats. It can't loop forever, because a
   // running request is not woken again.
@@ -191,11 +195,11 @@ class BlockedClients {
   std::map<DatabaseAndKey, WaitingRequestQueues> waiting_requests_by_key_;
   // The blocking requests whose command is being executed right now.
   std::set<Id> in_flight_request_ids_;
-  std::set<std::pair<std::uint64_t, Id>> deadlines_;
+  std::set<std::pair<std::uint64_t, Id>> due_times_and_ids_;
   // For each Raft group, whether this node redirected its writes at the last check. A change to
   // true means that waiting clients may have to be redirected. Index 1 is for clients that can
   // follow redirects, and index 0 for those that can't.
-  std::map<GroupId, std::array<bool, 2>> last_redirect_state_by_group_;
+  std::map<GroupId, std::array<bool, 2>> was_redirecting_by_group_;
   // Work for run_wakeups_and_timeouts(): requests to retry, and keys whose waiters must be woken.
   // The work is deferred to avoid recursion, because one wake-up can cause another.
   std::vector<Id> request_ids_to_retry_;
@@ -233,12 +237,12 @@ inline bool reply_has_element_from_key(std::string_view reply, std::string_view 
 
 inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKeys awaited_keys) {
   const Id id = ++last_request_id_;
-  last_redirect_state_by_group_.try_emplace(awaited_keys.group);
+  was_redirecting_by_group_.try_emplace(awaited_keys.group);
   in_flight_request_ids_.insert(id);
   RequestState& request_state =
       requests_.emplace(id, RequestState{&request, std::move(awaited_keys)}).first->second;
   if (request_state.awaited_keys.deadline_ms)
-    set_due_time(id, request_state, *request_state.awaited_keys.deadline_ms);
+    set_timeout_or_retry_time(id, request_state, *request_state.awaited_keys.deadline_ms);
   return id;
 }
 
@@ -249,7 +253,7 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& request_s
   if (request_state.has_attempt_in_flight == has_attempt_in_flight) return;
   request_state.has_attempt_in_flight = has_attempt_in_flight;
   const AwaitedKeys& awaited_keys = request_state.awaited_keys;
-  const std::pair queue_key(awaited_keys.takes_elements, awaited_keys.competition_label);
+  const std::pair queue_key(awaited_keys.takes_elements, awaited_keys.wait_queue_name);
   if (!has_attempt_in_flight) {
     in_flight_request_ids_.erase(id);
     for (const std::string& key : awaited_keys.keys)
@@ -288,14 +292,14 @@ inline void BlockedClients::retry_at(Id id, std::uint64_t due_at_ms) {
   if (found == requests_.end()) return;
   found->second.woken_for_key = std::move(woken_for_key);
   const std::uint64_t timeout_at_ms = found->second.awaited_keys.deadline_ms.value_or(due_at_ms);
-  set_due_time(id, found->second, std::min(due_at_ms, timeout_at_ms));
+  set_timeout_or_retry_time(id, found->second, std::min(due_at_ms, timeout_at_ms));
 }
 
 inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_missed_key_change) {
   const auto found = requests_.find(id);
   RequestState request_state = std::move(found->second);
   requests_.erase(found);
-  set_due_time(id, request_state, 0);
+  set_timeout_or_retry_time(id, request_state, 0);
   set_attempt_in_flight(id, request_state, true);
   in_flight_request_ids_.erase(id);
   if (!request_state.woken_for_key || !request_state.awaited_keys.takes_elements) return;
@@ -320,10 +324,10 @@ inline void BlockedClients::start_attempt(Id id,
   const auto found = requests_.find(id);
   if (found == requests_.end() || found->second.has_attempt_in_flight) return;
   set_attempt_in_flight(id, found->second, true);
-  std::optional<DatabaseAndKey>& previous_key = found->second.woken_for_key;
-  if (previous_key && previous_key != woken_for_key)
-    keys_with_pending_wakeup_.push_back(*previous_key);
-  previous_key = woken_for_key;
+  std::optional<DatabaseAndKey>& previous_wake_key = found->second.woken_for_key;
+  if (previous_wake_key && previous_wake_key != woken_for_key)
+    keys_with_pending_wakeup_.push_back(*previous_wake_key);
+  previous_wake_key = woken_for_key;
   found->second.has_key_changed_in_flight = false;
   has_woken_any_request_ = true;
   found->second.request->wake();
@@ -331,14 +335,14 @@ inline void BlockedClients::start_attempt(Id id,
   if (found_after_wake == requests_.end() || !found_after_wake->second.has_attempt_in_flight)
     return;
   const AwaitedKeys& awaited_keys = found_after_wake->second.awaited_keys;
-  if (awaited_keys.destination)
-    blmove_target_keys_.emplace_back(awaited_keys.database, *awaited_keys.destination);
+  if (awaited_keys.destination_key)
+    blmove_target_keys_.emplace_back(awaited_keys.database, *awaited_keys.destination_key);
 }
 
 inline void BlockedClients::wake_waiters(const DatabaseAndKey& key, std::uint64_t element_count) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
-  // elements (equal AwaitedKeys::competition_label) share one counter.
-  std::map<std::string, std::uint64_t> woken_counts;
+  // elements (equal AwaitedKeys::wait_queue_name) share one counter.
+  std::map<std::string, std::uint64_t> woken_count_by_queue;
   for (const Id id : in_flight_request_ids_) {
     RequestState& request_state = requests_.at(id);
     const AwaitedKeys& awaited_keys = request_state.awaited_keys;
@@ -346,17 +350,17 @@ inline void BlockedClients::wake_waiters(const DatabaseAndKey& key, std::uint64_
         awaited_keys.database == key.first &&
         std::ranges::find(awaited_keys.keys, key.second) != awaited_keys.keys.end();
     request_state.has_key_changed_in_flight = request_state.has_key_changed_in_flight || awaits_key;
-    if (request_state.woken_for_key == key) ++woken_counts[awaited_keys.competition_label];
+    if (request_state.woken_for_key == key) ++woken_count_by_queue[awaited_keys.wait_queue_name];
   }
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
   std::vector<Id> ids_to_wake;
   for (const auto& [queue_key, ids] : found->second) {
-    const auto& [takes_elements, label] = queue_key;
-    const std::uint64_t unclaimed_count =
-        element_count - std::min(element_count, woken_counts[label]);
+    const auto& [takes_elements, wait_queue_name] = queue_key;
+    const std::uint64_t unclaimed_element_count =
+        element_count - std::min(element_count, woken_count_by_queue[wait_queue_name]);
     const auto wake_count = static_cast<std::size_t>(
-        takes_elements ? std::min<std::uint64_t>(unclaimed_count, ids.size()) : ids.size());
+        takes_elements ? std::min<std::uint64_t>(unclaimed_element_count, ids.size()) : ids.size());
     std::copy_n(ids.begin(), wake_count, std::back_inserter(ids_to_wake));
   }
   for (const Id id : ids_to_wake) start_attempt(id, key);
@@ -374,7 +378,7 @@ inline void BlockedClients::wake_oldest_waiter(const DatabaseAndKey& key) {
   for (const Id id : ids_to_wake) start_attempt(id, key);
 }
 
-inline void BlockedClients::wake_all_in_group(GroupId group) {
+inline void BlockedClients::wake_all_in_raft_group(GroupId group) {
   std::vector<Id> ids;
   for (auto& [id, request_state] : requests_) {
     if (request_state.awaited_keys.group != group) continue;
@@ -413,18 +417,18 @@ inline void BlockedClients::redirect_waiters(GroupId group) {
 }
 
 inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
-  while (!deadlines_.empty() && deadlines_.begin()->first <= now_ms) {
-    const Id id = deadlines_.begin()->second;
+  while (!due_times_and_ids_.empty() && due_times_and_ids_.begin()->first <= now_ms) {
+    const Id id = due_times_and_ids_.begin()->second;
     RequestState& request_state = requests_.at(id);
     const std::optional<std::uint64_t> deadline_ms = request_state.awaited_keys.deadline_ms;
     const bool has_timed_out = deadline_ms && *deadline_ms <= now_ms;
-    set_due_time(id, request_state, has_timed_out ? 0 : deadline_ms.value_or(0));
-    has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : repeat_attempt(id);
+    set_timeout_or_retry_time(id, request_state, has_timed_out ? 0 : deadline_ms.value_or(0));
+    has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : retry_with_same_wake_key(id);
   }
 }
 
 inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms) {
-  for (auto& [group, redirected_before] : last_redirect_state_by_group_) {
+  for (auto& [group, redirected_before] : was_redirecting_by_group_) {
     const std::array<bool, 2> redirects_now = {store.would_redirect_write(group, false),
                                                store.would_redirect_write(group, true)};
     const bool has_begun_redirecting =
@@ -432,11 +436,11 @@ inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std
     redirected_before = redirects_now;
     if (has_begun_redirecting) redirect_waiters(group);
     const ReadyKeys ready_keys = store.key_change_tracker().take_ready_keys(group);
-    if (ready_keys.all_keys_changed) wake_all_in_group(group);
-    for (const auto* entry : ready_keys.sorted_by_fill_order())
-      wake_waiters(entry->first, entry->second.elements);
+    if (ready_keys.all_keys_changed) wake_all_in_raft_group(group);
+    for (const auto* entry : ready_keys.in_ready_order())
+      wake_waiters(entry->first, entry->second.element_count);
   }
-  for (const Id id : std::exchange(request_ids_to_retry_, {})) repeat_attempt(id);
+  for (const Id id : std::exchange(request_ids_to_retry_, {})) retry_with_same_wake_key(id);
   for (const DatabaseAndKey& key : std::exchange(keys_with_pending_wakeup_, {}))
     wake_oldest_waiter(key);
   handle_deadlines(now_ms);

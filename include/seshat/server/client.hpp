@@ -51,7 +51,7 @@ class ClientMemoryCounter {
 // after the client was removed.
 struct Client final : ClientSocket {
   // The limit for buffered input while the client's requests are delayed.
-  static constexpr std::size_t kMaxInputBytes = 4 << 20;
+  static constexpr std::size_t kMaxDelayedInputBytes = 4 << 20;
 
   Client(asio::ip::tcp::socket accepted_socket, IoThread* owner_thread, ConnectionHost& host,
          const resp::Limits& limits, Session session,
@@ -69,15 +69,16 @@ struct Client final : ClientSocket {
   // Returns whether the client has logged in. Always false if protected mode has rejected the
   // client, or if a TLS client has sent no data yet.
   [[nodiscard]] bool has_completed_login() const {
-    return !is_in_first_tls_read && !is_refused && connection.session().authenticated;
+    return !is_in_first_tls_read && !is_denied_by_protected_mode &&
+           connection.session().authenticated;
   }
 
   // Updates `memory_counter` from the sizes of the client's buffers.
   void update_memory_usage() {
-    if (!is_reading) input_bytes = input.size();
+    if (!is_reading) input_buffer_bytes = input.size();
     if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
     // Do not count the buffers of a closed client. They are about to be freed.
-    const std::size_t buffer_bytes = is_closed ? 0 : input_bytes + send_buffer_bytes;
+    const std::size_t buffer_bytes = is_closed ? 0 : input_buffer_bytes + send_buffer_bytes;
     memory_counter.set_size_bytes(buffer_bytes + connection.memory_bytes());
   }
   void free_buffers() {
@@ -113,7 +114,7 @@ struct Client final : ClientSocket {
     const bool may_reallocate_input = tls && io_thread != nullptr;
     return is_writing && !may_reallocate_input &&
            connection.output_bytes() >= kOutputHighWatermarkBytes &&
-           unconsumed_input().size() < kMaxInputBytes;
+           unconsumed_input().size() < kMaxDelayedInputBytes;
   }
   // Returns whether to keep reading from a blocked client (BLPOP). Reading lets the node notice a
   // disconnect. Any further requests wait in the input buffer.
@@ -124,7 +125,7 @@ struct Client final : ClientSocket {
   [[nodiscard]] bool should_read_while_blocked() const {
     const bool may_reallocate_input = tls && io_thread != nullptr;
     return connection.is_blocked() &&
-           unconsumed_input().size() < (may_reallocate_input ? 1 : kMaxInputBytes);
+           unconsumed_input().size() < (may_reallocate_input ? 1 : kMaxDelayedInputBytes);
   }
 
   // Prepares the input buffer for a read, and returns whether to start the read. Returns false
@@ -139,7 +140,7 @@ struct Client final : ClientSocket {
       return false;
     if (is_memory_scarce && unconsumed_input().empty()) shrink_input_buffer(*this);
     reserve_input_space(*this);
-    input_bytes = input.size();
+    input_buffer_bytes = input.size();
     is_reading = true;
     return true;
   }
@@ -189,7 +190,7 @@ struct Client final : ClientSocket {
   ClientMemoryCounter memory_counter;
   // The cached sizes of the buffers `input` and `send_buffer`. The buffers themselves must not be
   // accessed while a read or write is in flight.
-  std::size_t input_bytes = 0;
+  std::size_t input_buffer_bytes = 0;
   std::size_t send_buffer_bytes = 0;
 
   bool is_reading = false;
@@ -200,9 +201,10 @@ struct Client final : ClientSocket {
   bool is_in_serve_queue = false;  // the client will be served at the end of this loop iteration
   // Too many replies are unsent, so new requests must wait.
   bool is_waiting_for_output_drain = false;
-  bool is_refused = false;  // rejected by protected mode; its first request gets an error
+  // Rejected by protected mode; its first request gets an error.
+  bool is_denied_by_protected_mode = false;
   // The client is in Clients::unauthenticated_connections_.
-  bool is_login_pending = false;
+  bool is_tracked_as_unauthenticated = false;
   bool has_received_eof = false;  // the client sends nothing more, but may still read
   bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
   bool is_closed = false;
@@ -229,28 +231,28 @@ using ClientPtr = std::shared_ptr<Client>;
   limits.max_memory_bytes =
       max_memory_per_write_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
-  limits.max_retry_ms = config.limits.request_timeout_secs * 1000;
+  limits.retry_timeout_ms = config.limits.request_timeout_secs * 1000;
   limits.database_count =
       std::min(static_cast<std::uint32_t>(config.client.databases), routing.database_count());
   return limits;
 }
 
 inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients,
-                                std::size_t max_clients, std::size_t blocked_count,
+                                std::size_t max_clients, std::size_t blocked_client_count,
                                 const ServerControl& server, std::string& out) {
-  std::size_t input_bytes = 0;
-  std::size_t output_bytes = 0;
+  std::size_t max_input_bytes = 0;
+  std::size_t max_output_bytes = 0;
   for (const auto& [id, client] : clients) {
-    if (client->connection.is_paused()) ++blocked_count;
-    input_bytes = std::max(input_bytes, client->input_bytes);
-    output_bytes =
-        std::max(output_bytes, client->send_buffer_bytes + client->connection.output_bytes());
+    if (client->connection.is_paused()) ++blocked_client_count;
+    max_input_bytes = std::max(max_input_bytes, client->input_buffer_bytes);
+    max_output_bytes =
+        std::max(max_output_bytes, client->send_buffer_bytes + client->connection.output_bytes());
   }
   node_info::append_field(out, "connected_clients", clients.size());
   node_info::append_field(out, "maxclients", max_clients);
-  node_info::append_field(out, "client_recent_max_input_buffer", input_bytes);
-  node_info::append_field(out, "client_recent_max_output_buffer", output_bytes);
-  node_info::append_field(out, "blocked_clients", blocked_count);
+  node_info::append_field(out, "client_recent_max_input_buffer", max_input_bytes);
+  node_info::append_field(out, "client_recent_max_output_buffer", max_output_bytes);
+  node_info::append_field(out, "blocked_clients", blocked_client_count);
   node_info::append_field(out, "tracking_clients",
                           server.tracked_keys.tracking_client_ids().size());
 }

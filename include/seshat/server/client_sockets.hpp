@@ -44,7 +44,7 @@ namespace seshat {
 
 // A port that clients connect to.
 struct ClientListener {
-  explicit ClientListener(asio::io_context& io) : acceptor(io), spare_socket_(io) {}
+  explicit ClientListener(asio::io_context& io) : acceptor(io), reserved_fd_socket_(io) {}
 
   // Binds to the address. Clients can connect only after start_listening(). `setting_name` names the setting
   // that holds the address, for error messages.
@@ -54,7 +54,7 @@ struct ClientListener {
   [[nodiscard]] Result<void> start_listening() {
     asio::error_code error;
     if (!acceptor.is_open()) return {};
-    open_spare_socket();
+    reserve_file_descriptor();
     acceptor.listen(asio::socket_base::max_listen_connections, error);
     return to_listen_result(error);
   }
@@ -73,16 +73,16 @@ struct ClientListener {
     return error == asio::error::no_descriptors ||
            error == asio::error_code(ENFILE, asio::system_category());
   }
-  // Accepts the next client, sends it `text` and disconnects it. Works even if the process has no
+  // Accepts the next client, sends it `error_reply` and disconnects it. Works even if the process has no
   // file descriptor left, so that the client does not hang. Returns false if accepting failed.
-  [[nodiscard]] bool refuse_next_client(std::string_view text) {
+  [[nodiscard]] bool refuse_next_client(std::string_view error_reply) {
     asio::error_code error;
-    spare_socket_.close(error);
-    acceptor.accept(spare_socket_, error);
+    reserved_fd_socket_.close(error);
+    acceptor.accept(reserved_fd_socket_, error);
     const bool is_accepted = !error;
-    if (is_accepted) spare_socket_.write_some(asio::buffer(text), error);
-    spare_socket_.close(error);
-    open_spare_socket();
+    if (is_accepted) reserved_fd_socket_.write_some(asio::buffer(error_reply), error);
+    reserved_fd_socket_.close(error);
+    reserve_file_descriptor();
     return is_accepted;
   }
 
@@ -98,12 +98,12 @@ struct ClientListener {
     return Error{"can't listen on " + address_description + ": " + error.message() +
                  "; choose another address, or stop the program that uses it"};
   }
-  void open_spare_socket() {
+  void reserve_file_descriptor() {
     asio::error_code ignored;
-    spare_socket_.open(asio::ip::tcp::v4(), ignored);
+    reserved_fd_socket_.open(asio::ip::tcp::v4(), ignored);
   }
 
-  asio::ip::tcp::socket spare_socket_;  // reserves a file descriptor for refuse_next_client()
+  asio::ip::tcp::socket reserved_fd_socket_;  // reserves a file descriptor for refuse_next_client()
 };
 
 class IoThread;  // server/io_threads.hpp
@@ -136,7 +136,7 @@ struct ClientSocket : WatchedSocket {
 
   // Only ClientSockets uses the fields below.
   bool is_readable = false;  // the socket may have unread bytes
-  bool is_readable_after_short_read = false;
+  bool must_read_until_empty = false;
   bool is_read_pending = false;
   bool is_write_pending = false;
   bool is_half_closed = false;        // ClientSockets::half_close() has shut down the sending side
@@ -154,7 +154,7 @@ struct SocketEvent {
   Kind kind = Kind::kRead;
   std::shared_ptr<ClientSocket> client;
   asio::error_code error = {};
-  std::size_t size_bytes = 0;  // number of bytes read; only for read events
+  std::size_t bytes_read = 0;  // number of bytes read; only for read events
 };
 
 // Reads and writes the client sockets of one event loop, and reports each completed read or write
@@ -283,13 +283,13 @@ inline void close_tls_session(ClientSocket& client) {
 
 // Sends as much as the socket takes without blocking. Returns whether everything is sent.
 inline bool try_send_all_output(ClientSocket& client, asio::error_code& error) {
-  const std::string& bytes = client.shared_message ? *client.shared_message : client.send_buffer;
-  const std::size_t size = client.socket.write_some(
-      asio::buffer(bytes.data() + client.sent_bytes, bytes.size() - client.sent_bytes), error);
+  const std::string& output = client.shared_message ? *client.shared_message : client.send_buffer;
+  const std::size_t bytes_written = client.socket.write_some(
+      asio::buffer(output.data() + client.sent_bytes, output.size() - client.sent_bytes), error);
   if (error == asio::error::would_block) error.clear();
-  client.sent_bytes += size;
-  client.total_sent_bytes.fetch_add(size, std::memory_order_relaxed);
-  if (client.sent_bytes < bytes.size()) return false;
+  client.sent_bytes += bytes_written;
+  client.total_sent_bytes.fetch_add(bytes_written, std::memory_order_relaxed);
+  if (client.sent_bytes < output.size()) return false;
   if (client.send_buffer.capacity() > kMaxRetainedBufferBytes) {
     std::string().swap(client.send_buffer);
     client.sent_bytes = 0;
@@ -302,8 +302,8 @@ inline bool try_send_all_output(ClientSocket& client, asio::error_code& error) {
 inline void ClientSockets::read(ClientSocket& client) {
   client.is_read_pending = true;
   // Do not wait for the socket if the previous read has already ended the TLS session.
-  const bool has_ended = client.tls && client.tls->has_ended();
-  if (!client.is_readable && !has_ended)
+  const bool has_tls_ended = client.tls && client.tls->has_ended();
+  if (!client.is_readable && !has_tls_ended)
     return watch_for_readiness(client, SocketInterest::kReadable);
   readable_sockets_.push_back(client_sockets_detail::shared_ptr_to(client));
 }
@@ -342,18 +342,17 @@ inline void ClientSockets::close(ClientSocket& client) {
 
 inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
   std::swap(readable_sockets_, sockets_being_read_);
-  const std::size_t read_count = std::min(sockets_being_read_.size(), kMaxReadsPerPoll);
-  for (std::size_t i = 0; i < read_count; ++i) continue_read(*sockets_being_read_[i]);
+  const std::size_t socket_count = std::min(sockets_being_read_.size(), kMaxReadsPerPoll);
+  for (std::size_t i = 0; i < socket_count; ++i) continue_read(*sockets_being_read_[i]);
   readable_sockets_.insert(readable_sockets_.begin(),
-                           sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(read_count),
+                           sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(socket_count),
                            sockets_being_read_.end());
   sockets_being_read_.clear();
   socket_poller_.take_ready_sockets(
       [this](WatchedSocket& socket, const SocketReadiness& readiness) {
         auto& client = static_cast<ClientSocket&>(socket);
         client.is_readable = client.is_readable || readiness.is_readable;
-        client.is_readable_after_short_read =
-            client.is_readable_after_short_read || readiness.must_read_again;
+        client.must_read_until_empty = client.must_read_until_empty || readiness.must_read_again;
         if (readiness.is_writable && client.is_write_pending) continue_write(client);
         if (client.is_readable) continue_read(client);
       });
@@ -375,7 +374,7 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
   // If the read did not fill the buffer, the socket is usually empty. The kernel reports any bytes
   // that come later.
   client.is_readable =
-      !was_socket_empty && (bytes_read == free_bytes || client.is_readable_after_short_read);
+      !was_socket_empty && (bytes_read == free_bytes || client.must_read_until_empty);
   if (was_socket_empty) return watch_for_readiness(client, SocketInterest::kReadable);
   error ? complete_read(client, error) : handle_received_bytes(client, bytes_read);
 }
@@ -456,7 +455,7 @@ inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t 
 }
 
 struct ConnectionAddresses {
-  std::string peer;
+  std::string remote;
   std::string local;
 };
 
@@ -472,11 +471,11 @@ struct ConnectionAddresses {
     return join_host_port(address.to_string(), endpoint.port());
   };
   asio::error_code error;  // checked after each call, because a successful call clears it
-  const asio::ip::tcp::endpoint peer = socket.remote_endpoint(error);
+  const asio::ip::tcp::endpoint remote = socket.remote_endpoint(error);
   if (error) return std::nullopt;
   const asio::ip::tcp::endpoint local = socket.local_endpoint(error);
   if (error) return std::nullopt;
-  return ConnectionAddresses{format_endpoint(peer), format_endpoint(local)};
+  return ConnectionAddresses{format_endpoint(remote), format_endpoint(local)};
 }
 
 // Turns on TCP keepalive, so that the system detects dead clients. Redis does the same.

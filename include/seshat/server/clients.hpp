@@ -133,7 +133,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     std::ranges::sort(clients, {}, &Client::id);
     for (const ClientPtr& client : clients) visit(client->connection.session());
   }
-  std::size_t kill_sessions(const std::function<bool(const Session&)>& matches,
+  std::size_t kill_sessions(const std::function<bool(const Session&)>& should_kill,
                             Session& calling_session);
   bool unblock_client(std::uint64_t client_id, bool with_error) {
     return blocked_clients_.unblock_client(
@@ -149,7 +149,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
   [[nodiscard]] std::size_t max_clients() const { return max_clients_; }
   [[nodiscard]] std::size_t count() const { return clients_.size(); }
-  [[nodiscard]] std::size_t blocked_count() const {
+  [[nodiscard]] std::size_t blocked_client_count() const {
     return blocked_clients_.blocked_request_count();
   }
   [[nodiscard]] bool has_io_threads() const { return io_threads_.thread_count() > 0; }
@@ -188,11 +188,12 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
       return connection.session().has_sent_shutdown && connection.are_all_requests_answered() &&
              !client.has_unsent_output();
     };
-    const auto has_timed_out = [this](const ClientPtr& client) {
+    const auto is_idle_too_long = [this](const ClientPtr& client) {
       return exceeds_shutdown_idle_timeout(*client);
     };
     return std::ranges::all_of(clients_, is_awaiting_server_exit) &&
-           std::ranges::all_of(lingering_clients_, has_timed_out) && in_process_clients_.is_idle();
+           std::ranges::all_of(lingering_clients_, is_idle_too_long) &&
+           in_process_clients_.is_idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
@@ -223,7 +224,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::uint64_t kTlsHandshakeTimeoutMs = 10'000;  // measured from accept()
   // A refused TLS client gets an error reply only if fewer than this many handshakes are pending.
   // Sending the error requires a handshake, which is expensive.
-  static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
+  static constexpr std::size_t kMaxHandshakesForErrorReply = 64;
   // How long a graceful close of a connection may take. After that, the node closes it by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   // During shutdown, a client is disconnected once it has been idle for this long.
@@ -239,7 +240,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void refuse_client(Tcp::socket socket, IoThread* io_thread, Session session,
                      std::string_view error_text);
   void remove_from_unauthenticated(Client& client) {
-    if (std::exchange(client.is_login_pending, false))
+    if (std::exchange(client.is_tracked_as_unauthenticated, false))
       unauthenticated_connections_.remove(client.id());
   }
   // Creates the client's TLS session, and starts the handshake timeout. The handshake itself
@@ -281,7 +282,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
       if (is_draining_ && !client->has_unprocessed_input())
         client->connection.mark_closing_for_shutdown();
     }
-    if (client->is_login_pending && client->has_completed_login())
+    if (client->is_tracked_as_unauthenticated && client->has_completed_login())
       remove_from_unauthenticated(*client);
     enforce_memory_limits(client);
   }
@@ -298,8 +299,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // ---- InvalidationSender::Host
   [[nodiscard]] Connection* find_connection(std::uint64_t client_id) override {
     const auto found = clients_.find(client_id);
-    const bool is_gone = found == clients_.end() || found->second->connection.is_closing();
-    return is_gone ? nullptr : &found->second->connection;
+    const bool is_closing_or_unknown =
+        found == clients_.end() || found->second->connection.is_closing();
+    return is_closing_or_unknown ? nullptr : &found->second->connection;
   }
   // Wraps `text` for sending to many clients. The text counts only once in memory_bytes().
   [[nodiscard]] SharedText make_shared_text(std::string text) override;
@@ -312,9 +314,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void begin_lingering_close(const ClientPtr& client);
   // Closes a connection after a failed read or write, and logs the TLS error, if any.
   void close_after_io_error(const ClientPtr& client) {
-    const std::string problem = client->tls ? client->tls->failure_reason() : std::string();
-    if (!client->is_closed && !problem.empty())
-      client->log_tls_error(problem, control().stats, dependencies_.logger);
+    const std::string tls_error = client->tls ? client->tls->failure_reason() : std::string();
+    if (!client->is_closed && !tls_error.empty())
+      client->log_tls_error(tls_error, control().stats, dependencies_.logger);
     close(client);
   }
   void close(const ClientPtr& client);
@@ -373,7 +375,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   RemoteReadExecutor remote_read_executor_{*this};
   BlockedClients blocked_clients_;
   InvalidationSender invalidation_sender_{dependencies_.control.tracked_keys, *this};
-  std::optional<std::uint64_t> blocked_request_deadline_ms_;
+  std::optional<std::uint64_t> blocked_request_timer_due_ms_;
 
   LoopTimer handshake_timer_;
   LoopTimer unpause_timer_;
@@ -384,7 +386,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Whether drain_connections() was called. Each connection then closes once its input is
   // processed.
   bool is_draining_ = false;
-  bool is_soft_output_limit_exceeded_ = false;  // some client's output may be above its soft limit
+  bool is_any_client_over_soft_limit_ = false;  // some client's output may be above its soft limit
 };
 
 // =================================================================================================
@@ -428,8 +430,9 @@ inline void Clients::apply_config(const Config& config) {
   // While a reply is being built, its string can allocate twice the reply's size. So limit replies
   // to half of the clients' memory limit, and to half of the output buffer limit.
   max_reply_bytes_ = kMaxReplyBytes;
-  for (const std::uint64_t limit : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
-    if (limit != 0) max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit / 2);
+  for (const std::uint64_t limit_bytes : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
+    if (limit_bytes != 0)
+      max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit_bytes / 2);
   }
   refresh_permissions();
   schedule_idle_check();
@@ -495,7 +498,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   enable_tcp_keepalive(socket);
   Session session;
   session.id = next_client_id_++;
-  session.address = addresses->peer;
+  session.address = addresses->remote;
   session.local_address = addresses->local;
   session.database_count = limits_.database_count;
   session.closes_on_unknown_outcome = disconnects_on_unknown_outcome_;
@@ -503,10 +506,10 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   const bool is_denied =
       access_control_.is_denied_by_protected_mode(session.address, session.local_address);
   const bool must_make_room = clients_.size() >= max_clients_ && !is_denied;
-  if (const auto id =
+  if (const auto unauthenticated_id =
           must_make_room ? unauthenticated_connections_.next_to_close() : std::nullopt) {
     ++control().stats.connections_rejected;
-    close(ClientPtr(clients_.at(*id)));
+    close(ClientPtr(clients_.at(*unauthenticated_id)));
   }
   // Refuse the new client if there are too many clients or they use too much memory. Eviction alone
   // may not free enough, because an evicted client holds memory until its requests finish.
@@ -519,19 +522,19 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   }
   // If the node is overloaded, disconnect a TLS client without an error reply, as Redis does. The
   // reply would require an expensive handshake.
-  if (is_overloaded || (must_refuse && handshake_deadlines_.size() >= kMaxRefusedClientHandshakes))
+  if (is_overloaded || (must_refuse && handshake_deadlines_.size() >= kMaxHandshakesForErrorReply))
     return;
   connection_commands::reset_to_default_user(session, access_control_);
   session.uses_tls = uses_tls;
   auto client = std::make_shared<Client>(std::move(socket), io_thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
   client->last_io_at_ms = now_ms();
-  client->is_refused = must_refuse;
+  client->is_denied_by_protected_mode = must_refuse;
   clients_.emplace(client->id(), client);
   if (io_thread != nullptr) io_thread->increment_client_count();
   if (uses_tls) start_tls_handshake(client);
-  client->is_login_pending = !client->has_completed_login();
-  if (client->is_login_pending) {
+  client->is_tracked_as_unauthenticated = !client->has_completed_login();
+  if (client->is_tracked_as_unauthenticated) {
     unauthenticated_connections_.add(client->id(),
                                      host_of_address(client->connection.session().address));
   }
@@ -557,9 +560,10 @@ inline void Clients::expire_tls_handshakes() {
     const auto found = clients_.find(id);
     const ClientPtr client = found == clients_.end() ? nullptr : found->second;
     const bool is_handshake_over =
-        !client || client->is_closed || (client->tls->is_established() && !client->is_refused);
+        !client || client->is_closed ||
+        (client->tls->is_established() && !client->is_denied_by_protected_mode);
     if (!is_handshake_over && deadline_ms > now_ms()) return schedule_handshake_timeout();
-    if (!is_handshake_over && !client->is_refused)
+    if (!is_handshake_over && !client->is_denied_by_protected_mode)
       client->log_tls_error("the handshake timed out", control().stats, dependencies_.logger);
     if (!is_handshake_over) close(client);
     handshake_deadlines_.pop_front();
@@ -572,7 +576,7 @@ inline void Clients::handle_socket_event(SocketEvent& event) {
   const ClientPtr client = std::static_pointer_cast<Client>(std::move(event.client));
   switch (event.kind) {
     case SocketEvent::Kind::kRead:
-      return handle_read(client, event.error, event.size_bytes);
+      return handle_read(client, event.error, event.bytes_read);
     case SocketEvent::Kind::kWritten:
       return handle_write_completion(client, event.error);
     case SocketEvent::Kind::kClosed:
@@ -588,9 +592,10 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   const bool needs_handshake = client->tls && !client->tls->is_established();
   client->has_received_eof = error == asio::error::eof && !needs_handshake;
   if (client->has_received_eof) client->connection.on_input_eof();
-  const bool lingers_too_long = !client->has_received_eof && client->close_deadline_ms != 0 &&
-                                now_ms() > client->close_deadline_ms;
-  if ((error && !client->has_received_eof) || lingers_too_long) return close_after_io_error(client);
+  const bool is_past_close_deadline = !client->has_received_eof && client->close_deadline_ms != 0 &&
+                                      now_ms() > client->close_deadline_ms;
+  if ((error && !client->has_received_eof) || is_past_close_deadline)
+    return close_after_io_error(client);
   if (client->is_lingering)
     return client->has_received_eof ? close(client) : start_next_read(client);
   client->input_end += bytes_read;
@@ -598,8 +603,8 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   dependencies_.control.stats.bytes_read += bytes_read;
   ++dependencies_.control.stats.socket_reads;
   if (client->io_thread != nullptr) ++dependencies_.control.stats.threaded_reads;
-  client->is_refused ? client->connection.close_with_error(kProtectedModeError)
-                     : execute_buffered_requests(client);
+  client->is_denied_by_protected_mode ? client->connection.close_with_error(kProtectedModeError)
+                                      : execute_buffered_requests(client);
   add_to_serve_queue(client);
 }
 
@@ -610,12 +615,12 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 inline bool Clients::retry_blocked_requests() {
   const bool has_retried = blocked_clients_.run_wakeups_and_timeouts(dependencies_.store, now_ms());
   if (const auto deadline_ms = blocked_clients_.next_deadline_ms();
-      deadline_ms != blocked_request_deadline_ms_) {
-    blocked_request_deadline_ms_ = deadline_ms;
+      deadline_ms != blocked_request_timer_due_ms_) {
+    blocked_request_timer_due_ms_ = deadline_ms;
     blocked_request_timer_.stop();
     if (deadline_ms) {
       blocked_request_timer_.start(dependencies_.loop.time_until(*deadline_ms),
-                                   [this] { blocked_request_deadline_ms_.reset(); });
+                                   [this] { blocked_request_timer_due_ms_.reset(); });
     }
   }
   return has_retried;
@@ -694,9 +699,10 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
     const Session& session = connection.session();
     if (message.tls_filter && *message.tls_filter != session.uses_tls) continue;
     const resp::Protocol protocol = session.protocol;
-    SharedText& text = encoded_messages[protocol == resp::Protocol::kResp3 ? 1 : 0];
-    if (!text) text = make_shared_text(encode_pubsub_message(message, pattern, protocol));
-    connection.send_push_message(text);
+    SharedText& encoded_message = encoded_messages[protocol == resp::Protocol::kResp3 ? 1 : 0];
+    if (!encoded_message)
+      encoded_message = make_shared_text(encode_pubsub_message(message, pattern, protocol));
+    connection.send_push_message(encoded_message);
     add_to_serve_queue(found->second);
     ++receiver_count;
   }
@@ -720,15 +726,15 @@ inline SharedText Clients::make_shared_text(std::string text) {
 // memory usage.
 inline void Clients::send_monitor_output() {
   constexpr std::size_t kMaxMonitorBacklogBytes = 8 << 20;
-  const std::string lines = dependencies_.control.monitor_feed.take_lines();
-  if (lines.empty()) return;
+  const std::string monitor_lines = dependencies_.control.monitor_feed.take_lines();
+  if (monitor_lines.empty()) return;
   std::erase_if(dependencies_.control.monitor_feed.client_ids, [&](std::uint64_t id) {
     const auto found = clients_.find(id);
     if (found == clients_.end()) return true;
     const ClientPtr client = found->second;
     const Connection& connection = client->connection;
     if (connection.is_closing() || !connection.session().is_monitor) return true;
-    client->connection.send_monitor_output(lines);
+    client->connection.send_monitor_output(monitor_lines);
     add_to_serve_queue(client);
     if (client->memory_counter.size_bytes() <= kMaxMonitorBacklogBytes) return false;
     ++dependencies_.control.stats.clients_over_output_limit;
@@ -776,7 +782,7 @@ inline void Clients::enforce_memory_limits(const ClientPtr& client) {
     ++dependencies_.control.stats.clients_over_output_limit;
     evict_client(client, "client-output-buffer-limit");
   } else if (client->over_soft_limit_since_ms != 0 &&
-             !std::exchange(is_soft_output_limit_exceeded_, true)) {
+             !std::exchange(is_any_client_over_soft_limit_, true)) {
     schedule_idle_check();
   }
   if (!is_under_client_memory_limit()) evict_largest_clients();
@@ -804,10 +810,10 @@ inline void Clients::evict_largest_clients() {
 // limit. The timer runs only while there is something to check.
 inline void Clients::schedule_idle_check() {
   idle_check_timer_.stop();
-  if ((idle_timeout_ms_ == 0 && !is_soft_output_limit_exceeded_) || is_stopping_) return;
+  if ((idle_timeout_ms_ == 0 && !is_any_client_over_soft_limit_) || is_stopping_) return;
   idle_check_timer_.start(std::chrono::seconds(1), [this] {
     // enforce_memory_limits() may set this again.
-    is_soft_output_limit_exceeded_ = false;
+    is_any_client_over_soft_limit_ = false;
     for (const ClientPtr& client : connected_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
       if (!client->is_closed && client->over_soft_limit_since_ms != 0)
@@ -819,11 +825,12 @@ inline void Clients::schedule_idle_check() {
 
 // ---- Commands -----------------------------------------------------------------------------------
 
-inline std::size_t Clients::kill_sessions(const std::function<bool(const Session&)>& matches,
+inline std::size_t Clients::kill_sessions(const std::function<bool(const Session&)>& should_kill,
                                           Session& calling_session) {
   std::vector<ClientPtr> clients_to_kill = connected_clients();
-  std::erase_if(clients_to_kill,
-                [&](const ClientPtr& client) { return !matches(client->connection.session()); });
+  std::erase_if(clients_to_kill, [&](const ClientPtr& client) {
+    return !should_kill(client->connection.session());
+  });
   for (const ClientPtr& client : clients_to_kill) {
     if (client->id() == calling_session.id) calling_session.close_after_reply = true;
     if (client->id() != calling_session.id) close(client);

@@ -243,11 +243,12 @@ class Connection {
     if (session_.tracking.is_on() && !is_allowed_by_acl({"client", "tracking", "on"})) return false;
     if (executor_.is_sending_rdb() && !is_allowed_by_acl({"sync"})) return false;
     if (!session_.subscriber.has_subscriptions()) return true;
-    for (const auto& [kind, command] : {std::pair(SubscriptionKind::kChannel, "subscribe"),
-                                        std::pair(SubscriptionKind::kPattern, "psubscribe"),
-                                        std::pair(SubscriptionKind::kShardChannel, "ssubscribe")}) {
+    for (const auto& [kind, subscribe_command] :
+         {std::pair(SubscriptionKind::kChannel, "subscribe"),
+          std::pair(SubscriptionKind::kPattern, "psubscribe"),
+          std::pair(SubscriptionKind::kShardChannel, "ssubscribe")}) {
       for (const std::string& subscribed_name : session_.subscriber.subscribed_names(kind)) {
-        if (!is_allowed_by_acl({command, subscribed_name})) return false;
+        if (!is_allowed_by_acl({subscribe_command, subscribed_name})) return false;
       }
     }
     return true;
@@ -305,8 +306,8 @@ class Connection {
     executor_.execute(command, args);
     Request* queued_request =
         reply_queue_.size() > queue_size_before ? &reply_queue_.back() : nullptr;
-    if (queued_request != nullptr && queued_request->reply_receiver != nullptr)
-      queued_request = &queued_request->reply_receiver->parent_request();
+    if (queued_request != nullptr && queued_request->sub_request_receiver != nullptr)
+      queued_request = &queued_request->sub_request_receiver->parent_request();
     if (queued_request != nullptr && !queued_request->is_complete) {
       queued_request->timer.emplace(command, args, began_at_us);
       ++server_control_.stats.requests_in_flight;

@@ -72,8 +72,8 @@ struct Session {
   bool has_sent_shutdown = false;
   std::uint64_t connected_at_ms = 0;  // ServerControl::now_ms() when the client connected
   std::uint64_t last_active_at_ms = 0;
-  std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
-  std::string_view last_command = "NULL";  // name of the latest command, for CLIENT LIST
+  std::uint64_t topology_sent_at_ms = 0;        // time of the last CLUSTER SLOTS, SHARDS or NODES
+  std::string_view last_command_name = "NULL";  // name of the latest command, for CLIENT LIST
   std::string user{acl::kDefaultUserName};
   // The Account::id of `user`. It tells this user apart from a later one with the same name.
   std::uint64_t user_id = 0;
@@ -123,15 +123,15 @@ class ServerControl {
   TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
   // Announces a new leader to Redis Sentinel clients.
   SwitchMasterAnnouncer switch_master_announcer;
-  const Logger* client_logger = nullptr;  // logs exceeded limits and audited commands
+  const Logger* client_event_logger = nullptr;  // logs exceeded limits and audited commands
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
-  std::string master_names = "mymaster";
+  std::string sentinel_master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
-  bool hides_cluster = false;
+  bool is_standalone_by_default = false;
   // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
   // the cluster helps tools that would otherwise use only database 0.
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
-    return hides_cluster && !session.is_cluster_aware;
+    return is_standalone_by_default && !session.is_cluster_aware;
   }
   // Whether shutdown has begun. The node stops once the requests in flight are answered.
   bool is_shutting_down = false;
@@ -164,53 +164,54 @@ class ServerControl {
            "them";
   }
   // Applies the settings that are fixed at startup. `logger` must outlive all requests.
-  void apply_startup_settings(const Config::Client& settings, const Logger& logger) {
-    client_logger = &logger;
-    master_names = settings.master_names;
-    hides_cluster = settings.on_follower == Config::FollowerRequestPolicy::kAuto &&
-                    settings.mode == Config::ReportedServerMode::kAuto;
-    for (const std::string_view name : split(master_names, ", "))
+  void apply_startup_settings(const Config::Client& client_settings, const Logger& logger) {
+    client_event_logger = &logger;
+    sentinel_master_names = client_settings.master_names;
+    is_standalone_by_default =
+        client_settings.on_follower == Config::FollowerRequestPolicy::kAuto &&
+        client_settings.mode == Config::ReportedServerMode::kAuto;
+    for (const std::string_view name : split(sentinel_master_names, ", "))
       switch_master_announcer.add_master_name(name);
   }
   // Counts and logs a request that exceeded a configured limit. Many client libraries hide such
   // errors, so operators would otherwise miss them. Does nothing unless the text `error` contains
   // the name of such a limit.
-  void record_limit_error(const Session& session, std::string_view command,
+  void record_limit_error(const Session& session, std::string_view command_name,
                           std::string_view error) {
     constexpr std::size_t kMaxSearchedErrorBytes = 256;
-    for (auto& [setting, refusal_count] : stats.limit_refusals) {
+    for (auto& [setting, refusal_count] : stats.refusal_counts_by_limit) {
       if (error.substr(0, kMaxSearchedErrorBytes).find(setting) == error.npos ||
-          command == "config|set")
+          command_name == "config|set")
         continue;
       ++refusal_count;
-      if (client_logger == nullptr) continue;
-      client_logger->warn("a limit has refused a request", {{"client", session.address},
-                                                            {"name", session.name},
-                                                            {"user", session.user},
-                                                            {"command", command},
-                                                            {"setting", setting}});
+      if (client_event_logger == nullptr) continue;
+      client_event_logger->warn("a limit has refused a request", {{"client", session.address},
+                                                                  {"name", session.name},
+                                                                  {"user", session.user},
+                                                                  {"command", command_name},
+                                                                  {"setting", setting}});
     }
   }
   // Counts and logs the disconnection of a client that used too much memory. `limit_setting` names the
   // exceeded setting, as CONFIG SET spells it.
-  void record_client_eviction(const Session& session, std::uint64_t size_bytes,
+  void record_client_eviction(const Session& session, std::uint64_t used_bytes,
                               std::string_view limit_setting) {
-    if (const auto found = stats.limit_refusals.find(limit_setting);
-        found != stats.limit_refusals.end())
+    if (const auto found = stats.refusal_counts_by_limit.find(limit_setting);
+        found != stats.refusal_counts_by_limit.end())
       ++found->second;
-    if (client_logger == nullptr) return;
-    client_logger->warn("disconnected a client that used too much memory",
-                        {{"client", session.address},
-                         {"bytes", size_bytes},
-                         {"limit", limit_setting},
-                         {"last_command", session.last_command}});
+    if (client_event_logger == nullptr) return;
+    client_event_logger->warn("disconnected a client that used too much memory",
+                              {{"client", session.address},
+                               {"bytes", used_bytes},
+                               {"limit", limit_setting},
+                               {"last_command", session.last_command_name}});
   }
   void reset_statistics() {
     stats.reset();
     access.acl_log.reset_denial_counts();
   }
   // Starts a BGSAVE. The caller must check with save_status() that no save is running.
-  virtual void begin_save() = 0;
+  virtual void start_bgsave() = 0;
   [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
   // Executes SESHAT.SQL. Calls `on_reply` with the RESP3 reply on the event loop, possibly before
   // returning.
@@ -247,13 +248,13 @@ class ServerControl {
   // do. Otherwise, the caller's request must wait. The server retries it once the other nodes have
   // confirmed.
   [[nodiscard]] virtual bool try_subscribe_to_peers() = 0;
-  using PeerResponses = std::vector<std::string>;
+  using EncodedPeerResponses = std::vector<std::string>;
   // Sends the encoded PUBSUB request `encoded_request` to the other nodes; see handle_subscriber_count_rpc().
   // Calls `on_responses` with the responses that arrive within a second. `on_responses` may run before this call
   // returns.
   virtual void query_peer_subscriber_counts(
       const std::string& /*encoded_request*/,
-      const std::function<void(const PeerResponses&)>& on_responses) {
+      const std::function<void(const EncodedPeerResponses&)>& on_responses) {
     on_responses({});
   }
 };

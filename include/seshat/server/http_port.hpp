@@ -18,13 +18,14 @@ namespace seshat {
 
 // Returns the host names by which HTTP requests may address this node.
 [[nodiscard]] inline std::vector<std::string> allowed_host_names(const Config& config) {
-  std::vector<std::string> names = {"localhost", local_host_name()};
+  std::vector<std::string> host_names = {"localhost", local_host_name()};
   for (const std::string* configured_addr :
        {&config.admin.http_addr, &config.admin.advertise_http_addr, &config.node.client_addr,
         &config.node.advertise_addr, &config.node.advertise_client_addr}) {
-    if (const auto host_port = split_host_port(*configured_addr)) names.push_back(host_port->host);
+    if (const auto host_port = split_host_port(*configured_addr))
+      host_names.push_back(host_port->host);
   }
-  return names;
+  return host_names;
 }
 
 struct BoundHttpEndpoint {
@@ -37,7 +38,7 @@ struct BoundHttpEndpoint {
 // HTTP address. In that case, or if no port is free, the node logs a warning and runs without HTTP.
 // Failing to open any other configured address is an error.
 [[nodiscard]] inline Result<BoundHttpEndpoint> open_http_port(const Config& config,
-                                                              asio::io_context& context,
+                                                              asio::io_context& io_context,
                                                               HttpEndpoint::Options options,
                                                               const Logger& logger) {
   constexpr int kPortsToTry = 100;
@@ -49,10 +50,10 @@ struct BoundHttpEndpoint {
   options.max_connections = open_file_budget(config).http_files;
   const auto open_endpoint_on_port =
       [&](std::uint16_t port, const std::string& advertised_addr) -> Result<BoundHttpEndpoint> {
-    ClientListener listener(context);
-    Result<void> result = listener.bind(address->host, port, "admin.http_addr");
-    if (result) result = listener.start_listening();
-    if (!result) return result.error();
+    ClientListener listener(io_context);
+    Result<void> listen_result = listener.bind(address->host, port, "admin.http_addr");
+    if (listen_result) listen_result = listener.start_listening();
+    if (!listen_result) return listen_result.error();
     options.listener_fd = listener.acceptor.release();
     auto endpoint = open_http_endpoint(options);
     if (!endpoint) return endpoint.error();

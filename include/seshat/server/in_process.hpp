@@ -30,20 +30,20 @@ class InProcessClients final : private ConnectionHost {
  public:
   using ReplyCallback = std::function<void(std::string replies)>;
 
-  explicit InProcessClients(ConnectionHost& server) : server_(server) {}
+  explicit InProcessClients(ConnectionHost& parent_host) : parent_host_(parent_host) {}
 
-  // Queues `requests`, which must be complete RESP requests. A later serve() calls `on_replies` with
+  // Queues `encoded_requests`, which must be complete RESP requests. A later serve() calls `on_replies` with
   // the replies.
-  void submit_requests(std::string&& requests, const resp::Limits& limits,
+  void submit_requests(std::string&& encoded_requests, const resp::Limits& limits,
                        ReplyCallback&& on_replies) {
     Session session;
     session.id = next_client_id_++;
     session.address = session.local_address = "127.0.0.1:0";
     session.can_subscribe = false;
-    session.database_count = server_.store().routing_table().database_count();
+    session.database_count = parent_host_.store().routing_table().database_count();
     const std::uint64_t id = session.id;
     ConnectionHost& host = *this;
-    clients_.try_emplace(id, host, limits, std::move(session), std::move(requests),
+    clients_.try_emplace(id, host, limits, std::move(session), std::move(encoded_requests),
                          std::move(on_replies));
     ready_client_ids_.push_back(id);
   }
@@ -67,10 +67,10 @@ class InProcessClients final : private ConnectionHost {
  private:
   // The connection and buffers for one call of submit_requests().
   struct Client {
-    Client(ConnectionHost& host, const resp::Limits& limits, Session session, std::string requests,
-           ReplyCallback callback)
+    Client(ConnectionHost& host, const resp::Limits& limits, Session session,
+           std::string encoded_requests, ReplyCallback callback)
         : connection(host, limits, std::move(session)),
-          input(std::move(requests)),
+          input(std::move(encoded_requests)),
           on_replies(std::move(callback)) {}
 
     Connection connection;
@@ -102,16 +102,18 @@ class InProcessClients final : private ConnectionHost {
     on_replies(std::move(replies));
   }
 
-  [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
-  [[nodiscard]] ServerControl& control() override { return server_.control(); }
-  [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
+  [[nodiscard]] ReplicatedStore& store() override { return parent_host_.store(); }
+  [[nodiscard]] ServerControl& control() override { return parent_host_.control(); }
+  [[nodiscard]] const kv::Limits& limits() const override { return parent_host_.limits(); }
   void schedule_connection(std::uint64_t connection_id) override {
     ready_client_ids_.push_back(connection_id);
   }
-  void on_acl_users_changed() override { server_.on_acl_users_changed(); }
-  [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
+  void on_acl_users_changed() override { parent_host_.on_acl_users_changed(); }
+  [[nodiscard]] BlockedClients* blocked_clients() override {
+    return parent_host_.blocked_clients();
+  }
 
-  ConnectionHost& server_;
+  ConnectionHost& parent_host_;
   std::map<std::uint64_t, Client> clients_;  // keyed by session id
   // The id of the next in-process client. The ids start far above the ids of socket clients, so
   // that CLIENT UNBLOCK can't hit the wrong client.

@@ -89,7 +89,7 @@ class InvalidationSender {
  private:
   // One invalidation message in two encodings: a RESP3 push and a RESP2 channel message. An
   // encoding stays null until a client needs it.
-  using EncodedMessages = std::array<SharedText, 2>;
+  using MessageByEncoding = std::array<SharedText, 2>;
 
   void invalidate_changed_keys(GroupId shard, const ChangedKeys& changed_keys) {
     const auto notify_clients = [&](const StaleKeys& stale_keys,
@@ -105,10 +105,10 @@ class InvalidationSender {
   }
   void invalidate_all() {
     tracked_keys_.untrack_all_keys();
-    EncodedMessages encoded_messages;
+    MessageByEncoding message_by_encoding;
     for (const std::uint64_t id : tracked_keys_.tracking_client_ids()) {
       Connection* const client = host_.find_connection(id);
-      if (client != nullptr) send_or_hold_message(*client, nullptr, encoded_messages);
+      if (client != nullptr) send_or_hold_message(*client, nullptr, message_by_encoding);
     }
   }
   // Sends an invalidation of the keys in `stale_keys` to the clients `client_ids`. Skips a client that has
@@ -116,7 +116,7 @@ class InvalidationSender {
   void send_invalidation(GroupId group, const StaleKeys& stale_keys,
                          const TrackedKeys::ClientIds& client_ids) {
     using Mode = ClientTracking::Mode;
-    EncodedMessages encoded_messages;
+    MessageByEncoding message_by_encoding;
     for (const std::uint64_t id : client_ids) {
       Connection* const client = host_.find_connection(id);
       if (client == nullptr) continue;
@@ -126,22 +126,22 @@ class InvalidationSender {
       const StaleKeys changed_by_others =
           tracking.skips_own_writes ? keys_changed_by_others(group, stale_keys, id) : StaleKeys{};
       if (!tracking.skips_own_writes || changed_by_others.keys.size() == stale_keys.keys.size()) {
-        send_or_hold_message(*client, &stale_keys, encoded_messages);
+        send_or_hold_message(*client, &stale_keys, message_by_encoding);
         continue;
       }
       if (!stale_keys.is_prefix_match)
         keys_to_track_again_.emplace_back(id, stale_keys.keys.front().first);
-      EncodedMessages filtered_messages;
+      MessageByEncoding filtered_message_by_encoding;
       if (!changed_by_others.keys.empty())
-        send_or_hold_message(*client, &changed_by_others, filtered_messages);
+        send_or_hold_message(*client, &changed_by_others, filtered_message_by_encoding);
     }
   }
   // Returns the keys in `stale_keys` that the client has not changed itself, for NOLOOP.
   [[nodiscard]] StaleKeys keys_changed_by_others(GroupId group, const StaleKeys& stale_keys,
                                                  std::uint64_t client_id) const {
     StaleKeys changed_by_others = stale_keys;
-    std::erase_if(changed_by_others.keys, [&](const auto& key_and_index) {
-      return tracked_keys_.did_client_write_log_entry(group, key_and_index.second, client_id);
+    std::erase_if(changed_by_others.keys, [&](const auto& key_and_log_index) {
+      return tracked_keys_.did_client_write_log_entry(group, key_and_log_index.second, client_id);
     });
     return changed_by_others;
   }
@@ -149,7 +149,7 @@ class InvalidationSender {
   // keys. A RESP2 connection gets the message only if it is a REDIRECT target and has a
   // subscription.
   void send_or_hold_message(Connection& client, const StaleKeys* stale_keys,
-                            EncodedMessages& encoded_messages) {
+                            MessageByEncoding& message_by_encoding) {
     const std::uint64_t redirect_client_id = client.session().tracking.redirect_client_id;
     Connection* const receiver =
         redirect_client_id == 0 ? &client : host_.find_connection(redirect_client_id);
@@ -161,11 +161,11 @@ class InvalidationSender {
     const bool is_subscribed_target =
         redirect_client_id != 0 && receiver->session().subscriber.has_subscriptions();
     if (!uses_resp3_push && !is_subscribed_target) return;
-    SharedText& text = encoded_messages[uses_resp3_push ? 0 : 1];
-    if (!text) {
+    SharedText& encoded_message = message_by_encoding[uses_resp3_push ? 0 : 1];
+    if (!encoded_message) {
       const auto encoding =
           uses_resp3_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
-      text = host_.make_shared_text(encode_invalidation(stale_keys, encoding));
+      encoded_message = host_.make_shared_text(encode_invalidation(stale_keys, encoding));
     }
     // With REDIRECT, the invalidation goes to another connection, and could overtake a reply with
     // the old value. So delay it until the client's pending requests are answered. Don't wait for a
@@ -173,23 +173,23 @@ class InvalidationSender {
     const bool must_hold = redirect_client_id != 0 && !client.are_all_requests_answered() &&
                            !client.is_oldest_request_blocked();
     if (must_hold)
-      return held_messages_.push_back(
-          {client.session().id, client.enqueued_request_count(), redirect_client_id, text});
-    receiver->send_push_message(text);
+      return held_messages_.push_back({client.session().id, client.enqueued_request_count(),
+                                       redirect_client_id, encoded_message});
+    receiver->send_push_message(encoded_message);
     host_.schedule_connection(receiver->session().id);
   }
   // Sends the delayed invalidation messages that no longer have to wait for earlier replies.
   void send_held_messages() {
     std::erase_if(held_messages_, [this](const HeldMessage& held_message) {
-      const Connection* const client = host_.find_connection(held_message.client);
+      const Connection* const client = host_.find_connection(held_message.client_id);
       const bool must_hold = client != nullptr &&
                              client->answered_request_count() < held_message.required_reply_count &&
                              !client->is_oldest_request_blocked();
       if (must_hold) return false;
-      Connection* const receiver = host_.find_connection(held_message.receiver);
+      Connection* const receiver = host_.find_connection(held_message.receiver_id);
       if (receiver != nullptr) {
         receiver->send_push_message(held_message.text);
-        host_.schedule_connection(held_message.receiver);
+        host_.schedule_connection(held_message.receiver_id);
       }
       return true;
     });
@@ -201,16 +201,17 @@ class InvalidationSender {
       if (client == nullptr) continue;
       StaleKeys stale_keys;
       if (key) stale_keys.keys.emplace_back(*key, Index{});
-      EncodedMessages encoded_messages;
-      send_or_hold_message(*client, key ? &stale_keys : nullptr, encoded_messages);
+      MessageByEncoding message_by_encoding;
+      send_or_hold_message(*client, key ? &stale_keys : nullptr, message_by_encoding);
     }
   }
 
   // A delayed invalidation for a REDIRECT target.
   struct HeldMessage {
-    std::uint64_t client;                // id of the client that caches the keys
-    std::uint64_t required_reply_count;  // the message waits until `client` has this many replies
-    std::uint64_t receiver;              // id of the REDIRECT target
+    std::uint64_t client_id;  // id of the client that caches the keys
+    // The message waits until `client_id` has this many replies.
+    std::uint64_t required_reply_count;
+    std::uint64_t receiver_id;  // id of the REDIRECT target
     SharedText text;
   };
 

@@ -51,14 +51,14 @@ namespace seshat {
                                                           const Clients& clients) {
   const ServerStats& stats = server.stats;
   ServerMetrics metrics;
-  metrics.node = node.view().metrics();
+  metrics.node = node.status_view().metrics();
   metrics.commands.reserve(stats.stats_by_command().size());
   for (const auto& [name, command_stats] : stats.stats_by_command()) {
     if (command_stats.latencies.count() == 0) continue;  // every call of this command was refused
     metrics.commands.push_back({name, command_stats.latencies, command_stats.failed_calls});
   }
   metrics.refused_request_count = stats.refused_request_count();
-  metrics.blocked_clients = clients.blocked_count();
+  metrics.blocked_clients = clients.blocked_client_count();
   metrics.requests_in_flight =
       stats.requests_in_flight -
       std::min<std::uint64_t>(stats.requests_in_flight, metrics.blocked_clients);
@@ -69,11 +69,11 @@ namespace seshat {
     metrics.subscribed_channels_and_patterns += server.subscriptions.subscribed_name_count(kind);
   }
   metrics.messages_delivered = stats.messages_delivered;
-  metrics.clients = clients.count();
+  metrics.connected_clients = clients.count();
   metrics.client_memory_bytes = clients.memory_bytes();
   metrics.connections_received = stats.connections_received;
   metrics.connections_rejected = stats.connections_rejected;
-  metrics.limit_refusals = stats.limit_refusals;
+  metrics.refusal_counts_by_limit = stats.refusal_counts_by_limit;
   metrics.bytes_read = stats.bytes_read;
   metrics.bytes_written = stats.bytes_written;
   return metrics;
@@ -83,17 +83,17 @@ namespace seshat {
 class LiveEventPublisher final : private EventSink {
  public:
   // The parts of the server that LiveEventPublisher uses.
-  struct Environment {
+  struct Dependencies {
     HttpEndpoint& endpoint;
     LocalNode& node;
     ServerStats& stats;
     const Clients& clients;
     NodeId node_id;
-    std::string page_addr;  // the setting admin.page_addr
+    std::string admin_page_addr;  // the setting admin.page_addr
     // Returns the metrics of the SQL server, or nullopt if sql.enabled is off.
     std::function<std::optional<sql::Metrics>()> get_sql_metrics;
   };
-  explicit LiveEventPublisher(Environment environment) : environment_(std::move(environment)) {}
+  explicit LiveEventPublisher(Dependencies dependencies) : dependencies_(std::move(dependencies)) {}
   LiveEventPublisher(const LiveEventPublisher&) = delete;
   LiveEventPublisher& operator=(const LiveEventPublisher&) = delete;
 
@@ -101,30 +101,30 @@ class LiveEventPublisher final : private EventSink {
   void set_enabled(bool has_listeners, std::uint64_t now_ms) {
     if (has_listeners == event_writer_.has_value()) return;
     if (!has_listeners) {
-      environment_.node.raft_recorder().forward_events_to(nullptr);
-      environment_.stats.on_request_answered = {};
+      dependencies_.node.raft_recorder().forward_events_to(nullptr);
+      dependencies_.stats.on_request_answered = {};
       return event_writer_.reset();
     }
-    const Clock& clock = environment_.node.view().clock();
+    const Clock& clock = dependencies_.node.status_view().clock();
     EventSink& sink = *this;
     event_writer_.emplace(
-        environment_.node_id,
+        dependencies_.node_id,
         [&clock] { return EventWriter::ClockReadings{wall_clock_us(), clock.now_ms()}; }, sink);
-    environment_.node.raft_recorder().forward_events_to(&*event_writer_);
-    environment_.stats.on_request_answered = [this](const ServerStats::RequestSummary& request) {
+    dependencies_.node.raft_recorder().forward_events_to(&*event_writer_);
+    dependencies_.stats.on_request_answered = [this](const ServerStats::RequestSummary& request) {
       write_request_events(request);
     };
     baseline_totals_ = request_totals();
-    last_update_at_ms_ = now_ms;
-    const Topology topology = environment_.node.view().topology();
+    last_overview_at_ms_ = now_ms;
+    const Topology topology = dependencies_.node.status_view().topology();
     update_member_http_addrs(topology);
     write_overview_events(topology, 0);
   }
   void tick(std::uint64_t now_ms) {
-    const std::uint64_t elapsed_ms = now_ms - last_update_at_ms_;
+    const std::uint64_t elapsed_ms = now_ms - last_overview_at_ms_;
     if (elapsed_ms < kOverviewIntervalMs) return;
-    last_update_at_ms_ = now_ms;
-    const Topology topology = environment_.node.view().topology();
+    last_overview_at_ms_ = now_ms;
+    const Topology topology = dependencies_.node.status_view().topology();
     update_member_http_addrs(topology);
     if (event_writer_) write_overview_events(topology, elapsed_ms);
   }
@@ -163,7 +163,7 @@ class LiveEventPublisher final : private EventSink {
     return false;
   }
   void write(EventKind /*kind*/, std::string_view line) override {
-    environment_.endpoint.event_feed().write(line);
+    dependencies_.endpoint.event_feed().write(line);
   }
 
   [[nodiscard]] static bool is_rate_limited(EventKind kind) {
@@ -174,9 +174,9 @@ class LiveEventPublisher final : private EventSink {
       case EventKind::kDurable:
       case EventKind::kCommitted:
       case EventKind::kApplied:
-      case EventKind::kProgress:
+      case EventKind::kPeerProgress:
       case EventKind::kLease:
-      case EventKind::kTimer:
+      case EventKind::kElectionTimer:
       case EventKind::kRequest:
         return true;
       default:
@@ -208,7 +208,7 @@ class LiveEventPublisher final : private EventSink {
     const std::uint64_t request_id = next_request_id_++;
     const std::uint64_t now_us = wall_clock_us();
     const auto write_event = [&](std::uint64_t time_us, EventKind kind, auto add_details) {
-      EventLine line(time_us, {.node = environment_.node_id}, kind);
+      EventLine line(time_us, {.node = dependencies_.node_id}, kind);
       line.add("client", request.client_address).add("request", request_id);
       add_details(line);
       this->write(kind, line.finish());
@@ -224,7 +224,7 @@ class LiveEventPublisher final : private EventSink {
   }
   // Begins the JSON line of an event that happens now on this node.
   [[nodiscard]] EventLine begin_event_line(EventKind kind) const {
-    return {wall_clock_us(), {.node = environment_.node_id}, kind};
+    return {wall_clock_us(), {.node = dependencies_.node_id}, kind};
   }
   // Passes the members' HTTP addresses and admin.page_addr to the endpoint. Web pages from these
   // addresses may read this node's events.
@@ -233,18 +233,18 @@ class LiveEventPublisher final : private EventSink {
     for (const ClusterNode& node : topology.nodes) {
       if (!node.http_addr.empty()) http_addrs.push_back(node.http_addr);
     }
-    if (!environment_.page_addr.empty()) http_addrs.push_back(environment_.page_addr);
+    if (!dependencies_.admin_page_addr.empty()) http_addrs.push_back(dependencies_.admin_page_addr);
     if (http_addrs == member_http_addrs_) return;
     member_http_addrs_ = http_addrs;
-    environment_.endpoint.set_member_addresses(std::move(http_addrs));
+    dependencies_.endpoint.set_member_addresses(std::move(http_addrs));
   }
   // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
   // since the previous overview, or 0 for the first.
   void write_overview_events(const Topology& topology, std::uint64_t elapsed_ms) {
     report_dropped_events();
-    environment_.endpoint.event_feed().begin_state_dump();
+    dependencies_.endpoint.event_feed().begin_state_dump();
     write_cluster_event(topology);
-    environment_.node.view().for_each_group([&](GroupId group, const raft::Raft& raft) {
+    dependencies_.node.status_view().for_each_group([&](GroupId group, const raft::Raft& raft) {
       event_writer_->start_reporting_group(group, raft);
     });
     if (elapsed_ms != 0) write_statistics_event(elapsed_ms);
@@ -259,29 +259,29 @@ class LiveEventPublisher final : private EventSink {
       append_json_string(nodes_json, node.host.empty() ? "" : join_host_port(node.host, node.port));
       nodes_json += '}';
     }
-    EventLine line = this->begin_event_line(EventKind::kCluster);
+    EventLine line = this->begin_event_line(EventKind::kClusterTopology);
     line.add_json("nodes", nodes_json + "]");
-    if (topology.shards.size() > 1 || topology.moves.is_active)
+    if (topology.shards.size() > 1 || topology.move_status.is_active)
       line.add_json("shards", shards_json(topology));
-    if (const MoveStatus& moves = topology.moves; moves.is_active) {
-      std::string move_json = "{\"percent\":" + std::to_string(moves.percent_done);
-      append_json_string(move_json += ",\"goal\":", moves.goal);
-      append_json_string(move_json += ",\"step\":", moves.current_step);
-      append_json_string(move_json += ",\"problem\":", moves.problem);
+    if (const MoveStatus& move_status = topology.move_status; move_status.is_active) {
+      std::string move_json = "{\"percent\":" + std::to_string(move_status.percent_done);
+      append_json_string(move_json += ",\"goal\":", move_status.goal);
+      append_json_string(move_json += ",\"step\":", move_status.current_step);
+      append_json_string(move_json += ",\"problem\":", move_status.problem);
       line.add_json("move", move_json + "}");
     }
-    write(EventKind::kCluster, line.finish());
+    write(EventKind::kClusterTopology, line.finish());
   }
   [[nodiscard]] static std::string shards_json(const Topology& topology) {
     std::string json;
     for (const ClusterShard& shard : topology.shards) {
-      std::string replicas;
+      std::string replica_ids_json;
       for (const NodeId node : shard.replicas) {
-        replicas += (replicas.empty() ? "" : ",") + std::to_string(node.value);
+        replica_ids_json += (replica_ids_json.empty() ? "" : ",") + std::to_string(node.value);
       }
       json += (json.empty() ? "[{\"shard\":" : ",{\"shard\":") + std::to_string(shard.id.value) +
               ",\"leader\":" + std::to_string(shard.has_leader ? shard.leader.value : 0) +
-              ",\"replicas\":[" + replicas + "]}";
+              ",\"replicas\":[" + replica_ids_json + "]}";
     }
     return json + "]";
   }
@@ -302,15 +302,15 @@ class LiveEventPublisher final : private EventSink {
     line.add_time_as_ms("p50", recent_latencies.percentile_us(500))
         .add_time_as_ms("p99", recent_latencies.percentile_us(990));
     std::uint64_t client_count = 0;
-    environment_.clients.for_each_session([&](const Session& session) {
+    dependencies_.clients.for_each_session([&](const Session& session) {
       client_count += session.name.starts_with(kToolClientNamePrefix) ? 0 : 1;
     });
     line.add("clients", client_count);
-    line.add("lag", environment_.node.view().metrics().unapplied_entry_count);
+    line.add("lag", dependencies_.node.status_view().metrics().unapplied_entry_count);
     line.add("all_writes", baseline_totals_.write_count);
-    if (const auto metrics = environment_.get_sql_metrics()) {
-      line.add("sql", sql_role_name(*metrics)).add("sql_primary", metrics->primary_node_id);
-      line.add("sql_commits_wait", metrics->are_commits_blocked);
+    if (const auto sql_metrics = dependencies_.get_sql_metrics()) {
+      line.add("sql", sql_role_name(*sql_metrics)).add("sql_primary", sql_metrics->primary_node_id);
+      line.add("sql_commits_wait", sql_metrics->are_commits_blocked);
     }
     write(EventKind::kRequestStats, line.finish());
   }
@@ -328,7 +328,7 @@ class LiveEventPublisher final : private EventSink {
   // Returns the read count, write count and latencies, summed over all commands that access keys.
   [[nodiscard]] RequestTotals request_totals() const {
     RequestTotals totals;
-    for (const auto& [name, stats] : environment_.stats.stats_by_command()) {
+    for (const auto& [name, stats] : dependencies_.stats.stats_by_command()) {
       const Command* command = find_command(kv::commands(), name);
       if (command == nullptr) continue;  // count only commands on keys
       const bool is_write = (command->flags & kWrite) != 0;
@@ -339,9 +339,9 @@ class LiveEventPublisher final : private EventSink {
     return totals;
   }
 
-  const Environment environment_;
+  const Dependencies dependencies_;
   std::optional<EventWriter> event_writer_;     // set while an HTTP client reads the events
-  std::uint64_t last_update_at_ms_ = 0;         // time of the last periodic update in tick()
+  std::uint64_t last_overview_at_ms_ = 0;       // time of the last periodic update in tick()
   std::vector<std::string> member_http_addrs_;  // as last passed to the HTTP endpoint
   RequestTotals baseline_totals_;               // totals at the time of the last statistics event
   std::uint64_t next_request_id_ = 1;

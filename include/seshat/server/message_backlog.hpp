@@ -56,7 +56,7 @@ class MessageBacklog {
     Subscriptions::MatchCursor cursor;
     const std::size_t receiver_count = must_queue_messages() ? channel_subscriber_count(message)
                                                              : send_to_subscribers(message, cursor);
-    if (!cursor.has_ended) enqueue_or_drop(message, std::move(cursor));
+    if (!cursor.is_finished) enqueue_or_drop(message, std::move(cursor));
     return receiver_count;
   }
   // Returns the number of receivers that deliver_or_enqueue() would report, without sending the
@@ -81,7 +81,7 @@ class MessageBacklog {
                                      oldest_message.is_sharded, oldest_message.tls_filter};
       match_steps_this_iteration_ += Subscriptions::kMatchStepsPerDelivery;
       (void)send_to_subscribers(message, oldest_message.match_cursor);
-      if (!oldest_message.match_cursor.has_ended) return;
+      if (!oldest_message.match_cursor.is_finished) return;
       queued_bytes_ -= queued_size_bytes(message);
       queued_messages_.pop_front();
     }

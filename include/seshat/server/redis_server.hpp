@@ -85,7 +85,7 @@ class RedisServer final : public Server,
   [[nodiscard]] static Result<std::unique_ptr<RedisServer>> start(const Config& config,
                                                                   const Credentials& credentials,
                                                                   const Logger& logger,
-                                                                  ReloadSettings reload);
+                                                                  ReloadSettings settings_reloader);
   ~RedisServer() override;
   RedisServer(const RedisServer&) = delete;
   RedisServer& operator=(const RedisServer&) = delete;
@@ -106,7 +106,7 @@ class RedisServer final : public Server,
   static constexpr std::uint64_t kNotReadyLogIntervalMs = 1000;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
-              ReloadSettings reload);
+              ReloadSettings settings_reloader);
   [[nodiscard]] Result<void> bind_client_ports();
   [[nodiscard]] Result<void> open_http();
   // Sets up tracing, client handling and ACL users, then opens the Redis and SQL ports.
@@ -165,7 +165,9 @@ class RedisServer final : public Server,
   }
 
   // ---- EventLoop::Owner
-  [[nodiscard]] std::uint64_t clock_ms() const override { return node_->view().clock().now_ms(); }
+  [[nodiscard]] std::uint64_t clock_ms() const override {
+    return node_->status_view().clock().now_ms();
+  }
   void handle_pending_work() override {
     node_->process_events();
     refresh_cluster_state();
@@ -201,20 +203,20 @@ class RedisServer final : public Server,
   }
 
   // ---- ServerControl
-  [[nodiscard]] Topology topology() const override { return node_->view().topology(); }
+  [[nodiscard]] Topology topology() const override { return node_->status_view().topology(); }
   [[nodiscard]] ClusterStatus cluster_status() const override {
-    return node_->view().cluster_status();
+    return node_->status_view().cluster_status();
   }
   [[nodiscard]] const RoutingTable& routing() const override {
     return node_->store().routing_table();
   }
   [[nodiscard]] ShardUsage shard_usage(GroupId shard) const override {
-    return node_->view().shard_usage(shard);
+    return node_->status_view().shard_usage(shard);
   }
   [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId group) const override {
-    return node_->view().caught_up_replica_count(group);
+    return node_->status_view().caught_up_replica_count(group);
   }
-  void begin_save() override { node_->start_background_save(); }
+  void start_bgsave() override { node_->start_background_save(); }
   [[nodiscard]] const BgsaveStatus& save_status() const override { return node_->save_status(); }
   void append_info(std::string_view section, std::string& out) const override;
   [[nodiscard]] std::uint64_t now_ms() const override { return loop_.now_ms(); }
@@ -274,7 +276,7 @@ class RedisServer final : public Server,
   }
   void query_peer_subscriber_counts(
       const std::string& encoded_request,
-      const std::function<void(const PeerResponses&)>& on_responses) override {
+      const std::function<void(const EncodedPeerResponses&)>& on_responses) override {
     node_->pubsub_relay().query_peer_subscriber_counts(encoded_request, on_responses);
   }
 
@@ -308,7 +310,7 @@ class RedisServer final : public Server,
   // Switches to new certificates and secrets. Returns the number of changes.
   std::size_t apply_credentials(Credentials reloaded_credentials) {
     if (http_endpoint_ && reloaded_credentials.https_credentials != credentials_.https_credentials)
-      http_endpoint_->set_tls_files(reloaded_credentials.https_credentials);
+      http_endpoint_->set_https_credentials(reloaded_credentials.https_credentials);
     const std::size_t change_count =
         merge_reloaded_credentials(logger_, credentials_, std::move(reloaded_credentials));
     if (sql_server_) sql_server_->set_tls(credentials_.sql_tls_context);
@@ -321,7 +323,7 @@ class RedisServer final : public Server,
   Config live_config_;  // configuration in effect, including changes by CONFIG SET and SIGHUP
   IgnoredSettings ignored_settings_;
   Logger logger_;
-  const ReloadSettings reload_settings_;
+  const ReloadSettings settings_reloader_;
   Credentials credentials_;  // certificates and secrets for new connections
 
   EventLoop loop_{*this, kMinTickIntervalMs};
@@ -371,11 +373,12 @@ class RedisServer final : public Server,
 inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& config,
                                                                const Credentials& credentials,
                                                                const Logger& logger,
-                                                               ReloadSettings reload) {
+                                                               ReloadSettings settings_reloader) {
   std::unique_ptr<RedisServer> server(
-      new RedisServer(config, credentials, logger, std::move(reload)));
-  if (Result<void> bound = server->bind_client_ports(); !bound) return bound.error();
-  if (Result<void> opened = server->open_http(); !opened) return opened.error();
+      new RedisServer(config, credentials, logger, std::move(settings_reloader)));
+  if (Result<void> bind_result = server->bind_client_ports(); !bind_result)
+    return bind_result.error();
+  if (Result<void> open_result = server->open_http(); !open_result) return open_result.error();
   EventLoop& loop = server->loop_;
   Result<std::unique_ptr<LocalNode>> node =
       open_node(config, credentials.peer_security, logger,
@@ -384,17 +387,18 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
                 server->http_addr_);
   if (!node) return node.error();
   server->node_ = std::move(*node);
-  if (Result<void> opened = server->start_services(); !opened) return opened.error();
+  if (Result<void> start_result = server->start_services(); !start_result)
+    return start_result.error();
   return server;
 }
 
 inline RedisServer::RedisServer(const Config& config, const Credentials& credentials,
-                                const Logger& logger, ReloadSettings reload)
+                                const Logger& logger, ReloadSettings settings_reloader)
     : startup_config_(config),
       file_config_(config),
       live_config_(config),
       logger_(logger.with_fields({{"node", config.node.id}})),
-      reload_settings_(std::move(reload)),
+      settings_reloader_(std::move(settings_reloader)),
       credentials_(credentials) {
   set_client_limit(config.limits.max_concurrent_client_connections);
   if (open_file_budget(config).store_files < OpenFileBudget::kRecommendedStoreFiles) {
@@ -405,7 +409,8 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
   }
 #ifdef SIGHUP
   asio::error_code ignored_error;
-  if (reload_settings_) signals_.add(SIGHUP, ignored_error);  // a SIGHUP before run() stays pending
+  if (settings_reloader_)
+    signals_.add(SIGHUP, ignored_error);  // a SIGHUP before run() stays pending
 #endif
 }
 
@@ -423,8 +428,9 @@ inline Result<void> RedisServer::bind_client_ports() {
   if (!address)
     return Error{"node.client_addr " + startup_config_.node.client_addr + " is not an address"};
   if (!startup_config_.client.tls_only) {
-    Result<void> bound = plaintext_listener_.bind(address->host, address->port, "node.client_addr");
-    if (!bound) return bound;
+    Result<void> bind_result =
+        plaintext_listener_.bind(address->host, address->port, "node.client_addr");
+    if (!bind_result) return bind_result;
   }
   if (startup_config_.client.tls_port == 0) return {};
   return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
@@ -434,7 +440,7 @@ inline Result<void> RedisServer::bind_client_ports() {
 // node loads its data.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
-  options.tls = credentials_.https_credentials;
+  options.https_credentials = credentials_.https_credentials;
   options.request_metrics = [this] {
     loop_.post([this] { http_endpoint_->publish_metrics(collect_metrics()); });
   };
@@ -463,14 +469,15 @@ inline Result<void> RedisServer::start_services() {
   node_->set_remote_read_handler(&clients_->remote_reader());
   apply_startup_settings(startup_config_.client, logger_);
   if (http_endpoint_) {
-    live_event_publisher_.emplace(LiveEventPublisher::Environment{
+    live_event_publisher_.emplace(LiveEventPublisher::Dependencies{
         *http_endpoint_, *node_, stats, *clients_, NodeId{startup_config_.node.id},
         startup_config_.admin.page_addr,
         [this] { return sql_server_ ? std::optional(sql_server_->metrics()) : std::nullopt; }});
   }
-  if (Result<void> loaded = load_acl_file_users(); !loaded) return loaded;
+  if (Result<void> load_result = load_acl_file_users(); !load_result) return load_result;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
-    if (Result<void> opened = listener->start_listening(); !opened) return opened;
+    if (Result<void> listen_result = listener->start_listening(); !listen_result)
+      return listen_result;
   }
   return open_sql();
 }
@@ -485,17 +492,17 @@ inline Result<void> RedisServer::open_sql() {
     return {};
   }
   sql_redis_bridge_.emplace(*this, node_->store(), clients_->limits(), startup_config_);
-  auto opened = open_sql_server(
+  auto open_result = open_sql_server(
       {startup_config_, *group, *sql_redis_bridge_, credentials_.sql_tls_context}, logger_);
-  if (!opened) return opened.error();
-  sql_server_ = *std::move(opened);
+  if (!open_result) return open_result.error();
+  sql_server_ = *std::move(open_result);
   return {};
 }
 
 // ---- Running ------------------------------------------------------------------------------------
 
 inline Result<void> RedisServer::run() {
-  if (reload_settings_) {
+  if (settings_reloader_) {
     asio::error_code ignored_error;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored_error);
     arm_signal_handler();
@@ -554,9 +561,9 @@ inline void RedisServer::flush() {
 // Announces new leaders to Sentinel clients. Skips a leader until its address is known.
 inline void RedisServer::announce_leaders() {
   for (const GroupId shard : routing().shards()) {
-    const NodeId leader = node_->view().leader(shard);
+    const NodeId leader = node_->status_view().leader(shard);
     if (leader == NodeId{} || leader == switch_master_announcer.last_known_leader(shard)) continue;
-    const Topology topology = node_->view().topology();
+    const Topology topology = node_->status_view().topology();
     const ClusterNode* leader_node = topology.find_node(leader);
     if (leader_node == nullptr || leader_node->host.empty()) continue;
     clients_->unsubscribe_moved_shard_channels();
@@ -582,7 +589,7 @@ inline void RedisServer::tick() {
   stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();
   clients_->close_expired_lingering_clients();
-  if (node_->view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
+  if (node_->status_view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
     disconnect_waiting_clients();
   if (is_shutting_down) tick_shutdown();
   if (live_event_publisher_) live_event_publisher_->tick(now_ms());
@@ -591,11 +598,11 @@ inline void RedisServer::tick() {
 
 inline void RedisServer::tick_sql() {
   using Access = sql::RedisBridge::AccessMode;
-  const bool needs_certificate =
+  const bool requires_client_certificate =
       startup_config_.client.tls_only &&
       static_cast<tls::PeerVerification>(startup_config_.client.tls_auth_clients) ==
           tls::PeerVerification::kRequired;
-  const bool is_restricted = access.requires_authentication() || needs_certificate ||
+  const bool is_restricted = access.requires_authentication() || requires_client_certificate ||
                              access.users.default_account().permissions != nullptr;
   const Access unrestricted_mode =
       node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
@@ -610,12 +617,12 @@ inline void RedisServer::ensure_accepting_clients() {
   const bool has_election_timeout_passed =
       now_ms() - started_at_ms_ > startup_config_.raft.election_timeout_max_ms;
   if (!is_accepting_clients_ && !has_election_timeout_passed &&
-      node_->view().is_awaiting_self_election())
+      node_->status_view().is_awaiting_self_election())
     return;
   if (!std::exchange(is_accepting_clients_, true)) {
-    const std::uint64_t used_bytes = process_memory_usage().used_bytes;
+    const std::uint64_t anonymous_bytes = process_memory_usage().anonymous_bytes;
     stats.used_memory_startup_bytes =
-        used_bytes - std::min(used_bytes, node_->view().storage_memory_bytes());
+        anonymous_bytes - std::min(anonymous_bytes, node_->status_view().storage_memory_bytes());
   }
   if (!has_reported_ready_ && !is_shutting_down) report_readiness();
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
@@ -627,7 +634,7 @@ inline void RedisServer::ensure_accepting_clients() {
 // ready, so that tools can query its status. Requests that can't be served yet get an error with
 // the reason.
 inline void RedisServer::report_readiness() {
-  const std::string wait_reason = node_->view().startup_wait_reason();
+  const std::string wait_reason = node_->status_view().startup_wait_reason();
   const bool is_first_report = logged_not_ready_reason_.empty();
   if (wait_reason.empty()) {
     has_reported_ready_ = true;
@@ -679,7 +686,7 @@ inline void RedisServer::begin_shutdown() {
   is_sql_handover_pending_ = sql_server_ && !sql_server_->try_prepare_shutdown();
   if (is_sql_handover_pending_) return;
   logger_.info("stopping");
-  if (reload_settings_) systemd::notify_stopping();
+  if (settings_reloader_) systemd::notify_stopping();
   is_shutting_down = true;
   if (live_event_publisher_) live_event_publisher_->write_stop_event();
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
@@ -724,7 +731,7 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const
 inline void RedisServer::apply_live_settings() {
   access.default_user_password = live_config_.client.requirepass;
   access.protected_mode = live_config_.client.protected_mode;
-  stats.slow_log.slower_than_us = live_config_.client.slowlog_slower_than_us;
+  stats.slow_log.threshold_us = live_config_.client.slowlog_slower_than_us;
   stats.slow_log.set_max_entries(live_config_.client.slowlog_max_entries);
   stats.latency_monitor.threshold_ms = live_config_.client.latency_monitor_threshold_ms;
   tracer.set_sampling(live_config_.trace.one_in, live_config_.trace.slower_than_ms);
@@ -753,7 +760,7 @@ inline void RedisServer::set_client_limit(std::size_t requested_limit) {
 inline void RedisServer::reload_config() {
   systemd::notify_reloading();
   // Reads files, so it runs without the loop's lock.
-  Settings reloaded_settings = reload_settings_();
+  Settings reloaded_settings = settings_reloader_();
   loop_.wrap_in_iteration([&] {
     const CommandLine& command_line = reloaded_settings.command_line;
     for (const ConfigDiagnostic& problem : command_line.problems) {
@@ -786,11 +793,12 @@ inline void RedisServer::reload_config() {
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
   IgnoredSettings new_ignored_settings = ignored_settings_;
-  std::vector<std::string_view> live_setting_args;
-  if (auto problem = new_ignored_settings.handle_config_set(names_and_values, live_setting_args))
+  std::vector<std::string_view> live_names_and_values;
+  if (auto problem =
+          new_ignored_settings.handle_config_set(names_and_values, live_names_and_values))
     return problem;
   Config new_config = live_config_;
-  if (auto problem = change_live_settings(new_config, live_setting_args)) return problem;
+  if (auto problem = change_live_settings(new_config, live_names_and_values)) return problem;
   const std::size_t client_limit = new_config.limits.max_concurrent_client_connections;
   if (client_limit > clients_->max_clients()) {
     const std::size_t achievable_limit = reserve_client_descriptors(startup_config_, client_limit);
@@ -825,18 +833,19 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
     process_info::append_memory_section(out,
                                         {.peak_bytes = stats.used_memory_peak_bytes,
                                          .startup_bytes = stats.used_memory_startup_bytes,
-                                         .data_bytes = node_->view().storage_memory_bytes(),
+                                         .data_bytes = node_->status_view().storage_memory_bytes(),
                                          .clients_bytes = clients_->memory_bytes(),
                                          .limit_bytes = startup_config_.storage.memory_mb << 20});
     node_info::append_field(out, "mem_clients_normal", clients_->memory_bytes());
   }
   if (section == "stats")
-    return info_commands::append_stats_section(*this, node_->view().expired_key_count(), out);
+    return info_commands::append_stats_section(*this, node_->status_view().expired_key_count(),
+                                               out);
   if (section == "cpu") return process_info::append_cpu_section(out);
   if (section == "commandstats") return stats.append_command_stats(out);
   if (section == "errorstats") return stats.append_error_stats(out);
   if (section == "latencystats") return stats.append_latency_stats(out);
-  node_->view().append_info_section(section, out);
+  node_->status_view().append_info_section(section, out);
 }
 
 }  // namespace seshat

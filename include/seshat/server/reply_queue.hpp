@@ -83,11 +83,11 @@ class ReplyQueue {
   // Returns how many replies were ever moved to the output.
   [[nodiscard]] std::uint64_t answered_count() const { return answered_count_; }
 
-  // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `Type`
+  // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `ReplyType`
   // must derive from Reply.
-  template <class Type>
-  Type& add(std::unique_ptr<Type> new_reply, std::size_t reserved_bytes) {
-    Type& reply = *new_reply;
+  template <class ReplyType>
+  ReplyType& add(std::unique_ptr<ReplyType> new_reply, std::size_t reserved_bytes) {
+    ReplyType& reply = *new_reply;
     replies_.push_back(std::move(new_reply));
     reply.reserved_bytes = reserved_bytes;
     reserved_bytes_ += reserved_bytes;

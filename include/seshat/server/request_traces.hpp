@@ -83,19 +83,19 @@ class RequestTracer {
   }
   [[nodiscard]] std::uint64_t new_trace_id() { return recorder_->new_trace_id(); }
 
-  // Decides whether to trace a request, and starts recording if so. `requested_id` is the id from
+  // Decides whether to trace a request, and starts recording if so. `requested_trace_id` is the id from
   // SESHAT.TRACE NEXT, or 0. The call may be skipped if that id is 0 and is_enabled() is false. The
   // caller must pass a started trace to on_request_answered().
-  [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
+  [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_trace_id) {
     const bool is_sampled =
-        requests_per_sample_ != 0 && ++request_count_ % requests_per_sample_ == 0;
-    if (requested_id == 0 && !is_sampled) {
+        requests_per_sample_ != 0 && ++sampling_counter_ % requests_per_sample_ == 0;
+    if (requested_trace_id == 0 && !is_sampled) {
       if (slow_threshold_us_ == 0) return {};
       return {new_trace_id(),
               static_cast<std::uint32_t>(std::min<std::uint64_t>(slow_threshold_us_, UINT32_MAX))};
     }
     recorder_->start_recording();
-    if (requested_id != 0) return {requested_id, kNoMinimumDuration, true};
+    if (requested_trace_id != 0) return {requested_trace_id, kNoMinimumDuration, true};
     return {new_trace_id(), kNoMinimumDuration};
   }
   // Records that the traced request has reached the processing phase `kind`.
@@ -124,7 +124,7 @@ class RequestTracer {
     pending.trace.command = request.command;
     pending.trace.has_failed = request.has_failed;
     pending.trace.group = request.group;
-    pending.trace.index = request.index;
+    pending.trace.index = request.log_index;
     pending.request = request;
     pending.peer_deadline_us =
         request.ended_at_us +
@@ -176,7 +176,7 @@ class RequestTracer {
   // One in this many requests is traced. 0 turns sampling off.
   std::uint64_t requests_per_sample_ = 0;
   std::uint64_t slow_threshold_us_ = 0;
-  std::uint64_t request_count_ = 0;
+  std::uint64_t sampling_counter_ = 0;
   RateLimiter rate_limiter_{kMaxTracesPerSecond};  // limits the traces that no client has requested
   std::deque<PendingTrace> pending_traces_;
   std::deque<RequestTrace> recent_traces_;

@@ -124,7 +124,7 @@ void record_command_stats(ServerControl& server, const Session& session, const C
 class CommandTimer {
  public:
   CommandTimer(const Command& command, Args args, std::uint64_t began_at_us)
-      : command_(&command), started_at_us_(began_at_us), arguments_(args) {}
+      : command_(&command), started_at_us_(began_at_us), slow_log_arguments_(args) {}
 
   // Restarts the measurement, so that time spent blocked on a key does not count.
   void restart(std::uint64_t now_us) { started_at_us_ = now_us; }
@@ -133,14 +133,14 @@ class CommandTimer {
                              std::string_view reply) const {
     --server.stats.requests_in_flight;
     record_command_stats(server, session, *command_, server.now_us() - started_at_us_, reply,
-                         [this] { return arguments_.format_for_log(); });
+                         [this] { return slow_log_arguments_.format_for_log(); });
   }
-  // Ends the request's trace. The caller need not set the command name or the times in `request`.
-  void end_trace(ServerControl& server, AnsweredRequest request) const {
-    request.command = command_->name;
-    request.began_at_us = started_at_us_;
-    request.ended_at_us = server.now_us();
-    server.tracer.on_request_answered(trace_handle, request, server.unix_time_us());
+  // Ends the request's trace. The caller need not set the command name or the times in `answered_request`.
+  void end_trace(ServerControl& server, AnsweredRequest answered_request) const {
+    answered_request.command = command_->name;
+    answered_request.began_at_us = started_at_us_;
+    answered_request.ended_at_us = server.now_us();
+    server.tracer.on_request_answered(trace_handle, answered_request, server.unix_time_us());
   }
 
   // If set, call end_trace() after stop_and_record_stats().
@@ -149,7 +149,7 @@ class CommandTimer {
  private:
   const Command* command_;
   std::uint64_t started_at_us_;
-  SlowLogArguments arguments_;
+  SlowLogArguments slow_log_arguments_;
 };
 
 class Request;
@@ -188,7 +188,7 @@ class Request : public Waiter, public QueuedReply {
 
   // Creates a request. `request_command` is null if the request executes nothing, and only carries a
   // reply that is already known.
-  Request(InFlightRequests& owner, const Command* request_command);
+  Request(InFlightRequests& connection_requests, const Command* request_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
   virtual ~Request() = default;
@@ -212,8 +212,9 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] std::uint64_t retry_wait_ms() const;
   // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
   [[nodiscard]] std::uint64_t sequence_number() const {
-    return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
-                                     : sequence_number_;
+    return sub_request_receiver != nullptr
+               ? sub_request_receiver->parent_request().sequence_number()
+               : sequence_number_;
   }
   // Releases the request's resources. InFlightRequests::finish() calls this function before
   // completing the reply.
@@ -234,11 +235,11 @@ class Request : public Waiter, public QueuedReply {
   InFlightRequests& requests;
   const Command* command;
   Route route;
-  SubRequestReceiver* reply_receiver = nullptr;  // null unless this is a sub-request
-  std::optional<Refusal> refusal_reason;         // nullopt unless the request was refused
-  WriteTicket write_ticket;                      // identifies the request's log entry, if any
-  std::optional<CommandTimer> timer;             // measures the command until its reply is complete
-  std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
+  SubRequestReceiver* sub_request_receiver = nullptr;  // null unless this is a sub-request
+  std::optional<Refusal> refusal_reason;               // nullopt unless the request was refused
+  WriteTicket write_ticket;                            // identifies the request's log entry, if any
+  std::optional<CommandTimer> timer;  // measures the command until its reply is complete
+  std::vector<std::string> args;      // arguments, kept for reads and blocking commands
   // The logical time at which the request's scripts were submitted, for CLIENT TRACKING.
   ScriptTrackingEpoch script_tracking_epoch;
 
@@ -277,10 +278,10 @@ class Request : public Waiter, public QueuedReply {
   State state_ = State::kRunning;
   // Whether the request was restarted while its connection had nothing else in flight.
   bool is_retried_alone_ = false;
-  bool delays_later_requests_ = false;   // later requests can't start until this one is answered
-  std::optional<RetryWait> retry_wait_;  // the current or most recent wait in the retry queue
-  std::uint64_t sequence_number_ = 0;    // position among the requests of the connection
-  std::size_t reply_value_count_ = 0;    // number of stored values that the reply may contain
+  bool delays_later_requests_ = false;     // later requests can't start until this one is answered
+  std::optional<RetryWait> retry_wait_;    // the current or most recent wait in the retry queue
+  std::uint64_t sequence_number_ = 0;      // position among the requests of the connection
+  std::size_t max_reply_value_count_ = 0;  // number of stored values that the reply may contain
 };
 
 // Estimates the size of a stored value. The server uses the estimate to reserve memory for a read's
@@ -319,14 +320,14 @@ class ValueSizeEstimate {
 class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
-    const bool is_simple =
-        command.has_flag(kFast) || command.plain_operation != OperationType::kCommand;
-    return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
+    const bool is_known_fast =
+        command.has_flag(kFast) || command.compact_log_type != OperationType::kCommand;
+    return command.kind == CommandKind::kExec || (command.is_write() && !is_known_fast);
   }
   // Returns whether `command` may start without exceeding the limit on slow writes in flight.
   [[nodiscard]] bool can_start(const Command& command) const {
     if (was_last_write_slow_) return in_flight_write_count_ == 0;
-    return possibly_slow_write_count_ < slow_write_limit_ || !may_be_slow(command);
+    return possibly_slow_write_count_ < possibly_slow_write_limit_ || !may_be_slow(command);
   }
   // Counts a new write as in flight.
   void begin_write(bool may_be_slow) {
@@ -340,19 +341,19 @@ class SlowWriteLimiter {
   }
   void adjust_limit(bool may_be_slow, bool was_slow) {
     was_last_write_slow_ = was_slow;
-    if (was_slow) slow_write_limit_ = 1;
+    if (was_slow) possibly_slow_write_limit_ = 1;
     if (!was_slow && may_be_slow)
-      slow_write_limit_ = std::min(slow_write_limit_ + 1, kMaxSlowWritesInFlight);
+      possibly_slow_write_limit_ = std::min(possibly_slow_write_limit_ + 1, kMaxSlowWritesInFlight);
   }
 
  private:
-  // The cap on slow_write_limit_. It is high enough for one client to saturate a node with short
+  // The cap on possibly_slow_write_limit_. It is high enough for one client to saturate a node with short
   // scripts.
   static constexpr std::size_t kMaxSlowWritesInFlight = 32;
   std::size_t in_flight_write_count_ = 0;      // all writes in flight
   std::size_t possibly_slow_write_count_ = 0;  // writes in flight that may be slow
   // The current limit for `possibly_slow_write_count_`.
-  std::size_t slow_write_limit_ = 1;
+  std::size_t possibly_slow_write_limit_ = 1;
   bool was_last_write_slow_ = false;
 };
 
@@ -373,9 +374,9 @@ class InFlightRequests {
   // Creates a request and appends it to the reply queue. `value_count` is the number of stored values
   // that the reply may contain. The call reserves the estimated size of these values, plus
   // `reserved_bytes`.
-  template <class Type = Request, class... Arguments>
-  Type& add(const Command* command, std::size_t reserved_bytes, std::size_t value_count = 0,
-            Arguments&&... arguments);
+  template <class RequestType = Request, class... Arguments>
+  RequestType& add(const Command* command, std::size_t reserved_bytes, std::size_t value_count = 0,
+                   Arguments&&... arguments);
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
   // Calls `write_reply(std::string&)` to produce a complete reply, which is sent after all earlier
@@ -394,7 +395,9 @@ class InFlightRequests {
     session.close_after_reply = true;
   }
   // Makes the next added request a sub-request, whose reply goes to `receiver`.
-  void mark_next_as_sub_request(SubRequestReceiver& receiver) { next_reply_receiver_ = &receiver; }
+  void mark_next_as_sub_request(SubRequestReceiver& receiver) {
+    next_sub_request_receiver_ = &receiver;
+  }
   // Returns the estimated size of one stored value in a reply.
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
@@ -447,7 +450,7 @@ class InFlightRequests {
   [[nodiscard]] bool has_earlier_running_read(const Request& request) const;
   // Makes a read wait. Calls `resume` after some request has finished or entered the retry queue.
   void add_waiting_read(std::function<void()> resume) {
-    waiting_reads_.push_back(std::move(resume));
+    waiting_read_callbacks_.push_back(std::move(resume));
   }
 
   // ---- The retry queue
@@ -471,8 +474,8 @@ class InFlightRequests {
   // wait after a call of delay_later_requests(). It must also wait after the shard map has changed,
   // because its new route could let it overtake earlier requests.
   [[nodiscard]] bool must_wait_for_earlier_requests() {
-    if (replies.empty()) routing_epoch_ = routing.routing_epoch();
-    return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
+    if (replies.empty()) in_flight_routing_epoch_ = routing.routing_epoch();
+    return barrier_request_count_ != 0 || in_flight_routing_epoch_ != routing.routing_epoch();
   }
   // Returns whether no earlier request is in flight.
   [[nodiscard]] bool is_oldest_in_flight(const Request& request) const {
@@ -504,12 +507,14 @@ class InFlightRequests {
     if (!is_script || !session.tracking.should_track_read_keys()) return std::nullopt;
     return host.control().tracked_keys.change_epoch();
   }
-  // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
+  // Records the keys that a script has read, for CLIENT TRACKING. `call_report` is the text that
   // ScriptCallRecorder::encode_report() returned for the script.
-  void track_script_keys(ScriptTrackingEpoch submit_epoch, std::string_view report) {
-    if (submit_epoch)
+  void track_script_keys(ScriptTrackingEpoch tracking_epoch_at_submit,
+                         std::string_view call_report) {
+    if (tracking_epoch_at_submit)
       host.control().tracked_keys.track_script_reads(
-          session.id, ScriptCallRecorder::tracked_keys_in_report(report), *submit_epoch);
+          session.id, ScriptCallRecorder::tracked_keys_in_report(call_report),
+          *tracking_epoch_at_submit);
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain an old
   // value. If the invalidation arrived first, the client would keep that old value in its cache.
@@ -539,7 +544,7 @@ class InFlightRequests {
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view acl_rules_text() const {
     return session.permissions ? std::string_view(session.permissions->rules_text())
-                               : remote_acl_rules;
+                               : forwarded_acl_rules;
   }
 
   ConnectionHost& host;
@@ -551,13 +556,13 @@ class InFlightRequests {
   // Running WATCH commands; also counted in running_read_count.
   std::size_t running_watch_count = 0;
   // The number of reads so far that the leader has executed, remotely or through its log.
-  std::uint64_t leader_read_count = 0;
+  std::uint64_t leader_served_read_count = 0;
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
   std::size_t pending_session_change_count = 0;
   SlowWriteLimiter slow_write_limiter;
-  std::string_view remote_acl_rules;    // the client's ACL rules, for a forwarded read
-  Request* blocking_request = nullptr;  // the request that is blocked on keys or may yet block
+  std::string_view forwarded_acl_rules;  // the client's ACL rules, for a forwarded read
+  Request* blocking_request = nullptr;   // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
 
@@ -570,9 +575,9 @@ class InFlightRequests {
   static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
 
   [[nodiscard]] std::optional<Route> route_or_reply_error(const RouteBuilder& route_builder);
-  // Removes the request at `position` from the retry queue, marks it as running, and returns it.
-  [[nodiscard]] Request& take_from_retry_queue(RetryQueue::iterator position) {
-    Request& request = *retry_queue_.extract(position).mapped();
+  // Removes the request at `queue_position` from the retry queue, marks it as running, and returns it.
+  [[nodiscard]] Request& take_from_retry_queue(RetryQueue::iterator queue_position) {
+    Request& request = *retry_queue_.extract(queue_position).mapped();
     request.set_state(Request::State::kRunning);
     return request;
   }
@@ -587,14 +592,14 @@ class InFlightRequests {
   // Refuses the queued writes that a later request of this connection has overtaken.
   void refuse_overtaken_writes();
   // Remembers that `request` was executed, so that an earlier write is not retried out of order.
-  void record_executed_sequence(const Request& request) {
+  void record_executed_request(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
     std::uint64_t& last_sequence_number = last_executed_sequence_by_shard_[request.route.group];
     last_sequence_number = std::max(last_sequence_number, request.sequence_number());
   }
 
   // Set by mark_next_as_sub_request(), and consumed by the next add().
-  SubRequestReceiver* next_reply_receiver_ = nullptr;
+  SubRequestReceiver* next_sub_request_receiver_ = nullptr;
   std::map<GroupId, WriteTicket> last_write_tickets_;
   // For each shard, the sequence number of the newest executed request. It is used to detect
   // retries that would reorder writes.
@@ -604,12 +609,13 @@ class InFlightRequests {
   RetryQueue retry_queue_;
   // The number of requests that must be answered before any later request may start.
   std::size_t barrier_request_count_ = 0;
-  std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
+  // Epoch of the shard map that routed the requests in flight.
+  std::uint64_t in_flight_routing_epoch_ = 0;
   std::uint64_t last_retry_at_ms_ = 0;
   bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
   // The reads that wait for an earlier read. Each function continues one of them.
-  std::vector<std::function<void()>> waiting_reads_;
+  std::vector<std::function<void()>> waiting_read_callbacks_;
   bool are_waiting_reads_scheduled_ = false;
   // Lets callbacks detect that this object was destroyed. They hold a weak_ptr to the token.
   std::shared_ptr<InFlightRequests*> lifetime_token_;
@@ -619,8 +625,10 @@ class InFlightRequests {
 // Bodies
 // =================================================================================================
 
-inline Request::Request(InFlightRequests& owner, const Command* request_command)
-    : QueuedReply(owner.session.protocol), requests(owner), command(request_command) {}
+inline Request::Request(InFlightRequests& connection_requests, const Command* request_command)
+    : QueuedReply(connection_requests.session.protocol),
+      requests(connection_requests),
+      command(request_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
@@ -650,16 +658,16 @@ inline void Request::refuse(Refusal refusal) {
 
 // ---- Beginning and ending -----------------------------------------------------------------------
 
-template <class Type, class... Arguments>
-Type& InFlightRequests::add(const Command* command, std::size_t reserved_bytes,
-                            std::size_t value_count, Arguments&&... arguments) {
-  Type& request =
-      replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
-                  reserved_bytes + value_count * value_size_estimate_.bytes());
+template <class RequestType, class... Arguments>
+RequestType& InFlightRequests::add(const Command* command, std::size_t reserved_bytes,
+                                   std::size_t value_count, Arguments&&... arguments) {
+  RequestType& request = replies.add(
+      std::make_unique<RequestType>(*this, command, std::forward<Arguments>(arguments)...),
+      reserved_bytes + value_count * value_size_estimate_.bytes());
   request.sequence_number_ = replies.added_count();
-  request.reply_value_count_ = value_count;
+  request.max_reply_value_count_ = value_count;
   request.is_suppressed = session.is_reply_suppressed();
-  request.reply_receiver = std::exchange(next_reply_receiver_, nullptr);
+  request.sub_request_receiver = std::exchange(next_sub_request_receiver_, nullptr);
   return request;
 }
 
@@ -673,20 +681,20 @@ inline void InFlightRequests::finish(Request& request) {
       request.command != nullptr && request.route.group != kSystemGroup;
   if (was_routed_to_data_group && request.refusal_reason != Refusal::kNotLeader &&
       request.refusal_reason != Refusal::kRetry)
-    record_executed_sequence(request);
+    record_executed_request(request);
   if (request.timer) {
     request.timer->stop_and_record_stats(host.control(), session, request.reply);
     if (request.timer->trace_handle) {
       request.timer->end_trace(host.control(), {.has_failed = request.reply.starts_with('-'),
                                                 .is_read = request.is_read(),
                                                 .group = request.route.group,
-                                                .index = request.write_ticket.index});
+                                                .log_index = request.write_ticket.index});
     }
   }
-  if (request.reply_value_count_ != 0) {
-    value_size_estimate_.record_reply(request.reply.size(), request.reply_value_count_);
+  if (request.max_reply_value_count_ != 0) {
+    value_size_estimate_.record_reply(request.reply.size(), request.max_reply_value_count_);
   }
-  if (SubRequestReceiver* const receiver = request.reply_receiver) {
+  if (SubRequestReceiver* const receiver = request.sub_request_receiver) {
     // Pass the sub-request's reply to its parent. Both requests survive replies.complete(), because
     // the queue frees requests in order, and the unfinished parent comes first.
     receiver->parent_request().discards_remaining_output =
@@ -750,10 +758,10 @@ inline bool InFlightRequests::has_earlier_running_read(const Request& request) c
 
 // Lets the waiting reads try again. This object outlives the task, because they are in flight.
 inline void InFlightRequests::schedule_waiting_reads() {
-  if (waiting_reads_.empty() || std::exchange(are_waiting_reads_scheduled_, true)) return;
+  if (waiting_read_callbacks_.empty() || std::exchange(are_waiting_reads_scheduled_, true)) return;
   host.store().post([this] {
     are_waiting_reads_scheduled_ = false;
-    for (const auto& resume : std::exchange(waiting_reads_, {})) resume();
+    for (const auto& resume : std::exchange(waiting_read_callbacks_, {})) resume();
   });
 }
 
@@ -783,12 +791,14 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   // Don't queue a request while the node is stopping. A stopping node can't forward the retry to a
   // leader.
   if (host.control().is_shutting_down || is_disconnected ||
-      (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
+      (request.sub_request_receiver != nullptr &&
+       !request.sub_request_receiver->can_wait_for_retry()))
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
   const std::optional<Request::RetryWait> previous_wait = request.retry_wait_;
-  const std::uint64_t since_ms = previous_wait ? previous_wait->first_queued_at_ms : now_ms;
-  std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
+  const std::uint64_t first_queued_at_ms =
+      previous_wait ? previous_wait->first_queued_at_ms : now_ms;
+  std::uint64_t deadline_ms = first_queued_at_ms + host.limits().retry_timeout_ms;
   if (reason == RetryWaitReason::kLeader) {
     const bool has_same_reason = previous_wait && previous_wait->reason == reason;
     deadline_ms = std::min(deadline_ms, has_same_reason ? previous_wait->deadline_ms +
@@ -799,7 +809,7 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   if (now_ms >= deadline_ms) return false;
   const bool would_fail_again =
       request.is_retried_alone() && request.route.routing_epoch == routing.routing_epoch();
-  request.retry_wait_ = {reason, since_ms, deadline_ms};
+  request.retry_wait_ = {reason, first_queued_at_ms, deadline_ms};
   request.set_state(Request::State::kQueued);
   retry_queue_[request.sequence_number()] = &request;
   has_newly_queued_request_ = true;
@@ -855,14 +865,14 @@ inline bool InFlightRequests::has_running_request() {
 // locked or moved key also refuses the connection's later requests.
 inline void InFlightRequests::refuse_overtaken_writes() {
   if (blocking_request != nullptr && blocking_request->has_ever_blocked())
-    record_executed_sequence(*blocking_request);
+    record_executed_request(*blocking_request);
   auto last_executed_by_shard = std::exchange(last_executed_sequence_by_shard_, {});
   for (auto next = retry_queue_.begin(); next != retry_queue_.end();) {
-    const auto position = next++;
-    const Request& request = *position->second;
+    const auto queue_position = next++;
+    const Request& request = *queue_position->second;
     if (request.retry_wait_->reason == RetryWaitReason::kLeader && !request.is_read() &&
         last_executed_by_shard[request.route.group] > request.sequence_number_)
-      take_from_retry_queue(position).refuse(Refusal::kNotLeader);
+      take_from_retry_queue(queue_position).refuse(Refusal::kNotLeader);
   }
 }
 

@@ -73,11 +73,11 @@ class SlowLog {
     std::string client_name;     // the client's name
   };
 
-  std::int64_t slower_than_us = 10'000;  // 0 logs every command; a negative value logs none
+  std::int64_t threshold_us = 10'000;  // 0 logs every command; a negative value logs none
 
   [[nodiscard]] bool should_record(std::uint64_t took_us) const {
-    return slower_than_us >= 0 && max_entries_ > 0 &&
-           took_us >= static_cast<std::uint64_t>(slower_than_us);
+    return threshold_us >= 0 && max_entries_ > 0 &&
+           took_us >= static_cast<std::uint64_t>(threshold_us);
   }
   void set_max_entries(std::size_t max_entries) {
     max_entries_ = max_entries;
@@ -244,9 +244,10 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
 // Truncates the arguments of a request, and redacts secrets. `argument_count` is the original
 // number of arguments, and `original_size_of(i)` the original size of argument i. `args` may already be
 // truncated to the first kMaxArguments.
-template <class SizeOf>
+template <class OriginalSizeOf>
 std::vector<std::string> truncate_and_redact(std::span<const std::string_view> args,
-                                             std::size_t argument_count, SizeOf original_size_of) {
+                                             std::size_t argument_count,
+                                             OriginalSizeOf original_size_of) {
   // If there are too many arguments, the last element says how many were omitted.
   const std::size_t shown_count =
       argument_count > kMaxArguments ? kMaxArguments - 1 : argument_count;

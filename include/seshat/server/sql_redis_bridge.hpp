@@ -44,7 +44,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
                  const Config& config)
       : server_(server),
         store_(store),
-        database_count_(static_cast<std::uint32_t>(config.client.databases)),
+        configured_database_count_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
     // Use the size limit that all nodes share. Any node may have to execute the Redis commands of a
     // committed SQL transaction, and must not refuse them as too large.
@@ -55,11 +55,11 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // and features.
   void refresh_cluster_state(AccessMode access) {
     const std::lock_guard lock(mutex_);
-    if (routing_.shard_map().epoch != store_.routing_table().shard_map().epoch) {
-      routing_ = store_.routing_table();
-      outbox_routing_ = make_outbox_routing_table(routing_);
+    if (routing_table_.shard_map().epoch != store_.routing_table().shard_map().epoch) {
+      routing_table_ = store_.routing_table();
+      outbox_routing_table_ = make_outbox_routing_table(routing_table_);
     }
-    limits_.database_count = std::min(database_count_, routing_.database_count());
+    limits_.database_count = std::min(configured_database_count_, routing_table_.database_count());
     access_mode_ = access;
     cluster_version_ = store_.cluster_version();
     all_nodes_have_lua_ = store_.all_nodes_have_lua();
@@ -106,7 +106,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
     }
     if (outbox::is_publish_command(args) && redis_command.database < limits_.database_count) {
       if (args[1].size() > kMaxChannelNameBytes) return Error{std::string(kChannelTooLargeError)};
-      return outbox_routing_.shard_of(redis_command.database, slot_of(args[1]));
+      return outbox_routing_table_.shard_of(redis_command.database, slot_of(args[1]));
     }
     const Result<const Command*> allowed_command =
         find_allowed_command(redis_command.database, args);
@@ -125,18 +125,18 @@ class SqlRedisBridge final : public sql::RedisBridge {
         kv::check_write(command, args, limits_, redis_command.database, true);
     if (!error_reply.empty()) return Error{error_reply.substr(1, error_reply.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
-    if (routing_.key_scope_in_database(redis_command.database) != KeyScope::Kind::kAll) {
+    if (routing_table_.key_scope_in_database(redis_command.database) != KeyScope::Kind::kAll) {
       const std::string_view cross_shard_error = key_scope::find_cross_shard_error(
-          command, args, !routing_.is_database_sharded(redis_command.database));
+          command, args, !routing_table_.is_database_sharded(redis_command.database));
       if (!cross_shard_error.empty()) return Error{std::string(cross_shard_error)};
-      if (routing_.is_database_sharded(redis_command.database) &&
+      if (routing_table_.is_database_sharded(redis_command.database) &&
           !key_scope::are_keys_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
             "tag, or set seshat.database to a single-shard database"};
       }
     }
-    return outbox_routing_.shard_of(redis_command.database, slot);
+    return outbox_routing_table_.shard_of(redis_command.database, slot);
   }
 
   void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) override {
@@ -152,7 +152,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
         if (shard_result.status != BatchResult::Status::kDone &&
             result_and_pending_count->first.status != BatchResult::Status::kTooLarge)
           result_and_pending_count->first.status = shard_result.status;
-        result_and_pending_count->first.errors.merge(shard_result.errors);
+        result_and_pending_count->first.errors_by_row_id.merge(shard_result.errors_by_row_id);
         if (--result_and_pending_count->second == 0)
           done(std::move(result_and_pending_count->first));
       };
@@ -160,14 +160,15 @@ class SqlRedisBridge final : public sql::RedisBridge {
       for (const OutboxRow& row : batch.rows) {
         const std::vector<std::string_view> args(row.command.args.begin(), row.command.args.end());
         const Result<GroupId> validated_shard =
-            routing_.routing_epoch() == 0
+            routing_table_.routing_epoch() == 0
                 ? batch.shard
                 : validate_outbox_command(row.command);  // keys may have moved
         if (validated_shard)
-          rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_command(args))]
+          rows_by_shard[routing_table_.shard_of(row.command.database,
+                                                outbox::slot_of_command(args))]
               .push_back(row);
         if (!validated_shard)
-          result_and_pending_count->first.errors[row.id] = validated_shard.error().text;
+          result_and_pending_count->first.errors_by_row_id[row.id] = validated_shard.error().text;
       }
       result_and_pending_count->second += rows_by_shard.size();
       for (auto& [shard, rows] : rows_by_shard)
@@ -195,12 +196,13 @@ class SqlRedisBridge final : public sql::RedisBridge {
       operation.type = OperationType::kOutboxScripts;
       operation.max_key_size_bytes = limits_.max_key_size_bytes;
       operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
-      operation.scope.kind = routing_.is_database_sharded(0) ? KeyScope::Kind::kEachSlot
-                                                             : routing_.key_scope_in_database(0);
+      operation.scope.kind = routing_table_.is_database_sharded(0)
+                                 ? KeyScope::Kind::kSlotPerScript
+                                 : routing_table_.key_scope_in_database(0);
     }
     operation.max_value_size_bytes = limits_.max_value_size_bytes;
-    operation.routing_epoch = routing_.routing_epoch();
-    operation.awaits_locks = !routing_.is_unsharded_cluster();
+    operation.routing_epoch = routing_table_.routing_epoch();
+    operation.awaits_locks = !routing_table_.is_unsharded_cluster();
     operation.arguments.assign(arguments.begin(), arguments.end());
     (void)store_.propose(
         batch.shard, std::move(operation),
@@ -230,7 +232,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
     if (!has_valid_arity(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
     }
-    if (command->block_timeout != nullptr && command->block_timeout(args)) {
+    if (command->block_timeout_of != nullptr && command->block_timeout_of(args)) {
       return Error{"ERR '" + name + "' may wait for keys, which SQL can't do"};
     }
     return command;
@@ -266,13 +268,13 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_, outbox_routing_ and limits_. The event loop writes them, and other threads
+  // Guards routing_table_, outbox_routing_table_ and limits_. The event loop writes them, and other threads
   // read them.
   mutable std::mutex mutex_;
-  RoutingTable routing_ = store_.routing_table();
+  RoutingTable routing_table_ = store_.routing_table();
   // Maps each key to its outbox queue; see make_outbox_routing_table().
-  RoutingTable outbox_routing_ = make_outbox_routing_table(routing_);
-  const std::uint32_t database_count_;
+  RoutingTable outbox_routing_table_ = make_outbox_routing_table(routing_table_);
+  const std::uint32_t configured_database_count_;
   kv::Limits limits_;
   CallbackWaiters waiters_;
   // Whether Redis clients are subject to access control.

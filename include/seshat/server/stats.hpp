@@ -72,27 +72,29 @@ struct MemoryUse {
 // to a second.
 inline void append_memory_section(std::string& out, const MemoryUse& memory_use) {
   const ProcessMemoryUsage process_memory = process_memory_usage();
-  const std::uint64_t data_bytes = std::min(memory_use.data_bytes, process_memory.used_bytes);
-  const std::uint64_t accounted_bytes = std::min(
-      memory_use.startup_bytes + data_bytes + memory_use.clients_bytes, process_memory.used_bytes);
+  const std::uint64_t data_bytes = std::min(memory_use.data_bytes, process_memory.anonymous_bytes);
+  const std::uint64_t accounted_bytes =
+      std::min(memory_use.startup_bytes + data_bytes + memory_use.clients_bytes,
+               process_memory.anonymous_bytes);
   const auto append_size = [&](const std::string& name, std::uint64_t size_bytes) {
     node_info::append_field(out, name, size_bytes);
     node_info::append_field(out, name + "_human", format_human_size(size_bytes));
   };
-  append_size("used_memory", process_memory.used_bytes);
+  append_size("used_memory", process_memory.anonymous_bytes);
   append_size("used_memory_rss", process_memory.resident_bytes);
-  append_size("used_memory_peak", std::max(memory_use.peak_bytes, process_memory.used_bytes));
+  append_size("used_memory_peak", std::max(memory_use.peak_bytes, process_memory.anonymous_bytes));
   node_info::append_field(out, "used_memory_startup", memory_use.startup_bytes);
   node_info::append_field(out, "used_memory_dataset", data_bytes);
-  node_info::append_field(out, "used_memory_overhead", process_memory.used_bytes - data_bytes);
+  node_info::append_field(out, "used_memory_overhead", process_memory.anonymous_bytes - data_bytes);
   append_size("total_system_memory", machine_memory_bytes());
   append_size("maxmemory", memory_use.limit_bytes);
   node_info::append_field(out, "maxmemory_policy", "noeviction");
   if (accounted_bytes == 0) return;
-  node_info::append_field(out, "mem_fragmentation_ratio",
-                          format_hundredths(process_memory.used_bytes * 100 / accounted_bytes));
+  node_info::append_field(
+      out, "mem_fragmentation_ratio",
+      format_hundredths(process_memory.anonymous_bytes * 100 / accounted_bytes));
   node_info::append_field(out, "mem_fragmentation_bytes",
-                          process_memory.used_bytes - accounted_bytes);
+                          process_memory.anonymous_bytes - accounted_bytes);
 }
 
 // Appends the operating system, as "os:Linux 6.1.0 x86_64".
@@ -207,17 +209,18 @@ class ServerStats {
   // than one shard.
   std::uint64_t cross_database_commands = 0;
   process_info::RateMeter command_rate;
-  process_info::RateMeter input_rate;  // bytes per second
-  process_info::RateMeter output_rate;
+  process_info::RateMeter input_byte_rate;  // bytes per second
+  process_info::RateMeter output_byte_rate;
   // The number of requests refused by each limit, keyed by the name of its setting.
-  std::map<std::string_view, std::uint64_t> limit_refusals = {{"limits.max_key_size_bytes", 0},
-                                                              {"limits.max_memory_per_write_mb", 0},
-                                                              {"limits.max_request_size_bytes", 0},
-                                                              {"limits.max_steps_per_write", 0},
-                                                              {"limits.max_value_size_bytes", 0},
-                                                              {"limits.min_free_disk_mb", 0},
-                                                              {"maxmemory-clients", 0},
-                                                              {"client-output-buffer-limit", 0}};
+  std::map<std::string_view, std::uint64_t> refusal_counts_by_limit = {
+      {"limits.max_key_size_bytes", 0},
+      {"limits.max_memory_per_write_mb", 0},
+      {"limits.max_request_size_bytes", 0},
+      {"limits.max_steps_per_write", 0},
+      {"limits.max_value_size_bytes", 0},
+      {"limits.min_free_disk_mb", 0},
+      {"maxmemory-clients", 0},
+      {"client-output-buffer-limit", 0}};
 
   // Values that CONFIG RESETSTAT keeps.
   std::uint64_t requests_in_flight = 0;         // number of requests that await their reply
@@ -233,11 +236,12 @@ class ServerStats {
   // Samples the rates. Also samples the memory usage once a second. Call this on each tick.
   void sample_rates_and_memory(std::uint64_t now_ms) {
     command_rate.sample(now_ms, commands_processed);
-    input_rate.sample(now_ms, bytes_read);
-    output_rate.sample(now_ms, bytes_written);
+    input_byte_rate.sample(now_ms, bytes_read);
+    output_byte_rate.sample(now_ms, bytes_written);
     if (now_ms - memory_sampled_at_ms < 1000) return;
     memory_sampled_at_ms = now_ms;
-    used_memory_peak_bytes = std::max(used_memory_peak_bytes, process_memory_usage().used_bytes);
+    used_memory_peak_bytes =
+        std::max(used_memory_peak_bytes, process_memory_usage().anonymous_bytes);
   }
   // Resets the counters, for CONFIG RESETSTAT.
   void reset() {
@@ -290,13 +294,13 @@ class ServerStats {
   // Counts errors by their first word, such as "ERR". The number of different words is bounded.
   void record_error(std::string_view error_text) {
     ++error_count_;
-    const std::string_view prefix =
+    const std::string_view error_prefix =
         error_text.substr(0, std::min(error_text.find_first_of(" \r\n"), error_text.size()));
-    const auto found = error_counts_by_prefix_.find(prefix);
+    const auto found = error_counts_by_prefix_.find(error_prefix);
     if (found != error_counts_by_prefix_.end()) {
       ++found->second;
-    } else if (error_counts_by_prefix_.size() < kMaxErrorPrefixes && prefix.size() <= 32) {
-      error_counts_by_prefix_.emplace(prefix, 1);
+    } else if (error_counts_by_prefix_.size() < kMaxErrorPrefixes && error_prefix.size() <= 32) {
+      error_counts_by_prefix_.emplace(error_prefix, 1);
     }
   }
   // Returns the total number of error replies.
@@ -319,8 +323,8 @@ class ServerStats {
   }
   // Appends one line for each error prefix: "errorstat_ERR:count=2".
   void append_error_stats(std::string& out) const {
-    for (const auto& [prefix, count] : error_counts_by_prefix_) {
-      out += "errorstat_" + prefix + ":count=" + std::to_string(count) + "\r\n";
+    for (const auto& [error_prefix, count] : error_counts_by_prefix_) {
+      out += "errorstat_" + error_prefix + ":count=" + std::to_string(count) + "\r\n";
     }
   }
   // Appends one line for each command:

@@ -149,7 +149,7 @@ class Subscriptions {
   // The progress of visit_receivers() for one message, so that matching can pause and resume.
   struct MatchCursor {
     std::optional<std::string> next_pattern;  // nullopt: matching has not begun
-    bool has_ended = false;
+    bool is_finished = false;
   };
   // The cost of delivering a message to one client, in units of pattern-matching work (steps).
   static constexpr std::uint64_t kMatchStepsPerDelivery = 100;
@@ -179,8 +179,8 @@ class Subscriptions {
          ++pattern_entry) {
       step_count += visit_if_pattern_matches(message, *pattern_entry, visit);
     }
-    cursor.has_ended = pattern_entry == subscribers_by_pattern.end();
-    if (!cursor.has_ended) cursor.next_pattern = pattern_entry->first;
+    cursor.is_finished = pattern_entry == subscribers_by_pattern.end();
+    if (!cursor.is_finished) cursor.next_pattern = pattern_entry->first;
     return step_count;
   }
   // Calls `visit` for all subscribers of the message, with no limit on the work.
@@ -249,8 +249,8 @@ class Subscriptions {
     SubscribersByName& subscribers = subscribers_by_kind_[static_cast<std::size_t>(kind)];
     const auto found = subscribers.find(name);
     ClientIds& client_ids = found->second;
-    const auto position = std::ranges::find(client_ids, client_id);
-    *position = client_ids.back();
+    const auto client_entry = std::ranges::find(client_ids, client_id);
+    *client_entry = client_ids.back();
     client_ids.pop_back();
     if (client_ids.empty()) subscribers.erase(found);
   }

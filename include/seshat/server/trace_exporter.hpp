@@ -47,7 +47,7 @@ class TraceExporter {
  public:
   static constexpr std::size_t kMaxQueuedTraces = 1000;
 
-  TraceExporter(HostPort collector, const Logger& logger);
+  TraceExporter(HostPort collector_address, const Logger& logger);
   // Waits up to kExportTimeout for the queued traces to be sent.
   ~TraceExporter();
   TraceExporter(const TraceExporter&) = delete;
@@ -65,20 +65,20 @@ class TraceExporter {
 
   // The state that the exporter shares with its sending thread.
   struct SharedState {
-    HostPort collector;
+    HostPort collector_address;
     std::uint64_t trace_id_prefix = 0;
     Logger logger;
     std::mutex mutex;
     std::condition_variable state_changed;
     std::vector<RequestTrace> queued_traces;
-    std::uint64_t dropped_traces = 0;
+    std::uint64_t dropped_trace_count = 0;
     bool is_idle = true;
     bool is_closing = false;
   };
 
   static void run(SharedState& state);
   // Sends `json` to the collector. Returns an error text, or an empty string on success.
-  [[nodiscard]] static std::string post_to_collector(const HostPort& collector,
+  [[nodiscard]] static std::string post_to_collector(const HostPort& collector_address,
                                                      const std::string& json);
 
   std::shared_ptr<SharedState> shared_state_;
@@ -99,14 +99,16 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
   out += "}}";
 }
 
-// Returns the OTLP span id for the trace step at index `step`. The id is unique within its trace.
-inline std::string span_id(std::size_t step) { return to_padded_hex(std::uint64_t{step} + 1); }
+// Returns the OTLP span id for the trace step at index `step_index`. The id is unique within its trace.
+inline std::string span_id(std::size_t step_index) {
+  return to_padded_hex(std::uint64_t{step_index} + 1);
+}
 
 // Returns the index of the parent of step `step_index`. A parent precedes its children in `steps`.
 inline std::size_t parent_step_index(const std::vector<TraceStep>& steps, std::size_t step_index) {
-  std::size_t parent = step_index;
-  while (steps[parent].depth >= steps[step_index].depth) --parent;
-  return parent;
+  std::size_t parent_index = step_index;
+  while (steps[parent_index].depth >= steps[step_index].depth) --parent_index;
+  return parent_index;
 }
 
 // Appends step `step_index` of `trace` as an OpenTelemetry span in JSON.
@@ -143,14 +145,15 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
 
 inline std::string encode_otlp_json(std::span<const RequestTrace> traces,
                                     std::uint64_t trace_id_prefix) {
-  std::map<NodeId, std::string> spans;  // JSON spans by node; each node is one OTLP resource
+  // JSON spans by node; each node is one OTLP resource.
+  std::map<NodeId, std::string> spans_json_by_node;
   for (const RequestTrace& trace : traces) {
     for (std::size_t i = 0; i < trace.steps.size(); ++i) {
-      trace_detail::append_span(spans[trace.steps[i].node], trace, i, trace_id_prefix);
+      trace_detail::append_span(spans_json_by_node[trace.steps[i].node], trace, i, trace_id_prefix);
     }
   }
   std::string out = "{\"resourceSpans\":[";
-  for (const auto& [node, node_spans] : spans) {
+  for (const auto& [node, spans_json] : spans_json_by_node) {
     if (out.back() == '}') out += ',';
     std::string attributes;
     trace_detail::append_attribute(attributes, "service.name", "seshat");
@@ -158,14 +161,14 @@ inline std::string encode_otlp_json(std::span<const RequestTrace> traces,
     out += "{\"resource\":{\"attributes\":[" + attributes + "]},\"scopeSpans\":[{";
     out += "\"scope\":{\"name\":\"seshat\",\"version\":";
     append_json_string(out, kVersion);
-    out += "},\"spans\":[" + node_spans + "]}]}";
+    out += "},\"spans\":[" + spans_json + "]}]}";
   }
   return out + "]}";
 }
 
-inline TraceExporter::TraceExporter(HostPort collector, const Logger& logger)
+inline TraceExporter::TraceExporter(HostPort collector_address, const Logger& logger)
     : shared_state_(std::make_shared<SharedState>()) {
-  shared_state_->collector = std::move(collector);
+  shared_state_->collector_address = std::move(collector_address);
   shared_state_->trace_id_prefix = system_random();
   shared_state_->logger = logger;
   // Detach the thread, so that the destructor does not wait for a slow DNS lookup.
@@ -183,7 +186,7 @@ inline TraceExporter::~TraceExporter() {
 inline void TraceExporter::add(RequestTrace trace) {
   const std::lock_guard lock(shared_state_->mutex);
   if (shared_state_->queued_traces.size() >= kMaxQueuedTraces) {
-    ++shared_state_->dropped_traces;
+    ++shared_state_->dropped_trace_count;
     return;
   }
   shared_state_->queued_traces.push_back(std::move(trace));
@@ -200,38 +203,41 @@ inline void TraceExporter::run(SharedState& state) {
                              [&] { return !state.queued_traces.empty() || state.is_closing; });
     if (state.queued_traces.empty()) return;
     const std::vector<RequestTrace> traces = std::exchange(state.queued_traces, {});
-    const std::uint64_t dropped_traces = std::exchange(state.dropped_traces, 0);
+    const std::uint64_t dropped_trace_count = std::exchange(state.dropped_trace_count, 0);
     lock.unlock();
-    const std::string problem =
-        post_to_collector(state.collector, encode_otlp_json(traces, state.trace_id_prefix));
-    if (!problem.empty() || dropped_traces != 0) {
-      state.logger.warn("traces were lost",
-                        {{"traces", dropped_traces + (problem.empty() ? 0 : traces.size())},
-                         {"collector", join_host_port(state.collector.host, state.collector.port)},
-                         {"reason", problem.empty() ? "the collector is too slow" : problem}});
+    const std::string export_error =
+        post_to_collector(state.collector_address, encode_otlp_json(traces, state.trace_id_prefix));
+    if (!export_error.empty() || dropped_trace_count != 0) {
+      state.logger.warn(
+          "traces were lost",
+          {{"traces", dropped_trace_count + (export_error.empty() ? 0 : traces.size())},
+           {"collector",
+            join_host_port(state.collector_address.host, state.collector_address.port)},
+           {"reason", export_error.empty() ? "the collector is too slow" : export_error}});
     }
     lock.lock();
     state.is_idle = state.queued_traces.empty();
     state.state_changed.notify_all();
-    state.state_changed.wait_for(lock, problem.empty() ? kExportInterval : kPauseAfterFailure,
+    state.state_changed.wait_for(lock, export_error.empty() ? kExportInterval : kPauseAfterFailure,
                                  [&] { return state.is_closing; });
   }
 }
 
-inline std::string TraceExporter::post_to_collector(const HostPort& collector,
+inline std::string TraceExporter::post_to_collector(const HostPort& collector_address,
                                                     const std::string& json) {
   asio::ip::tcp::iostream stream;
   stream.expires_after(kExportTimeout);
-  stream.connect(collector.host, std::to_string(collector.port));
-  stream << "POST /v1/traces HTTP/1.1\r\nHost: " << join_host_port(collector.host, collector.port)
+  stream.connect(collector_address.host, std::to_string(collector_address.port));
+  stream << "POST /v1/traces HTTP/1.1\r\nHost: "
+         << join_host_port(collector_address.host, collector_address.port)
          << "\r\nContent-Type: application/json\r\nContent-Length: " << json.size()
          << "\r\nConnection: close\r\n\r\n"
          << json << std::flush;
-  std::string version;
-  std::string status;
-  stream >> version >> status;
-  if (status.starts_with('2')) return {};
-  if (!status.empty()) return "the collector answered HTTP " + status.substr(0, 16);
+  std::string http_version;
+  std::string status_code;
+  stream >> http_version >> status_code;
+  if (status_code.starts_with('2')) return {};
+  if (!status_code.empty()) return "the collector answered HTTP " + status_code.substr(0, 16);
   return stream.error() ? stream.error().message() : "no answer";
 }
 

@@ -95,7 +95,8 @@ class TrackedKeys {
  public:
   using ClientIds = std::vector<std::uint64_t>;
 
-  explicit TrackedKeys(std::size_t max_bytes = kDefaultMaxBytes) : max_bytes_(max_bytes) {}
+  explicit TrackedKeys(std::size_t max_memory_bytes = kDefaultMaxBytes)
+      : max_memory_bytes_(max_memory_bytes) {}
 
   // ---- Clients
   // Updates the tables after a client has changed its tracking options from `old_options` to `new_options`.
@@ -128,7 +129,7 @@ class TrackedKeys {
   void untrack_all_keys() {
     all_keys_changed_epoch_ = ++change_epoch_;
     clients_by_key_.clear();
-    size_bytes_ = key_client_pair_count_ = 0;
+    memory_bytes_ = key_client_pair_count_ = 0;
   }
   // Evicts tracked keys until the table fits its memory limit. Calls visit(StaleKeys, ClientIds)
   // for each evicted key.
@@ -168,8 +169,8 @@ class TrackedKeys {
   // Returns whether `client_id` made the write in the log entry `index` of `group`.
   [[nodiscard]] bool did_client_write_log_entry(GroupId group, Index index,
                                                 std::uint64_t client_id) const {
-    const auto writer = writer_by_log_entry_.find({group, index});
-    return writer != writer_by_log_entry_.end() && writer->second == client_id;
+    const auto writer_entry = writer_by_log_entry_.find({group, index});
+    return writer_entry != writer_by_log_entry_.end() && writer_entry->second == client_id;
   }
   // Forgets which clients wrote which log entries. Call it after sending the entries'
   // invalidations.
@@ -209,8 +210,8 @@ class TrackedKeys {
     if (entry == clients_by_prefix_.end()) return;
     std::erase(entry->second, client_id);
     if (!entry->second.empty()) return;
-    const auto size = prefix_count_by_length_.find(entry->first.size());
-    if (--size->second == 0) prefix_count_by_length_.erase(size);
+    const auto length_entry = prefix_count_by_length_.find(entry->first.size());
+    if (--length_entry->second == 0) prefix_count_by_length_.erase(length_entry);
     clients_by_prefix_.erase(entry);
   }
   // Calls `visit` to invalidate `entry` for its clients, and stops tracking it. Returns the next key.
@@ -219,10 +220,10 @@ class TrackedKeys {
   template <class Visit>
   void visit_matching_prefixes(const ChangedKeys& changed_keys, Visit& visit) const;
 
-  const std::size_t max_bytes_;
+  const std::size_t max_memory_bytes_;
   std::set<std::uint64_t> tracking_client_ids_;
   ClientsByName clients_by_key_;  // for each tracked key, the sorted ids of its clients
-  std::size_t size_bytes_ = 0;
+  std::size_t memory_bytes_ = 0;
   std::size_t key_client_pair_count_ = 0;
   std::string next_key_to_evict_;  // the key at which evict_excess_keys() continues
   ClientsByName clients_by_prefix_;
@@ -294,13 +295,13 @@ inline void TrackedKeys::track_key(std::uint64_t client_id, std::string_view key
   auto entry = clients_by_key_.find(key);
   if (entry == clients_by_key_.end()) {
     entry = clients_by_key_.emplace(std::string(key), ClientIds{}).first;
-    size_bytes_ += key.size() + kKeyOverheadBytes;
+    memory_bytes_ += key.size() + kKeyOverheadBytes;
   }
   ClientIds& client_ids = entry->second;
-  const auto position = std::ranges::lower_bound(client_ids, client_id);
-  if (position != client_ids.end() && *position == client_id) return;
-  client_ids.insert(position, client_id);
-  size_bytes_ += sizeof(client_id);
+  const auto insert_position = std::ranges::lower_bound(client_ids, client_id);
+  if (insert_position != client_ids.end() && *insert_position == client_id) return;
+  client_ids.insert(insert_position, client_id);
+  memory_bytes_ += sizeof(client_id);
   ++key_client_pair_count_;
 }
 
@@ -311,7 +312,7 @@ TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::
                                                                  Index index, Visit& visit) {
   const StaleKeys stale_keys{{{entry->first, index}}};
   visit(stale_keys, std::as_const(entry->second));
-  size_bytes_ -=
+  memory_bytes_ -=
       entry->first.size() + kKeyOverheadBytes + entry->second.size() * sizeof(std::uint64_t);
   key_client_pair_count_ -= entry->second.size();
   return clients_by_key_.erase(entry);
@@ -347,9 +348,9 @@ void TrackedKeys::visit_matching_prefixes(const ChangedKeys& changed_keys, Visit
   }
   std::map<const ClientsByName::value_type*, StaleKeys> stale_keys_by_prefix;
   for (const auto& [key, index] : changed_keys.keys()) {
-    for (const auto& [size, count] : prefix_count_by_length_) {
-      if (size > key.size()) break;
-      const auto found = clients_by_prefix_.find(std::string_view(key).substr(0, size));
+    for (const auto& [prefix_length, count] : prefix_count_by_length_) {
+      if (prefix_length > key.size()) break;
+      const auto found = clients_by_prefix_.find(std::string_view(key).substr(0, prefix_length));
       if (found != clients_by_prefix_.end())
         stale_keys_by_prefix[&*found].keys.emplace_back(key, index);
     }
@@ -363,7 +364,7 @@ void TrackedKeys::visit_matching_prefixes(const ChangedKeys& changed_keys, Visit
 // Evicts keys round-robin in alphabetical order, so that all keys are kept about equally long.
 template <class Visit>
 void TrackedKeys::evict_excess_keys(Visit visit) {
-  while (size_bytes_ > max_bytes_) {
+  while (memory_bytes_ > max_memory_bytes_) {
     auto entry = clients_by_key_.lower_bound(next_key_to_evict_);
     if (entry == clients_by_key_.end()) entry = clients_by_key_.begin();
     entry = invalidate_key(entry, {}, visit);

@@ -166,11 +166,12 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   if (words.size() < 2 || words[0] != "user") {
     return Error{"it must begin with the word user and a name"};
   }
-  std::size_t unmatched_index = 0;
+  std::size_t unclosed_selector_index = 0;
   const std::span<const std::string_view> rule_words = std::span(words).subspan(2);
-  const auto rules = acl::merge_selector_arguments(rule_words, unmatched_index);
+  const auto rules = acl::merge_selector_arguments(rule_words, unclosed_selector_index);
   if (!rules)
-    return Error{"the parenthesis of '" + std::string(rule_words[unmatched_index]) + "' is open"};
+    return Error{"the parenthesis of '" + std::string(rule_words[unclosed_selector_index]) +
+                 "' is open"};
   const std::vector<std::string_view> rule_views(rules->begin(), rules->end());
   acl::User user;
   if (const auto error =
@@ -209,11 +210,11 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
                                                                CommandTable commands) {
   errno = 0;
   std::ifstream stream(path, std::ios::binary);
-  std::ostringstream text;
-  stream >> std::noskipws >> text.rdbuf();
+  std::ostringstream contents;
+  stream >> std::noskipws >> contents.rdbuf();
   // Fail unless the whole file was read, because a partial read would silently drop users.
   if (!stream.eof()) return Error{"can't be read: " + std::string(std::strerror(errno))};
-  return parse_acl_file(text.str(), commands);
+  return parse_acl_file(contents.str(), commands);
 }
 
 [[nodiscard]] inline Result<AclFileUsers> read_acl_file(const std::string& path,

@@ -22,8 +22,8 @@ struct LocalCopyMetadata {
   enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
 
   Kind kind = Kind::kNone;
-  RandomId database = 0;         // random id of the database
-  RandomId timeline = 0;         // id of the WAL timeline that a primary has begun or will begin
+  RandomId database_id = 0;         // random id of the database
+  RandomId timeline_random_id = 0;  // id of the WAL timeline that a primary has begun or will begin
   std::uint64_t next_piece = 0;  // first WAL piece (chunk in the Raft log) not yet synced to pg_wal
   std::uint32_t version = kFormatVersion;
 
@@ -45,20 +45,21 @@ enum class CopyRole : std::uint8_t {
 [[nodiscard]] inline CopyRole eligible_role(const LocalCopyMetadata& copy,
                                             const WalMetadata& wal_metadata) {
   if (copy.kind == LocalCopyMetadata::Kind::kNone) return CopyRole::kNone;
-  if (wal_metadata.next < copy.next_piece) return CopyRole::kUnknown;
+  if (wal_metadata.next_piece_number < copy.next_piece) return CopyRole::kUnknown;
   const bool is_primary = copy.kind == LocalCopyMetadata::Kind::kPrimary;
-  const bool is_same_database = copy.database == wal_metadata.database.token;
-  if (is_primary && !wal_metadata.has_timeline(copy.timeline)) {
+  const bool is_same_database = copy.database_id == wal_metadata.database.random_id;
+  if (is_primary && !wal_metadata.has_timeline(copy.timeline_random_id)) {
     // This primary has not begun its timeline yet. It may do so only if no WAL was added to the
     // Raft log after `copy` was saved. If WAL was added, another server may already have used the
     // same timeline number, and pg_rewind would confuse the two timelines.
-    const bool may_begin_timeline =
-        wal_metadata.next == copy.next_piece && (is_same_database || !wal_metadata.is_established);
+    const bool may_begin_timeline = wal_metadata.next_piece_number == copy.next_piece &&
+                                    (is_same_database || !wal_metadata.is_established);
     return may_begin_timeline ? CopyRole::kPrimary : CopyRole::kNone;
   }
-  if (is_primary && copy.timeline != wal_metadata.current_timeline().token)
+  if (is_primary && copy.timeline_random_id != wal_metadata.current_timeline().random_id)
     return CopyRole::kFormerPrimary;
-  if (!is_same_database || copy.next_piece < wal_metadata.first) return CopyRole::kNone;
+  if (!is_same_database || copy.next_piece < wal_metadata.first_piece_number)
+    return CopyRole::kNone;
   return is_primary ? CopyRole::kPrimary : CopyRole::kReplica;
 }
 

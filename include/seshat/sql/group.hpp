@@ -30,7 +30,7 @@ struct RaftGroupView {
   NodeId leader;  // 0: unknown
   Term term;
   // Whether this node is the leader and has applied all entries of earlier leaders.
-  bool is_ready_leader = false;
+  bool is_caught_up_leader = false;
   std::vector<NodeId> members;  // all members of the cluster
   std::vector<NodeId> voters;
   bool is_disk_low = false;
@@ -45,7 +45,7 @@ struct RaftGroupView {
   // Returns the id of the database's history. The id changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.
   [[nodiscard]] std::string database_history_id() const {
-    return std::to_string(wal_metadata.database.token) +
+    return std::to_string(wal_metadata.database.random_id) +
            (recovery_id.value_or(0) == 0 ? "" : "-" + std::to_string(*recovery_id));
   }
 
@@ -65,7 +65,8 @@ class RaftGroup {
     // Offers a message on a fast path that bypasses the event loop. The event loop has not
     // validated the sending node yet, and the message may overtake earlier ones. Returns false if
     // the message must also be passed to on_message().
-    [[nodiscard]] virtual bool try_receive_early(NodeId from, const EncodedMessage& message) = 0;
+    [[nodiscard]] virtual bool try_fast_path_receive(NodeId from,
+                                                     const EncodedMessage& message) = 0;
     virtual void on_peer_disconnected(NodeId node) = 0;
 
    protected:

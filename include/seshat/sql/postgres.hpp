@@ -61,7 +61,7 @@ class Postgres {
   };
   // The progress of a standby's WAL replay.
   struct ReplayProgress {
-    Lsn position = 0;
+    Lsn replayed_lsn = 0;
     bool is_waiting_for_wal = false;  // the server is waiting for more WAL
     bool is_complete = false;         // every complete WAL record in the log has been replayed
   };
@@ -77,10 +77,10 @@ class Postgres {
 
   virtual ~Postgres() = default;
 
-  // Returns the version and platform of the local PostgreSQL that would run `database`. Returns an
+  // Returns the version and platform of the local PostgreSQL that would run `database_identity`. Returns an
   // error if this node can't run that database.
   [[nodiscard]] virtual Result<DatabaseIdentity> check_compatibility(
-      const DatabaseIdentity& database) = 0;
+      const DatabaseIdentity& database_identity) = 0;
   // Checks on the PostgreSQL server and its background work, and returns the current status.
   [[nodiscard]] virtual Status poll() = 0;
   // Returns the cause of PostgreSQL's failure. Only failures after its last start count.

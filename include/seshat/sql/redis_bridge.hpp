@@ -44,7 +44,7 @@ class RedisBridge {
   struct BatchResult {
     enum class Status : std::uint8_t { kDone, kTryAgain, kTooLarge };
     Status status = Status::kTryAgain;
-    std::map<std::uint64_t, std::string> errors = {};  // error text by row id
+    std::map<std::uint64_t, std::string> errors_by_row_id = {};  // error text by row id
   };
   // Whether Redis clients are subject to access control. kOpen means that a local client needs no
   // password and no certificate, and may do everything.

@@ -52,14 +52,14 @@ struct PostgresReport {
   std::string problem = {};
   // The id of the node's PostgreSQL database, or 0 if the node has no database from which it could
   // start a primary.
-  RandomId database = 0;
+  RandomId database_id = 0;
   // The number of the first WAL piece (chunk of WAL in the Raft log) that the node's WAL files may
   // lack.
   std::uint64_t first_needed_piece = 0;
   bool can_lead = false;  // the node could run the primary if it became the Raft leader
   bool disk_low = false;
-  Term primary_term = {};  // the Raft term in which the node runs the primary; 0: none
-  RandomId timeline = 0;   // the current WAL timeline, as far as the node knows
+  Term primary_term = {};           // the Raft term in which the node runs the primary; 0: none
+  RandomId timeline_random_id = 0;  // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
   // The Raft term in which the node has a usable PostgreSQL replica; 0: it has none.
   Term replica_term = {};
@@ -67,17 +67,17 @@ struct PostgresReport {
   // none. A leader offers this when too few nodes have a replica for it to promote its own.
   Term clone_source_term = {};
   // Whether the node's data directory can start as the primary without a promotion.
-  bool can_resume = false;
+  bool can_resume_as_primary = false;
   // Whether the node's PostgreSQL runs, and has caught up with the replicated WAL.
-  bool is_current = false;
+  bool is_caught_up = false;
   // The number of the first WAL piece that the node has not archived yet.
   std::uint64_t first_unarchived_piece = 0;
   // The fields below are mainly for operators.
-  Lsn position = 0;             // WAL position replayed; on the primary, the end of the WAL
-  std::uint64_t lag_bytes = 0;  // size of the committed WAL that is not replayed yet
-  std::string version = {};     // PostgreSQL version
-  std::string extensions = {};  // extensions whose files are installed, separated by spaces
-  std::string locales = {};     // installed locales, separated by spaces
+  Lsn wal_lsn = 0;                     // WAL position replayed; on the primary, the end of the WAL
+  std::uint64_t replay_lag_bytes = 0;  // size of the committed WAL that is not replayed yet
+  std::string version = {};            // PostgreSQL version
+  std::string extensions = {};         // extensions whose files are installed, separated by spaces
+  std::string locales = {};            // installed locales, separated by spaces
 
   friend bool operator==(const PostgresReport&, const PostgresReport&) = default;
 };
@@ -106,8 +106,10 @@ class PostgresReportTable {
   // Returns the leader's report, or null if the leader's server is not the primary yet.
   [[nodiscard]] const PostgresReport* primary_report(const RaftGroupView& group_view,
                                                      std::uint64_t now_ms) const {
-    const PostgresReport* leader = fresh_report_of(group_view.leader, now_ms);
-    return leader != nullptr && leader->primary_term == group_view.term ? leader : nullptr;
+    const PostgresReport* leader_report = fresh_report_of(group_view.leader, now_ms);
+    return leader_report != nullptr && leader_report->primary_term == group_view.term
+               ? leader_report
+               : nullptr;
   }
 
   // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first_kept_piece`.
@@ -120,7 +122,7 @@ class PostgresReportTable {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
       return voter == group_view.self || report == nullptr ||
              report->replica_term != group_view.term ||
-             report->database != group_view.wal_metadata.database.token ||
+             report->database_id != group_view.wal_metadata.database.random_id ||
              report->first_needed_piece < first_kept_piece;
     });
     return replicas;
@@ -130,7 +132,8 @@ class PostgresReportTable {
   [[nodiscard]] bool majority_has_database_copy(const RaftGroupView& group_view,
                                                 std::size_t extra_copy_count,
                                                 std::uint64_t now_ms) const {
-    return caught_up_replicas(group_view, group_view.wal_metadata.first, now_ms).size() +
+    return caught_up_replicas(group_view, group_view.wal_metadata.first_piece_number, now_ms)
+                   .size() +
                extra_copy_count >=
            raft::majority_of(group_view.voters.size());
   }
@@ -147,14 +150,14 @@ class PostgresReportTable {
 
   // Returns the highest n such that a majority of the voters has synced all WAL pieces below n to
   // PostgreSQL's files. Returns nullopt unless a majority reports having the database.
-  [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(
+  [[nodiscard]] std::optional<std::uint64_t> piece_count_synced_by_majority(
       const RaftGroupView& group_view, std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced_piece_counts;
     for (const NodeId voter : group_view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
-      if (report == nullptr || report->database == 0) continue;
+      if (report == nullptr || report->database_id == 0) continue;
       if (voter != group_view.self && report->replica_term != group_view.term) continue;
-      if (report->database == group_view.wal_metadata.database.token)
+      if (report->database_id == group_view.wal_metadata.database.random_id)
         synced_piece_counts.push_back(report->first_needed_piece);
     }
     const std::size_t majority_size = raft::majority_of(group_view.voters.size());
@@ -171,38 +174,43 @@ class PostgresReportTable {
                                                   std::uint64_t max_kept_bytes,
                                                   std::uint64_t now_ms) const {
     const WalMetadata& wal_metadata = group_view.wal_metadata;
-    std::uint64_t first_needed = wal_metadata.next;
+    std::uint64_t oldest_needed_piece = wal_metadata.next_piece_number;
     for (const NodeId member : group_view.members) {
       const auto found = latest_reports_.find(member);
       const PostgresReport* report =
           found == latest_reports_.end() ? nullptr : &found->second.report;
-      first_needed = report == nullptr ? 0
-                                       : std::min({first_needed, report->first_needed_piece,
-                                                   report->first_unarchived_piece});
+      oldest_needed_piece = report == nullptr
+                                ? 0
+                                : std::min({oldest_needed_piece, report->first_needed_piece,
+                                            report->first_unarchived_piece});
     }
     if (wal_metadata.retained_bytes() > max_kept_bytes) {
       const std::uint64_t average_piece_bytes =
           wal_metadata.retained_bytes() /
-              std::max<std::uint64_t>(wal_metadata.next - wal_metadata.first, 1) +
+              std::max<std::uint64_t>(
+                  wal_metadata.next_piece_number - wal_metadata.first_piece_number, 1) +
           1;
-      first_needed = std::max(
-          first_needed, wal_metadata.first +
-                            (wal_metadata.retained_bytes() - max_kept_bytes) / average_piece_bytes);
+      oldest_needed_piece =
+          std::max(oldest_needed_piece,
+                   wal_metadata.first_piece_number +
+                       (wal_metadata.retained_bytes() - max_kept_bytes) / average_piece_bytes);
     }
-    return std::min(first_needed, pieces_synced_by_majority(group_view, now_ms).value_or(0));
+    return std::min(oldest_needed_piece,
+                    piece_count_synced_by_majority(group_view, now_ms).value_or(0));
   }
 
   // Returns the best other voter to take over leadership, or 0 if none can. Voters that are short
-  // of disk space rank last, and are excluded if `needs_disk_space` is true.
-  [[nodiscard]] NodeId best_next_leader(const RaftGroupView& group_view, bool needs_disk_space,
+  // of disk space rank last, and are excluded if `must_have_disk_space` is true.
+  [[nodiscard]] NodeId best_next_leader(const RaftGroupView& group_view, bool must_have_disk_space,
                                         std::uint64_t now_ms) const {
     NodeId best_voter;
     std::tuple<bool, bool, Lsn> best_rank;
     for (const NodeId voter : group_view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
       if (voter == group_view.self || report == nullptr || !report->can_lead) continue;
-      const std::tuple rank(!report->disk_low, report->is_current, report->position);
-      if ((needs_disk_space && report->disk_low) || (best_voter != NodeId{} && rank <= best_rank))
+      const std::tuple rank(!report->disk_low, report->is_caught_up, report->wal_lsn);
+      if ((must_have_disk_space && report->disk_low) ||
+          (best_voter != NodeId{} && rank <= best_rank))
         continue;
       best_voter = voter;
       best_rank = rank;

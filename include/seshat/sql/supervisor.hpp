@@ -55,7 +55,7 @@ namespace seshat::sql {
 class PostgresSupervisor {
  public:
   struct Options {
-    std::function<std::uint64_t()> random;
+    std::function<std::uint64_t()> generate_random;
     std::uint64_t max_retained_wal_bytes = 512 << 20;  // limit on the WAL kept for lagging nodes
   };
 
@@ -73,7 +73,7 @@ class PostgresSupervisor {
   [[nodiscard]] bool needs_frequent_steps() const {
     return (postgres_state_ != LifecycleState::kStopped &&
             postgres_state_ != LifecycleState::kReplica && !is_serving_as_primary_) ||
-           (group_view_.is_ready_leader && !is_serving_as_primary_ && last_error_.empty()) ||
+           (group_view_.is_caught_up_leader && !is_serving_as_primary_ && last_error_.empty()) ||
            has_wal_to_write_ || leadership_transfer_;
   }
 
@@ -136,7 +136,7 @@ class PostgresSupervisor {
   [[nodiscard]] bool may_create_database() const {
     return group_view_.may_create_database && !group_view_.wal_metadata.is_established;
   }
-  [[nodiscard]] RandomId new_random_id() const { return options_.random() | 1; }
+  [[nodiscard]] RandomId new_random_id() const { return options_.generate_random() | 1; }
 
   // Reacts to PostgreSQL's latest status: a shutdown, a failure, or a finished database copy.
   void handle_postgres_status(const Postgres::Status& status);
@@ -299,24 +299,24 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
   has_wal_to_write_ = false;
   local_postgres_build_ = postgres_.check_compatibility(group_view_.wal_metadata.database);
   handle_postgres_status(status);
-  if (!group_view_.is_ready_leader) proposed_first_piece_to_keep_ = 0;
+  if (!group_view_.is_caught_up_leader) proposed_first_piece_to_keep_ = 0;
   if (leadership_transfer_ &&
-      (!group_view_.is_ready_leader || group_view_.term != leadership_transfer_->term))
+      (!group_view_.is_caught_up_leader || group_view_.term != leadership_transfer_->term))
     leadership_transfer_.reset();
   local_copy_role_ = local_postgres_build_
                          ? eligible_role(local_copy_metadata_, group_view_.wal_metadata)
                          : CopyRole::kUnknown;
   if (term_as_primary_ != Term{} &&
-      (!group_view_.is_ready_leader || group_view_.term != term_as_primary_))
+      (!group_view_.is_caught_up_leader || group_view_.term != term_as_primary_))
     stop_postgres();
-  if (!group_view_.is_ready_leader || is_serving_as_primary_ || leadership_transfer_ ||
+  if (!group_view_.is_caught_up_leader || is_serving_as_primary_ || leadership_transfer_ ||
       awaiting_primary_since_ms_ == 0)
     awaiting_primary_since_ms_ = now_ms_;
   if (!local_postgres_build_) {
     stop_postgres();
-    if (group_view_.is_ready_leader) try_transfer_leadership();
+    if (group_view_.is_caught_up_leader) try_transfer_leadership();
   } else {
-    group_view_.is_ready_leader ? step_as_leader() : step_as_follower();
+    group_view_.is_caught_up_leader ? step_as_leader() : step_as_follower();
     local_copy_role_ = eligible_role(local_copy_metadata_, group_view_.wal_metadata);
   }
   has_replica_caught_up_ = has_replica_caught_up_ && postgres_state_ == LifecycleState::kReplica;
@@ -329,7 +329,8 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
   if (previous_state == LifecycleState::kShuttingDown &&
       postgres_state_ == LifecycleState::kStopped) {
     stop_postgres();
-    if (local_copy_metadata_.timeline == group_view_.wal_metadata.current_timeline().token)
+    if (local_copy_metadata_.timeline_random_id ==
+        group_view_.wal_metadata.current_timeline().random_id)
       postgres_.try_demote_to_standby(group_view_.wal_metadata);
   }
   if (status.failure) stop_and_back_off(*status.failure);
@@ -338,8 +339,8 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
   if (postgres_state_ == LifecycleState::kStopped &&
       local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
       postgres_.is_still_replica()) {
-    (void)save_copy_metadata({LocalCopyMetadata::Kind::kReplica, local_copy_metadata_.database, 0,
-                              local_copy_metadata_.next_piece});
+    (void)save_copy_metadata({LocalCopyMetadata::Kind::kReplica, local_copy_metadata_.database_id,
+                              0, local_copy_metadata_.next_piece});
   }
 }
 
@@ -361,13 +362,13 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   }
   report.problem = describe_problem();
   const bool has_usable_copy = has_database_copy() && !is_data_damaged_;
-  if (has_usable_copy) report.database = local_copy_metadata_.database;
+  if (has_usable_copy) report.database_id = local_copy_metadata_.database_id;
   if (has_usable_copy && local_copy_role_ == CopyRole::kReplica)
     report.replica_term = group_view_.term;
-  if (group_view_.is_ready_leader && postgres_state_ == LifecycleState::kReplica)
+  if (group_view_.is_caught_up_leader && postgres_state_ == LifecycleState::kReplica)
     report.clone_source_term = term_as_clone_source_;
-  report.can_resume = has_usable_copy && local_copy_role_ == CopyRole::kPrimary;
-  report.is_current = is_serving_as_primary_ || has_replica_caught_up_;
+  report.can_resume_as_primary = has_usable_copy && local_copy_role_ == CopyRole::kPrimary;
+  report.is_caught_up = is_serving_as_primary_ || has_replica_caught_up_;
   report.first_unarchived_piece = first_unarchived_piece_;
   report.first_needed_piece = PostgresReport::kNoWalNeeded;
   if (postgres_state_ == LifecycleState::kCopying)
@@ -379,9 +380,9 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   report.can_lead = local_postgres_build_ && (has_database_copy() || may_create_database()) &&
                     !group_view_.is_stopping && now_ms_ >= leadership_cooldown_until_ms_;
   report.disk_low = group_view_.is_disk_low;
-  report.position = is_serving_as_primary_ ? group_view_.wal_metadata.end : replayed_lsn_;
-  report.lag_bytes = postgres_state_ == LifecycleState::kReplica ? replay_lag_bytes_ : 0;
-  report.timeline = group_view_.wal_metadata.current_timeline().token;
+  report.wal_lsn = is_serving_as_primary_ ? group_view_.wal_metadata.end_lsn : replayed_lsn_;
+  report.replay_lag_bytes = postgres_state_ == LifecycleState::kReplica ? replay_lag_bytes_ : 0;
+  report.timeline_random_id = group_view_.wal_metadata.current_timeline().random_id;
   if (!is_serving_as_primary_) return report;
   report.primary_term = term_as_primary_;
   report.admits_clients = group_view_.wal_metadata.is_established;
@@ -396,7 +397,7 @@ inline std::string PostgresSupervisor::describe_problem() const {
   }
   if (are_commits_blocked())
     return "commits wait until a majority of the nodes has a copy of the database";
-  if (group_view_.is_ready_leader && term_as_clone_source_ == group_view_.term &&
+  if (group_view_.is_caught_up_leader && term_as_clone_source_ == group_view_.term &&
       last_error_.empty()) {
     return "its server becomes the primary when a majority of the nodes has a copy of the database";
   }
@@ -423,23 +424,23 @@ inline void PostgresSupervisor::step_as_leader() {
   }
   if (postgres_state_ == LifecycleState::kCopying) stop_postgres();
   if ((leadership_transfer_ && advance_leader_transfer()) || group_view_.is_stopping) return;
-  const bool can_others_serve = node_reports_.majority_has_database_copy(
+  const bool can_other_node_take_over = node_reports_.majority_has_database_copy(
       group_view_, local_copy_role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
   if (now_ms_ - awaiting_primary_since_ms_ > kStallTimeoutMs && !is_serving_as_primary_ &&
-      can_others_serve) {
+      can_other_node_take_over) {
     if (last_error_.empty())
       last_error_ = "its server takes long to become the primary; see its log";
     leadership_cooldown_until_ms_ = now_ms_ + kLeadershipCooldownMs;
     try_transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
   } else if (now_ms_ < leadership_cooldown_until_ms_ && term_as_primary_ == Term{} &&
-             (can_others_serve || consecutive_failure_count_ >= kFailuresBeforeFailover) &&
+             (can_other_node_take_over || consecutive_failure_count_ >= kFailuresBeforeFailover) &&
              try_transfer_leadership()) {
     return;
   }
   if (local_copy_role_ == CopyRole::kPrimary) return run_primary();
   run_replica();
   if (postgres_state_ == LifecycleState::kReplica &&
-      next_wal_piece_to_write_ == group_view_.wal_metadata.next)
+      next_wal_piece_to_write_ == group_view_.wal_metadata.next_piece_number)
     promote_if_ready();
 }
 
@@ -454,14 +455,14 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
   const auto is_cloning = [](const PostgresReport& report) {
     return report.state == PostgresState::kCloning;
   };
-  const auto can_resume = [](const PostgresReport& report) {
-    return report.can_resume && report.can_lead;
+  const auto can_resume_as_primary = [](const PostgresReport& report) {
+    return report.can_resume_as_primary && report.can_lead;
   };
   const bool is_being_cloned =
       term_as_clone_source_ == group_view_.term &&
       node_reports_.find_other_voter(group_view_, now_ms_, is_cloning) != NodeId{};
-  if (!is_being_cloned &&
-      try_transfer_leadership(node_reports_.find_other_voter(group_view_, now_ms_, can_resume)))
+  if (!is_being_cloned && try_transfer_leadership(node_reports_.find_other_voter(
+                              group_view_, now_ms_, can_resume_as_primary)))
     return;
   term_as_clone_source_ = group_view_.term;
   awaiting_primary_since_ms_ = now_ms_;
@@ -469,9 +470,9 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
 
 inline void PostgresSupervisor::maybe_begin_leader_transfer() {
   constexpr std::uint64_t kCheckpointTimeoutMs = 12'000;
-  const bool needs_disk_space =
+  const bool should_transfer_for_disk_space =
       group_view_.is_disk_low && node_reports_.majority_has_disk_space(group_view_);
-  if (leadership_transfer_ || (!group_view_.transfer_target && !needs_disk_space) ||
+  if (leadership_transfer_ || (!group_view_.transfer_target && !should_transfer_for_disk_space) ||
       !majority_has_database_copy())
     return;
   NodeId target = group_view_.transfer_target.value_or(NodeId{});
@@ -479,7 +480,7 @@ inline void PostgresSupervisor::maybe_begin_leader_transfer() {
     target = node_reports_.best_next_leader(group_view_, !group_view_.transfer_target, now_ms_);
   const PostgresReport* target_report = node_reports_.fresh_report_of(target, now_ms_);
   if (target_report == nullptr || target_report->replica_term != group_view_.term ||
-      !target_report->can_lead || !target_report->is_current)
+      !target_report->can_lead || !target_report->is_caught_up)
     return;
   leadership_transfer_ =
       LeadershipTransfer{target, group_view_.term, LeadershipTransfer::Phase::kCheckpoint,
@@ -517,8 +518,8 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
 }
 
 inline void PostgresSupervisor::promote_if_ready() {
-  raft::require(group_view_.is_ready_leader && local_copy_role_ == CopyRole::kReplica &&
-                    next_wal_piece_to_write_ == group_view_.wal_metadata.next,
+  raft::require(group_view_.is_caught_up_leader && local_copy_role_ == CopyRole::kReplica &&
+                    next_wal_piece_to_write_ == group_view_.wal_metadata.next_piece_number,
                 "only the current replica of the leader may be promoted (guarantee 1)");
   const Result<Postgres::ReplayProgress> replay_progress =
       postgres_.replay_progress(group_view_.wal_metadata);
@@ -526,7 +527,7 @@ inline void PostgresSupervisor::promote_if_ready() {
   if (!replay_progress->is_complete) return postgres_.terminate_sessions();
   if (group_view_.wal_metadata.is_established && !majority_has_database_copy())
     return handle_too_few_replicas();
-  if (!save_copy_metadata({LocalCopyMetadata::Kind::kPrimary, local_copy_metadata_.database,
+  if (!save_copy_metadata({LocalCopyMetadata::Kind::kPrimary, local_copy_metadata_.database_id,
                            new_random_id(), next_wal_piece_to_write_}))
     return;
   term_as_clone_source_ = {};
@@ -547,11 +548,11 @@ inline void PostgresSupervisor::run_primary() {
   }
   if (postgres_state_ != LifecycleState::kPrimary) return;
   if ((!wal_feed_ || wal_feed_->is_broken()) && now_ms_ >= wal_feed_retry_at_ms_) start_wal_feed();
-  if (!wal_feed_ || !wal_metadata.has_timeline(local_copy_metadata_.timeline) ||
-      (!is_serving_as_primary_ && wal_metadata.end < min_lsn_to_serve_))
+  if (!wal_feed_ || !wal_metadata.has_timeline(local_copy_metadata_.timeline_random_id) ||
+      (!is_serving_as_primary_ && wal_metadata.end_lsn < min_lsn_to_serve_))
     return;
   if (!std::exchange(is_serving_as_primary_, true)) clear_failures();
-  next_wal_piece_to_write_ = wal_metadata.next;
+  next_wal_piece_to_write_ = wal_metadata.next_piece_number;
   save_wal_progress_if_due();
   if (!is_serving_as_primary_) return;
   run_primary_maintenance();
@@ -561,40 +562,41 @@ inline void PostgresSupervisor::run_primary() {
 inline void PostgresSupervisor::start_wal_feed() {
   constexpr std::uint64_t kWalFeedRetryIntervalMs = 100;
   const WalMetadata& wal_metadata = group_view_.wal_metadata;
-  const Result<Postgres::PrimaryWalState> primary_wal = postgres_.primary_wal_state();
-  if (!primary_wal) return stop_and_back_off(primary_wal.error());
-  WalPiece first_piece{wal_metadata.next, local_copy_metadata_.timeline, primary_wal->timeline,
-                       wal_metadata.end};
-  if (!wal_metadata.has_timeline(local_copy_metadata_.timeline) &&
-      local_copy_metadata_.database == wal_metadata.database.token) {
-    first_piece.offset = primary_wal->fork_lsn;
-    first_piece.beginning = {wal_metadata.database, primary_wal->parent_timeline,
-                             primary_wal->timeline_history};
-  } else if (!wal_metadata.has_timeline(local_copy_metadata_.timeline)) {
-    first_piece.offset = primary_wal->redo_lsn;
-    first_piece.beginning =
-        TimelineStart{DatabaseIdentity{local_copy_metadata_.database, local_postgres_build_->major,
-                                       local_postgres_build_->platform}};
+  const Result<Postgres::PrimaryWalState> primary_wal_state = postgres_.primary_wal_state();
+  if (!primary_wal_state) return stop_and_back_off(primary_wal_state.error());
+  WalPiece first_piece{wal_metadata.next_piece_number, local_copy_metadata_.timeline_random_id,
+                       primary_wal_state->timeline, wal_metadata.end_lsn};
+  if (!wal_metadata.has_timeline(local_copy_metadata_.timeline_random_id) &&
+      local_copy_metadata_.database_id == wal_metadata.database.random_id) {
+    first_piece.start_lsn = primary_wal_state->fork_lsn;
+    first_piece.timeline_start = {wal_metadata.database, primary_wal_state->parent_timeline,
+                                  primary_wal_state->timeline_history};
+  } else if (!wal_metadata.has_timeline(local_copy_metadata_.timeline_random_id)) {
+    first_piece.start_lsn = primary_wal_state->redo_lsn;
+    first_piece.timeline_start = TimelineStart{
+        DatabaseIdentity{local_copy_metadata_.database_id, local_postgres_build_->major_version,
+                         local_postgres_build_->platform}};
   }
-  const bool is_new_database = local_copy_metadata_.database != wal_metadata.database.token;
+  const bool is_new_database = local_copy_metadata_.database_id != wal_metadata.database.random_id;
   const bool continues_timeline =
-      first_piece.beginning ? is_new_database || primary_wal->parent_timeline != 0
-                            : primary_wal->timeline == wal_metadata.current_timeline().number;
+      first_piece.timeline_start
+          ? is_new_database || primary_wal_state->parent_timeline != 0
+          : primary_wal_state->timeline == wal_metadata.current_timeline().number;
   if (!continues_timeline || !wal_metadata.can_append(first_piece) ||
-      primary_wal->flushed_lsn < first_piece.offset) {
+      primary_wal_state->flushed_lsn < first_piece.start_lsn) {
     is_data_damaged_ = true;
     return stop_and_back_off(
         {"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
   wal_feed_ = std::make_shared<WalFeed>(group_, term_as_primary_, std::move(first_piece));
   wal_feed_retry_at_ms_ = now_ms_ + kWalFeedRetryIntervalMs;
-  min_lsn_to_serve_ = primary_wal->flushed_lsn;
+  min_lsn_to_serve_ = primary_wal_state->flushed_lsn;
   postgres_.stream_wal(wal_feed_);
 }
 
 inline void PostgresSupervisor::run_primary_maintenance() {
-  raft::require(group_view_.is_ready_leader && term_as_primary_ == group_view_.term &&
-                    group_view_.wal_metadata.has_timeline(local_copy_metadata_.timeline),
+  raft::require(group_view_.is_caught_up_leader && term_as_primary_ == group_view_.term &&
+                    group_view_.wal_metadata.has_timeline(local_copy_metadata_.timeline_random_id),
                 "a primary serves outside of its term (guarantee 2)");
   raft::require(local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary,
                 "a primary serves without its record (guarantee 3)");
@@ -605,7 +607,8 @@ inline void PostgresSupervisor::run_primary_maintenance() {
     group_.set_replicas(
         term_as_primary_,
         node_reports_.caught_up_replicas(
-            group_view_, std::max(wal_metadata.first, proposed_first_piece_to_keep_), now_ms_));
+            group_view_, std::max(wal_metadata.first_piece_number, proposed_first_piece_to_keep_),
+            now_ms_));
   };
   publish_replicas();
   if (now_ms_ < next_log_maintenance_at_ms_) return;
@@ -613,15 +616,18 @@ inline void PostgresSupervisor::run_primary_maintenance() {
   if (wal_metadata.is_established) {
     // Limit how many WAL pieces one log entry deletes, so that the entry is applied quickly.
     constexpr std::uint64_t kMaxPiecesPerTrim = 20'000;
-    entry.trim_before = std::min(
+    entry.first_piece_to_keep = std::min(
         {node_reports_.first_piece_to_keep(group_view_, options_.max_retained_wal_bytes, now_ms_),
-         wal_metadata.first + kMaxPiecesPerTrim, local_copy_metadata_.next_piece});
-  } else if (node_reports_.pieces_synced_by_majority(group_view_, now_ms_)) {
-    entry.establishes = wal_metadata.database.token;
+         wal_metadata.first_piece_number + kMaxPiecesPerTrim, local_copy_metadata_.next_piece});
+  } else if (node_reports_.piece_count_synced_by_majority(group_view_, now_ms_)) {
+    entry.established_database_id = wal_metadata.database.random_id;
   }
-  if (entry.trim_before <= wal_metadata.first && entry.establishes == 0) return;
+  if (entry.first_piece_to_keep <= wal_metadata.first_piece_number &&
+      entry.established_database_id == 0)
+    return;
   next_log_maintenance_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
-  proposed_first_piece_to_keep_ = std::max(proposed_first_piece_to_keep_, entry.trim_before);
+  proposed_first_piece_to_keep_ =
+      std::max(proposed_first_piece_to_keep_, entry.first_piece_to_keep);
   publish_replicas();
   group_.propose(term_as_primary_, encode(entry), [](bool) {});
 }
@@ -633,13 +639,16 @@ inline void PostgresSupervisor::step_as_follower() {
     if (database_copy_method_ == CopyMethod::kCreate) stop_postgres();
     return;
   }
-  const PostgresReport* leader = group_view_.leader == group_view_.self
-                                     ? nullptr
-                                     : node_reports_.fresh_report_of(group_view_.leader, now_ms_);
-  const bool from_replica = leader != nullptr && leader->clone_source_term == group_view_.term;
+  const PostgresReport* leader_report =
+      group_view_.leader == group_view_.self
+          ? nullptr
+          : node_reports_.fresh_report_of(group_view_.leader, now_ms_);
+  const bool is_source_a_replica =
+      leader_report != nullptr && leader_report->clone_source_term == group_view_.term;
   const bool can_copy_from_leader =
-      leader != nullptr && (from_replica || leader->primary_term == group_view_.term) &&
-      leader->timeline == group_view_.wal_metadata.current_timeline().token;
+      leader_report != nullptr &&
+      (is_source_a_replica || leader_report->primary_term == group_view_.term) &&
+      leader_report->timeline_random_id == group_view_.wal_metadata.current_timeline().random_id;
   const bool is_copy_unusable = local_copy_role_ == CopyRole::kNone ||
                                 local_copy_role_ == CopyRole::kFormerPrimary ||
                                 (has_database_copy() && is_data_damaged_);
@@ -648,11 +657,11 @@ inline void PostgresSupervisor::step_as_follower() {
     stop_postgres();
     if (!can_start_postgres()) return;
     const bool should_rewind = local_copy_role_ == CopyRole::kFormerPrimary &&
-                               !is_clone_requested_ && !is_data_damaged_ && !from_replica;
+                               !is_clone_requested_ && !is_data_damaged_ && !is_source_a_replica;
     return begin_database_copy(
         {should_rewind ? CopyMethod::kRewind : CopyMethod::kClone,
-         group_view_.wal_metadata.current_timeline(), from_replica,
-         is_copy_unusable && !from_replica &&
+         group_view_.wal_metadata.current_timeline(), is_source_a_replica,
+         is_copy_unusable && !is_source_a_replica &&
              node_reports_.majority_has_database_copy(group_view_, 1, now_ms_)});
   }
   local_copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
@@ -680,13 +689,13 @@ inline void PostgresSupervisor::check_wal_replay_progress() {
       postgres_.replay_progress(group_view_.wal_metadata);
   if (!replay_progress) return stop_and_back_off(replay_progress.error());
   const bool has_replay_advanced =
-      std::exchange(replayed_lsn_, replay_progress->position) != replay_progress->position;
+      std::exchange(replayed_lsn_, replay_progress->replayed_lsn) != replay_progress->replayed_lsn;
   replay_lag_bytes_ =
-      replay_progress->is_complete ? 0 : group_view_.wal_metadata.end - replayed_lsn_;
-  const PostgresReport* primary = node_reports_.primary_report(group_view_, now_ms_);
+      replay_progress->is_complete ? 0 : group_view_.wal_metadata.end_lsn - replayed_lsn_;
+  const PostgresReport* primary_report = node_reports_.primary_report(group_view_, now_ms_);
   has_replica_caught_up_ =
       has_replica_caught_up_ ||
-      (primary != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary->position);
+      (primary_report != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary_report->wal_lsn);
   if (has_replay_advanced || replay_progress->is_complete) clear_failures();
   if (has_replay_advanced || replay_progress->is_complete || !replay_progress->is_waiting_for_wal ||
       has_wal_to_write_)
@@ -701,11 +710,11 @@ inline void PostgresSupervisor::check_wal_replay_progress() {
 inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& plan) {
   database_copy_method_ = plan.method;
   pending_copy_metadata_ = {LocalCopyMetadata::Kind::kReplica,
-                            group_view_.wal_metadata.database.token, 0,
-                            group_view_.wal_metadata.next};
+                            group_view_.wal_metadata.database.random_id, 0,
+                            group_view_.wal_metadata.next_piece_number};
   if (database_copy_method_ == CopyMethod::kCreate) {
     pending_copy_metadata_ = {LocalCopyMetadata::Kind::kPrimary, new_random_id(), new_random_id(),
-                              group_view_.wal_metadata.next};
+                              group_view_.wal_metadata.next_piece_number};
     database_creation_term_ = group_view_.term;
   }
   postgres_.begin_database_copy(plan);
@@ -718,13 +727,13 @@ inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& pl
 inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
   const WalMetadata& wal_metadata = group_view_.wal_metadata;
   if (database_copy_method_ != CopyMethod::kCreate &&
-      pending_copy_metadata_.next_piece < wal_metadata.first) {
-    const bool copy_has_trimmed_wal =
-        wal_metadata.start <= copied_to_lsn &&
-        wal_metadata.current_timeline().begins_at < wal_metadata.start;
-    if (!copy_has_trimmed_wal)
+      pending_copy_metadata_.next_piece < wal_metadata.first_piece_number) {
+    const bool copy_covers_trimmed_wal =
+        wal_metadata.start_lsn <= copied_to_lsn &&
+        wal_metadata.current_timeline().start_lsn < wal_metadata.start_lsn;
+    if (!copy_covers_trimmed_wal)
       return stop_and_back_off({"the primary has written WAL faster than this node could copy"});
-    pending_copy_metadata_.next_piece = wal_metadata.first;
+    pending_copy_metadata_.next_piece = wal_metadata.first_piece_number;
   }
   const Result<void> installed = postgres_.install_database_copy(pending_copy_metadata_);
   local_copy_metadata_ = postgres_.load_copy_metadata();
@@ -736,18 +745,19 @@ inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
 
 // Copies the next batch of WAL from the Raft log to pg_wal. Returns whether pg_wal has caught up.
 inline bool PostgresSupervisor::write_next_wal_batch() {
-  if (next_wal_piece_to_write_ >= group_view_.wal_metadata.next) return true;
+  if (next_wal_piece_to_write_ >= group_view_.wal_metadata.next_piece_number) return true;
   const Result<std::vector<WalPiece>> pieces = group_.read_wal(next_wal_piece_to_write_);
   Result<void> written = pieces ? Result<void>() : pieces.error();
-  for (std::size_t i = 0;
-       written && i < pieces->size() && next_wal_piece_to_write_ < group_view_.wal_metadata.next;
+  for (std::size_t i = 0; written && i < pieces->size() &&
+                          next_wal_piece_to_write_ < group_view_.wal_metadata.next_piece_number;
        ++i) {
     written = postgres_.write_wal((*pieces)[i]);
     if (written) ++next_wal_piece_to_write_;
   }
   if (!written) stop_and_back_off(written.error());
-  has_wal_to_write_ = written && next_wal_piece_to_write_ < group_view_.wal_metadata.next;
-  return next_wal_piece_to_write_ == group_view_.wal_metadata.next;
+  has_wal_to_write_ =
+      written && next_wal_piece_to_write_ < group_view_.wal_metadata.next_piece_number;
+  return next_wal_piece_to_write_ == group_view_.wal_metadata.next_piece_number;
 }
 
 // Syncs the WAL files and stores the metadata `metadata`. Returns false on failure. After a failure,
@@ -766,8 +776,8 @@ inline void PostgresSupervisor::save_wal_progress_if_due() {
       now_ms_ < next_progress_save_at_ms_)
     return;
   next_progress_save_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
-  (void)save_copy_metadata({local_copy_metadata_.kind, local_copy_metadata_.database,
-                            local_copy_metadata_.timeline, next_wal_piece_to_write_});
+  (void)save_copy_metadata({local_copy_metadata_.kind, local_copy_metadata_.database_id,
+                            local_copy_metadata_.timeline_random_id, next_wal_piece_to_write_});
 }
 
 }  // namespace seshat::sql

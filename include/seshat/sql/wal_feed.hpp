@@ -39,7 +39,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
       : group_(group),
         term_(term),
         next_piece_(std::move(initial_piece)),
-        committed_end_lsn_(next_piece_.offset) {}
+        committed_end_lsn_(next_piece_.start_lsn) {}
 
   // Returns the number, timeline and WAL position at which the feed starts. Call this function only
   // before the first propose_wal().
@@ -58,9 +58,9 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     std::unique_lock lock(mutex_);
     SqlLogEntry entry{next_piece_};
     entry.piece->bytes = bytes;
-    next_piece_ = {next_piece_.number + 1, next_piece_.token, next_piece_.timeline,
-                   entry.piece->end_lsn()};
-    const Lsn end_lsn = next_piece_.offset;
+    next_piece_ = {next_piece_.number + 1, next_piece_.timeline_random_id,
+                   next_piece_.timeline_number, entry.piece->end_lsn()};
+    const Lsn end_lsn = next_piece_.start_lsn;
     lock.unlock();
     group_.propose(term_, encode(entry), [self = shared_from_this(), end_lsn](bool took_effect) {
       self->on_proposal_done(took_effect, end_lsn);
@@ -71,7 +71,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   [[nodiscard]] bool wait_for_capacity(std::chrono::milliseconds timeout) {
     std::unique_lock lock(mutex_);
     const auto is_broken_or_has_capacity = [this] {
-      return is_broken_ || next_piece_.offset - committed_end_lsn_ < kMaxUncommittedBytes;
+      return is_broken_ || next_piece_.start_lsn - committed_end_lsn_ < kMaxUncommittedBytes;
     };
     return (is_broken_or_has_capacity() ||
             proposal_done_.wait_for(lock, timeout, is_broken_or_has_capacity)) &&

@@ -39,15 +39,15 @@ class BatchScanner final : private OrderedMap {
   // Adds `row` to the sorted index of written rows. Call this function when a row of `changes` gets
   // a value.
   void add_to_written_row_index(const RowTable::Row& row) {
-    written_row_index_.insert(static_cast<std::size_t>(&row - batch_changes_.begin()));
+    sorted_written_row_indexes_.insert(static_cast<std::size_t>(&row - batch_changes_.begin()));
   }
 
   // Visits the rows in a key range, including the batch's changes. See
   // OrderedMap::scan_with_skips().
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const ScanVisitor& visit) {
     const auto find_next_written_row = [this](std::string_view key) -> std::optional<ChangedRow> {
-      for (auto it = written_row_index_.lower_bound(key); it != written_row_index_.end();
-           it = written_row_index_.erase(it)) {
+      for (auto it = sorted_written_row_indexes_.lower_bound(key);
+           it != sorted_written_row_indexes_.end(); it = sorted_written_row_indexes_.erase(it)) {
         const RowTable::Row& row = batch_changes_.begin()[*it];
         if (!row.is_tombstone()) return ChangedRow{row.key(), row.value()};
       }
@@ -65,8 +65,8 @@ class BatchScanner final : private OrderedMap {
   struct CompareByRowKey {
     using is_transparent = void;
     const RowTable* rows;
-    [[nodiscard]] std::string_view key_at(std::size_t position) const {
-      return rows->begin()[position].key();
+    [[nodiscard]] std::string_view key_at(std::size_t row_index) const {
+      return rows->begin()[row_index].key();
     }
     bool operator()(std::size_t a, std::size_t b) const { return key_at(a) < key_at(b); }
     bool operator()(std::size_t a, std::string_view b) const { return key_at(a) < b; }
@@ -130,7 +130,8 @@ class BatchScanner final : private OrderedMap {
   const RowTable& batch_changes_;
   // Indexes into `batch_changes_` of the rows that the batch has written, in key order. The batch
   // may have erased some of these rows since.
-  std::set<std::size_t, CompareByRowKey> written_row_index_{CompareByRowKey{&batch_changes_}};
+  std::set<std::size_t, CompareByRowKey> sorted_written_row_indexes_{
+      CompareByRowKey{&batch_changes_}};
   // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that
   // the batch has changed. Maps the exclusive end of each range to its first key.
   mutable std::map<std::string, std::string, std::less<>> empty_range_cache_;

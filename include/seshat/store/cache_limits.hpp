@@ -27,16 +27,16 @@ class CacheResizer {
   CacheResizer(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Shrinks the caches to make room for a client write of `write_bytes`. `copy_count` says how many
+  // Shrinks the caches to make room for a client write of `write_bytes`. `extra_copy_count` says how many
   // more times the written bytes will be copied in memory. Does nothing for a small write, which
   // fits the normal budgets.
-  void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copy_count) {
+  void make_room_for_write(std::uint64_t write_bytes, std::uint64_t extra_copy_count) {
     if (options_.memory_limit_bytes == 0 || write_bytes < resize_step_bytes_) return;
     const std::lock_guard lock(mutex_);
     expected_allocation_bytes_ = std::min<std::uint64_t>(
-        expected_allocation_bytes_ + copy_count * write_bytes, options_.memory_limit_bytes);
+        expected_allocation_bytes_ + extra_copy_count * write_bytes, options_.memory_limit_bytes);
     const std::uint64_t excess_bytes =
-        bytes_to_free(process_memory_usage().used_bytes + expected_allocation_bytes_);
+        bytes_to_free(process_memory_usage().anonymous_bytes + expected_allocation_bytes_);
     std::uint64_t freed_bytes = shrink_row_caches(excess_bytes);
     freed_bytes += shrink_block_cache(excess_bytes - freed_bytes);
     if (freed_bytes >= resize_step_bytes_) release_free_memory();
@@ -46,14 +46,15 @@ class CacheResizer {
     if (options_.memory_limit_bytes == 0) return;
     const std::lock_guard lock(mutex_);
     // Halve the memory that make_room_for_write() has reserved. Once the writes have allocated that
-    // memory, it is part of `used_bytes`, and should not be counted twice.
+    // memory, it is part of `anonymous_bytes`, and should not be counted twice.
     expected_allocation_bytes_ /= 2;
-    const std::uint64_t used_bytes = process_memory_usage().used_bytes;
-    shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));
-    if (used_bytes > options_.memory_limit_bytes) release_free_memory();
-    const bool has_room = used_bytes + expected_allocation_bytes_ + 2 * resize_step_bytes_ <
-                          options_.memory_limit_bytes;
-    if (has_room && row_cache_limit_bytes_ < options_.row_cache_size_bytes) {
+    const std::uint64_t anonymous_bytes = process_memory_usage().anonymous_bytes;
+    shrink_row_caches(bytes_to_free(anonymous_bytes + expected_allocation_bytes_));
+    if (anonymous_bytes > options_.memory_limit_bytes) release_free_memory();
+    const bool has_memory_headroom =
+        anonymous_bytes + expected_allocation_bytes_ + 2 * resize_step_bytes_ <
+        options_.memory_limit_bytes;
+    if (has_memory_headroom && row_cache_limit_bytes_ < options_.row_cache_size_bytes) {
       set_row_cache_limit(std::min<std::uint64_t>(row_cache_limit_bytes_ + resize_step_bytes_,
                                                   options_.row_cache_size_bytes));
     }

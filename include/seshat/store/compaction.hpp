@@ -151,14 +151,14 @@ inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamily
   rocksdb::ColumnFamilyMetaData family_metadata;
   db.GetColumnFamilyMetaData(&log_family, &family_metadata);
   // The names of the table files that hold only compacted log entries.
-  std::vector<std::string> obsolete_tables;
+  std::vector<std::string> obsolete_table_names;
   for (const rocksdb::SstFileMetaData& table : family_metadata.levels.front().files) {
-    if (table.largestkey < first_kept_key) obsolete_tables.push_back(table.name);
+    if (table.largestkey < first_kept_key) obsolete_table_names.push_back(table.name);
   }
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kNoCompression;
-  if (!obsolete_tables.empty())
-    db.CompactFiles(options, &log_family, obsolete_tables, 0).PermitUncheckedError();
+  if (!obsolete_table_names.empty())
+    db.CompactFiles(options, &log_family, obsolete_table_names, 0).PermitUncheckedError();
 }
 
 // Frees the disk space of the rows of `log_family` below the key `first_kept_key`. Up to `min_compaction_bytes` of
@@ -215,13 +215,13 @@ class EmptiedDatabaseTracker {
   void update_from_durable_state(const MachineState& state) {
     const std::lock_guard lock(mutex_);
     if (is_row_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
-    storage_numbers_.next_number = state.next_database_number;
+    storage_numbers_.next_number = state.next_storage_number;
     storage_numbers_.live_numbers.clear();
     storage_numbers_.dead_initial_numbers.clear();
     state.databases.for_each([&](std::uint32_t database_index, const DatabaseState& database) {
-      storage_numbers_.live_numbers.push_back(database.number);
+      storage_numbers_.live_numbers.push_back(database.storage_number);
       const std::uint32_t initial_number = DatabaseStates::initial_storage_number(database_index);
-      if (database_index >= kStandardDatabaseCount && database.number != initial_number)
+      if (database_index >= kStandardDatabaseCount && database.storage_number != initial_number)
         storage_numbers_.dead_initial_numbers.push_back(initial_number);
     });
   }

@@ -35,14 +35,14 @@ namespace seshat {
 
 // One compaction of limited size: the arguments of one call of DB::CompactFiles.
 struct CompactionStep {
-  std::vector<std::string> input_tables = {};
-  std::uint64_t input_bytes = 0;  // total size of `input_tables`
+  std::vector<std::string> input_table_names = {};
+  std::uint64_t input_bytes = 0;  // total size of `input_table_names`
   int output_level = 0;
   std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
   void add_input_tables(std::span<const rocksdb::SstFileMetaData> inputs) {
     for (const rocksdb::SstFileMetaData& table : inputs) {
-      input_tables.push_back(table.name);
+      input_table_names.push_back(table.name);
       input_bytes += table.size;
     }
   }
@@ -96,7 +96,7 @@ class CompactionPicker {
     CompactionStep step;
     for (Tables remaining_tables = tables_in_level(0); !remaining_tables.empty();
          remaining_tables = remaining_tables.first(remaining_tables.size() - 1)) {
-      if (!step.input_tables.empty() &&
+      if (!step.input_table_names.empty() &&
           step.input_bytes + remaining_tables.back().size > max_level_0_input_bytes_ / 3 * 2)
         break;
       step.add_input_tables(remaining_tables.last(1));
@@ -140,12 +140,12 @@ class CompactionPicker {
     CompactionStep step{.output_level = bottom_level()};
     for (const Table& table : tables_in_level(bottom_level())) {
       const bool predates_plan = table.file_number <= plan.max_file_number;
-      if (!step.input_tables.empty() &&
+      if (!step.input_table_names.empty() &&
           (!predates_plan || step.input_bytes + table.size > max_step_input_bytes_))
         break;
       if (predates_plan) step.add_input_tables({&table, 1});
     }
-    return step.input_tables.empty() ? std::nullopt : std::optional(std::move(step));
+    return step.input_table_names.empty() ? std::nullopt : std::optional(std::move(step));
   }
 
  private:
@@ -205,12 +205,12 @@ class CompactionPicker {
       return step;
     }
     step.output_level = level;
-    std::uint64_t part_bytes = table.size + overlapped_tables.front().size;
+    std::uint64_t split_range_bytes = table.size + overlapped_tables.front().size;
     for (const Table& lower_table : overlapped_tables.subspan(1)) {
-      part_bytes += lower_table.size;
-      if (part_bytes <= max_step_input_bytes_) continue;
+      split_range_bytes += lower_table.size;
+      if (split_range_bytes <= max_step_input_bytes_) continue;
       step.split_keys.push_back(lower_table.smallestkey);
-      part_bytes = table.size + lower_table.size;
+      split_range_bytes = table.size + lower_table.size;
     }
     return step;
   }

@@ -73,7 +73,7 @@ class StoreCompactor {
     is_stopping_ = true;
     wakeup_.wake();
     const std::lock_guard lock(requests_mutex_);
-    complete_oldest_requests(compact_all_requests_.size(), Error{kStoppingMessage});
+    answer_oldest_requests(compact_all_callbacks_.size(), Error{kStoppingMessage});
   }
   // Cancels the running compaction and joins the thread. Call stop() first. This function cancels
   // all of RocksDB's background work, so RocksDB can't flush memtables afterwards.
@@ -88,7 +88,7 @@ class StoreCompactor {
   void compact_all(DoneCallback on_done) {
     const std::lock_guard lock(requests_mutex_);
     if (is_stopping_) return on_done(Error{kStoppingMessage});
-    compact_all_requests_.push_back(std::move(on_done));
+    compact_all_callbacks_.push_back(std::move(on_done));
     wakeup_.wake();
   }
 
@@ -115,15 +115,16 @@ class StoreCompactor {
     begin_requested_compactions();
     if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
     bool has_run_step = false;
-    bool are_all_complete = true;
+    bool are_full_compactions_done = true;
     for (StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       has_run_step = try_leveled_compaction(group) || has_run_step;
       has_run_step = continue_full_compaction(group) || has_run_step;
-      are_all_complete = are_all_complete && !compaction_state_of(group).full_compaction_plan;
+      are_full_compactions_done =
+          are_full_compactions_done && !compaction_state_of(group).full_compaction_plan;
     }
-    if (running_request_count_ != 0 && (are_all_complete || !has_run_step))
-      complete_running_requests(are_all_complete);
+    if (running_request_count_ != 0 && (are_full_compactions_done || !has_run_step))
+      answer_running_requests(are_full_compactions_done);
     return has_run_step;
   }
 
@@ -225,22 +226,24 @@ class StoreCompactor {
     return false;
   }
 
-  // Runs one compaction step. Returns false and sets last_error_ if the step can't start or fails.
+  // Runs one compaction step. Returns false and sets last_step_error_ if the step can't start or fails.
   // Disk errors are also reported by the database's listener.
   bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step) {
     const DiskSpace& disk_space = database_.disk_space();
     if (is_stopping_) {
-      last_error_ = kStoppingMessage;
+      last_step_error_ = kStoppingMessage;
     } else if (step.input_bytes > disk_space.free_bytes() / 4 * 3) {
-      last_error_ = "its next step needs " + std::to_string((step.input_bytes / 3 * 4 >> 20) + 1) +
-                    " MB of free disk space; free some space, or enlarge the disk";
+      last_step_error_ = "its next step needs " +
+                         std::to_string((step.input_bytes / 3 * 4 >> 20) + 1) +
+                         " MB of free disk space; free some space, or enlarge the disk";
     } else if (disk_space.is_below_twice_reserve() && has_snapshot_checkpoint_()) {
-      last_error_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
+      last_step_error_ =
+          "the disk is nearly full, and a snapshot keeps the old files; try again later";
     } else {
       const rocksdb::Status status = database_.run_compaction_step(generation.column_family(), step,
                                                                    target_table_size_bytes());
       if (status.ok()) return true;
-      last_error_ = status.ToString();
+      last_step_error_ = status.ToString();
     }
     return false;
   }
@@ -283,9 +286,9 @@ class StoreCompactor {
         if (group.id != kSystemGroup && !is_stopping_) update_dead_bytes_estimate(group);
       }
     }
-    const int interval_factor = database_.disk_space().is_below_reserve() ? 10 : 100;
+    const int pause_to_work_ratio = database_.disk_space().is_below_reserve() ? 10 : 100;
     next_dead_bytes_estimate_at_ =
-        Clock::now() + std::min<Clock::duration>(interval_factor * (Clock::now() - started_at),
+        Clock::now() + std::min<Clock::duration>(pause_to_work_ratio * (Clock::now() - started_at),
                                                  kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup &&
@@ -297,7 +300,7 @@ class StoreCompactor {
   // the group's bytes on disk are dead (deleted or overwritten). A node that is idle or short of
   // disk space starts earlier.
   [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
-    constexpr std::uint64_t kMinBytesToFree = 16 << 20;
+    constexpr std::uint64_t kMinDeadBytesToCompact = 16 << 20;
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.
     constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
     constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
@@ -307,23 +310,25 @@ class StoreCompactor {
       return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
     const DiskSpace& disk_space = database_.disk_space();
-    const std::uint64_t free_bytes = disk_space.free_bytes() / database_.shard_count();
-    const std::uint64_t tolerated_bytes =
-        std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes / 32);
-    const std::uint64_t default_limit_bytes =
-        is_idle ? estimate.table_bytes / 10 : std::max(estimate.table_bytes / 4, tolerated_bytes);
-    const std::uint64_t max_dead_bytes = std::max(kMinBytesToFree / database_.shard_count(),
-                                                  std::min(default_limit_bytes, free_bytes / 2));
+    const std::uint64_t free_bytes_per_shard = disk_space.free_bytes() / database_.shard_count();
+    const std::uint64_t tolerated_dead_bytes =
+        std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes_per_shard / 32);
+    const std::uint64_t default_max_dead_bytes =
+        is_idle ? estimate.table_bytes / 10
+                : std::max(estimate.table_bytes / 4, tolerated_dead_bytes);
+    const std::uint64_t max_dead_bytes =
+        std::max(kMinDeadBytesToCompact / database_.shard_count(),
+                 std::min(default_max_dead_bytes, free_bytes_per_shard / 2));
     if (estimate.dead_bytes + estimate.unsampled_bytes > max_dead_bytes)
       return group_state.were_memtables_flushed || Clock::now() >= group_state.cooldown_ends_at;
     if (Clock::now() < group_state.cooldown_ends_at) return false;
     if (disk_space.is_below_reserve())
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
-    const std::uint64_t compaction_cost_rows =
+    const std::uint64_t break_even_skipped_rows =
         4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
     return estimate.tombstone_count >= kMinTombstonesToRemove &&
            ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP) >
-               group_state.baseline_skipped_row_count + compaction_cost_rows;
+               group_state.baseline_skipped_row_count + break_even_skipped_rows;
   }
 
   // ---- Requests
@@ -331,26 +336,26 @@ class StoreCompactor {
   void begin_requested_compactions() {
     {
       const std::lock_guard lock(requests_mutex_);
-      if (running_request_count_ != 0 || compact_all_requests_.empty()) return;
-      running_request_count_ = compact_all_requests_.size();
+      if (running_request_count_ != 0 || compact_all_callbacks_.empty()) return;
+      running_request_count_ = compact_all_callbacks_.size();
     }
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup) begin_full_compaction(group);
     }
   }
-  // Answers the running compact_all() requests: with success if `are_all_complete`, else with the last
+  // Answers the running compact_all() requests: with success if `are_full_compactions_done`, else with the last
   // error.
-  void complete_running_requests(bool are_all_complete) {
+  void answer_running_requests(bool are_full_compactions_done) {
     const std::lock_guard lock(requests_mutex_);
-    complete_oldest_requests(std::exchange(running_request_count_, 0),
-                             are_all_complete ? Result<void>{} : Error{last_error_});
+    answer_oldest_requests(std::exchange(running_request_count_, 0),
+                           are_full_compactions_done ? Result<void>{} : Error{last_step_error_});
   }
   // Completes the `request_count` oldest compact_all() requests with `result`. The caller holds
   // requests_mutex_.
-  void complete_oldest_requests(std::size_t request_count, const Result<void>& result) {
-    for (; request_count != 0 && !compact_all_requests_.empty(); --request_count) {
-      compact_all_requests_.front()(result);
-      compact_all_requests_.erase(compact_all_requests_.begin());
+  void answer_oldest_requests(std::size_t request_count, const Result<void>& result) {
+    for (; request_count != 0 && !compact_all_callbacks_.empty(); --request_count) {
+      compact_all_callbacks_.front()(result);
+      compact_all_callbacks_.erase(compact_all_callbacks_.begin());
     }
   }
 
@@ -360,18 +365,18 @@ class StoreCompactor {
 
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
-  std::string last_error_;
+  std::string last_step_error_;
   // How many compact_all() requests are being served. These requests are at the front of
-  // `compact_all_requests_`.
+  // `compact_all_callbacks_`.
   std::size_t running_request_count_ = 0;
   std::uint64_t last_seen_rocksdb_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;
   Clock::time_point last_dead_bytes_estimate_at_;
   Clock::time_point next_dead_bytes_estimate_at_;
 
-  std::mutex requests_mutex_;  // guards compact_all_requests_
+  std::mutex requests_mutex_;  // guards compact_all_callbacks_
   // Callbacks of pending compact_all() calls; bounded by the number of client requests.
-  std::vector<DoneCallback> compact_all_requests_;
+  std::vector<DoneCallback> compact_all_callbacks_;
   std::atomic<bool> is_stopping_{false};
   Wakeup wakeup_;
   std::thread thread_;

@@ -61,7 +61,7 @@ class DataDir {
   [[nodiscard]] static Result<DataDir> open(rocksdb::Env& env, const std::string& path) {
     Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
-    for (const auto step : {&DataDir::create_directories, &DataDir::check_contents, &DataDir::lock,
+    for (const auto step : {&DataDir::create_directories, &DataDir::check_is_usable, &DataDir::lock,
                             &DataDir::create_rocksdb_directory}) {
       if (Result<void> step_result = ((*dir).*step)(); !step_result) return step_result.error();
     }
@@ -79,7 +79,7 @@ class DataDir {
     Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
     if (env.FileExists(dir->path_).IsNotFound()) return Error{dir->path_ + " does not exist"};
-    if (Result<void> checked = dir->check_contents(); !checked) return checked.error();
+    if (Result<void> checked = dir->check_is_usable(); !checked) return checked.error();
     if (!dir->has_database()) return Error{dir->path_ + " contains no data of a node"};
     if (env.FileExists(dir->path_ + "/LOCK").ok()) {
       if (Result<void> locked = dir->lock(); !locked) return locked.error();
@@ -161,7 +161,7 @@ class DataDir {
   }
   // Returns an error if the directory is unreadable, was marked by mark_unusable(), or has unknown
   // files instead of a node's data.
-  [[nodiscard]] Result<void> check_contents() {
+  [[nodiscard]] Result<void> check_is_usable() {
     bool is_directory = false;
     if (env_->IsDirectory(path_, &is_directory).ok() && !is_directory) {
       return Error{"the data directory " + path_ + " is not a directory"};

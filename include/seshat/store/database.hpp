@@ -9,7 +9,7 @@
 // Error and leaves the database's files unchanged.
 //
 // Threads: one owner calls open() and the destructor. In between, any thread may use RocksDB. Only
-//          one thread at a time may use create_groups() or synced_sequence_file().
+//          one thread at a time may use create_group_families() or synced_sequence_file().
 #ifndef SESHAT_STORE_DATABASE_HPP
 #define SESHAT_STORE_DATABASE_HPP
 
@@ -63,7 +63,7 @@ class StoreDatabase {
   static constexpr const char* kNodeIdentityKey = "identity";
   // The column families that belong to no single group.
   static constexpr std::array<store_detail::ColumnFamilyIndex, 3> kSharedColumnFamilies{
-      store_detail::kDefaultFamily, store_detail::kSystemRaftState, store_detail::kDataRaftState};
+      store_detail::kDefaultFamily, store_detail::kSystemRaftState, store_detail::kShardRaftState};
 
   // The column families of one Raft group, with their options and compaction filter inputs.
   struct GroupColumnFamilies {
@@ -128,7 +128,7 @@ class StoreDatabase {
   [[nodiscard]] std::size_t shard_count() const { return shard_count_; }
   void set_shard_count(std::size_t shard_count) { shard_count_ = shard_count; }
   // Returns whether the database has the column families of `group`.
-  [[nodiscard]] bool has_group(GroupId group) const {
+  [[nodiscard]] bool has_group_families(GroupId group) const {
     return (present_groups_mask_ >> group.value & 1) != 0;
   }
   [[nodiscard]] const GroupColumnFamilies& column_families_of(GroupId group) const {
@@ -136,7 +136,7 @@ class StoreDatabase {
   }
   // Creates the column families of the groups in `missing_groups`. Blocks on the disk. Only one thread may
   // call it at a time.
-  [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing_groups);
+  [[nodiscard]] Result<void> create_group_families(const std::vector<GroupId>& missing_groups);
   // Returns the handle of `family`, which must be listed in kSharedColumnFamilies.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& shared_family(
       store_detail::ColumnFamilyIndex family) const {
@@ -149,7 +149,8 @@ class StoreDatabase {
     families.reserve(kSharedColumnFamilies.size() + families_by_group_.size());
     for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies)
       families.push_back(shared_families_[family]);
-    for (const auto& [id, group] : list_group_families()) families.push_back(group.log_family);
+    for (const auto& [id, group_families] : list_group_families())
+      families.push_back(group_families.log_family);
     return families;
   }
   // Returns the total size of the tables and memtables of `family`.
@@ -194,7 +195,7 @@ class StoreDatabase {
     disk_space_->set_compaction_input_bytes(step.input_bytes);
     store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
     rocksdb::Status status =
-        db_->CompactFiles(options, &family, step.input_tables, step.output_level);
+        db_->CompactFiles(options, &family, step.input_table_names, step.output_level);
     disk_space_->set_compaction_input_bytes(0);
     ++compaction_step_count_;
     return status;
@@ -223,9 +224,9 @@ class StoreDatabase {
   }
   // Marks the data directory as unusable. Returns `why`, followed by advice for the operator.
   [[nodiscard]] std::string mark_data_dir_unusable(const std::string& why) {
-    const std::string text = why + ". " + node_rebuild_instructions(path());
-    const Result<void> marked = data_dir().mark_unusable(text);
-    return marked ? text : text + ". Do not start it before: " + marked.error().text;
+    const std::string message = why + ". " + node_rebuild_instructions(path());
+    const Result<void> marked = data_dir().mark_unusable(message);
+    return marked ? message : message + ". Do not start it before: " + marked.error().text;
   }
   // Returns instructions for the operator on how to replace the unusable data directory `path`.
   [[nodiscard]] static std::string node_rebuild_instructions(const std::string& path) {
@@ -274,7 +275,7 @@ class StoreDatabase {
   [[nodiscard]] std::vector<std::pair<GroupId, GroupColumnFamilies&>> list_group_families() const {
     std::vector<std::pair<GroupId, GroupColumnFamilies&>> groups;
     for (GroupId id; id.value < kMaxGroups; ++id.value) {
-      if (has_group(id)) groups.emplace_back(id, *families_by_group_[id.value]);
+      if (has_group_families(id)) groups.emplace_back(id, *families_by_group_[id.value]);
     }
     return groups;
   }
@@ -284,7 +285,7 @@ class StoreDatabase {
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> list_family_descriptors();
   // Checks that no synced data is missing, without changing anything.
   [[nodiscard]] Result<void> verify_no_synced_data_lost() {
-    if (synced_sequence_file_->sequence() == 0)
+    if (synced_sequence_file_->synced_sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
     if (!data_dir_->has_database())
       return synced_data_lost_error(0, data_dir_->rocksdb_path() + "/CURRENT");
@@ -293,8 +294,9 @@ class StoreDatabase {
     const Result<WalCheckResult> wal_check =
         check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *families);
     if (!wal_check) return unusable_data_dir_error(wal_check.error().text);
-    if (wal_check->last_intact_sequence < synced_sequence_file_->sequence())
-      return synced_data_lost_error(wal_check->last_intact_sequence, wal_check->last_good_file);
+    if (wal_check->last_intact_sequence < synced_sequence_file_->synced_sequence())
+      return synced_data_lost_error(wal_check->last_intact_sequence,
+                                    wal_check->last_intact_wal_path);
     wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
     return {};
   }
@@ -332,8 +334,8 @@ class StoreDatabase {
       return unusable_data_dir_error("it contains data, but no node id");
     identity_.id = options_.node_id;
     identity_.origin = options_.origin;
-    identity_.written_by = kVersion;
-    identity_.shards = options_.shards;
+    identity_.last_writer_version = kVersion;
+    identity_.shard_count = options_.initial_shard_count;
     while (identity_.incarnation == 0) identity_.incarnation = system_random();
     if (Result<void> written = write_identity(); !written) return written;
     if (Result<void> advanced = synced_sequence_file_->advance_to(db_->GetLatestSequenceNumber());
@@ -354,11 +356,12 @@ class StoreDatabase {
   // Returns the error for a disk that has lost synced data. `last_intact_sequence` is the last sequence number
   // that is still on disk.
   [[nodiscard]] Error synced_data_lost_error(std::uint64_t last_intact_sequence,
-                                             const std::string& file) const {
-    const std::string damaged_path = file.empty() ? data_dir_->rocksdb_path() : file;
+                                             const std::string& last_intact_wal_path) const {
+    const std::string damaged_path =
+        last_intact_wal_path.empty() ? data_dir_->rocksdb_path() : last_intact_wal_path;
     return Error{"synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
                  " says that all changes up to " +
-                 std::to_string(synced_sequence_file_->sequence()) +
+                 std::to_string(synced_sequence_file_->synced_sequence()) +
                  " are on disk, but only those up to " + std::to_string(last_intact_sequence) +
                  " are there (" + damaged_path +
                  "). The disk has lost synced data, which may include votes " +
@@ -413,12 +416,13 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   db_options_.listeners.push_back(background_event_listener_);
   if (options_.is_read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
   if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
-  const std::vector<std::string> empty_wals =
+  const std::vector<std::string> empty_wal_paths =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
   if (Result<void> result = load_or_create_identity(); !result) return result;
   if (options_.is_read_only) return {};
-  for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
+  for (const std::string& wal_path : empty_wal_paths)
+    options_.env->DeleteFile(wal_path).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : non_data_column_families())
     merge_small_tables(*db_, *family);
   merge_small_tables(*db_, *column_families_of(kSystemGroup).data_family);
@@ -429,9 +433,9 @@ inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
   unassigned_family_handles_.insert(unassigned_family_handles_.end(), shared_families_.begin(),
                                     shared_families_.end());
-  for (const auto& [id, group] : list_group_families())
+  for (const auto& [id, group_families] : list_group_families())
     unassigned_family_handles_.insert(unassigned_family_handles_.end(),
-                                      {group.log_family, group.data_family});
+                                      {group_families.log_family, group_families.data_family});
   for (rocksdb::ColumnFamilyHandle* family : unassigned_family_handles_) {
     if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
   }
@@ -486,17 +490,18 @@ StoreDatabase::list_family_descriptors() {
     if (!store_detail::uses_builtin_families(id) && !has_data_family &&
         std::ranges::count(existing_family_names, log_name) == 0)
       continue;
-    const GroupColumnFamilies& group = find_or_add_group_families(id);
+    const GroupColumnFamilies& group_families = find_or_add_group_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
-    descriptors.emplace_back(log_name, group.log_options);
+    descriptors.emplace_back(log_name, group_families.log_options);
     if (!has_data_family)
-      descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
+      descriptors.emplace_back(store_detail::generation_family_name(id, 0),
+                               group_families.data_options);
     for (const std::string& name : existing_family_names) {
-      const auto generation = store_detail::parse_generation_number(name, id);
-      if (!generation) continue;
-      descriptors.emplace_back(name, group.data_options);
-      if (*generation >= next_data_generation_number_)
-        next_data_generation_number_ = *generation + 1;
+      const auto generation_number = store_detail::parse_generation_number(name, id);
+      if (!generation_number) continue;
+      descriptors.emplace_back(name, group_families.data_options);
+      if (*generation_number >= next_data_generation_number_)
+        next_data_generation_number_ = *generation_number + 1;
     }
   }
   if (descriptors.size() < existing_family_names.size()) {
@@ -513,42 +518,47 @@ StoreDatabase::list_family_descriptors() {
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;
-  GroupColumnFamilies& group = *(entry = std::make_unique<GroupColumnFamilies>());
-  const auto options_for = [&](store_detail::ColumnFamilyIndex system_family,
-                               store_detail::ColumnFamilyIndex data_family) {
+  GroupColumnFamilies& group_families = *(entry = std::make_unique<GroupColumnFamilies>());
+  const auto family_options_for = [&](store_detail::ColumnFamilyIndex system_family,
+                                      store_detail::ColumnFamilyIndex data_family) {
     if (store_detail::uses_builtin_families(id)) {
       return store_detail::make_family_options(id == kSystemGroup ? system_family : data_family,
                                                options_, block_cache_);
     }
     return store_detail::extra_shard_family_options(data_family, options_, block_cache_);
   };
-  group.log_options = options_for(store_detail::kSystemLog, store_detail::kDataLog);
-  group.data_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
-  group.log_options.compaction_filter_factory =
-      store_detail::obsolete_log_filter_factory(group.log_low_watermark);
-  if (id == kSystemGroup) return group;
-  group.data_options.compaction_filter_factory =
-      store_detail::emptied_database_filter_factory(group.emptied_database_tracker);
-  group.data_options.sst_partitioner_factory = partitioner_factory_;
-  group.data_options.table_properties_collector_factories = {
+  group_families.log_options =
+      family_options_for(store_detail::kSystemLog, store_detail::kFirstShardLog);
+  group_families.data_options =
+      family_options_for(store_detail::kSystemData, store_detail::kFirstShardData);
+  group_families.log_options.compaction_filter_factory =
+      store_detail::obsolete_log_filter_factory(group_families.log_low_watermark);
+  if (id == kSystemGroup) return group_families;
+  group_families.data_options.compaction_filter_factory =
+      store_detail::emptied_database_filter_factory(group_families.emptied_database_tracker);
+  group_families.data_options.sst_partitioner_factory = partitioner_factory_;
+  group_families.data_options.table_properties_collector_factories = {
       std::make_shared<store_detail::RowSamplerFactory>()};
-  return group;
+  return group_families;
 }
 
-inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing_groups) {
+inline Result<void> StoreDatabase::create_group_families(
+    const std::vector<GroupId>& missing_groups) {
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   // This batch records the name of each new group's data column family.
   rocksdb::WriteBatch batch;
   for (const GroupId id : missing_groups) {
-    const std::string key = store_detail::current_generation_key(id);
-    if (std::string name; db_->Get(rocksdb::ReadOptions(), key, &name).ok()) {
+    const std::string generation_key = store_detail::current_generation_key(id);
+    if (std::string family_name;
+        db_->Get(rocksdb::ReadOptions(), generation_key, &family_name).ok()) {
       return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
-    batch.Put(key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
-    const GroupColumnFamilies& group = find_or_add_group_families(id);
-    descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
-    descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
+    batch.Put(generation_key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
+    const GroupColumnFamilies& group_families = find_or_add_group_families(id);
+    descriptors.emplace_back(store_detail::log_family_name(id), group_families.log_options);
+    descriptors.emplace_back(store_detail::generation_family_name(id, 0),
+                             group_families.data_options);
   }
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   const std::unique_lock lock(column_families_mutex_);
@@ -586,8 +596,8 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   if (Result<void> assigned = assign_family_handles(); !assigned) return assigned;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t last_intact_sequence = db_->GetLatestSequenceNumber();
-  if (last_intact_sequence < synced_sequence_file_->sequence())
-    return synced_data_lost_error(last_intact_sequence, wal_gap_detector_.last_good_file());
+  if (last_intact_sequence < synced_sequence_file_->synced_sequence())
+    return synced_data_lost_error(last_intact_sequence, wal_gap_detector_.last_intact_wal_path());
   return {};
 }
 
@@ -595,16 +605,16 @@ inline Result<void> StoreDatabase::assign_family_handles() {
   for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
     shared_families_[family] = take_family_handle(store_detail::kColumnFamilyNames[family]);
   }
-  for (auto& [id, group] : list_group_families()) {
-    group.log_family = take_family_handle(store_detail::log_family_name(id));
-    std::string name;
+  for (auto& [id, group_families] : list_group_families()) {
+    group_families.log_family = take_family_handle(store_detail::log_family_name(id));
+    std::string family_name;
     const rocksdb::Status status =
-        db_->Get(rocksdb::ReadOptions(), store_detail::current_generation_key(id), &name);
+        db_->Get(rocksdb::ReadOptions(), store_detail::current_generation_key(id), &family_name);
     if (!status.ok() && !status.IsNotFound()) return unusable_data_dir_error(status.ToString());
-    if (status.IsNotFound()) name = store_detail::generation_family_name(id, 0);
-    group.data_family = take_family_handle(name);
-    if (group.data_family == nullptr) {
-      return unusable_data_dir_error("the state in " + name + " is missing. " +
+    if (status.IsNotFound()) family_name = store_detail::generation_family_name(id, 0);
+    group_families.data_family = take_family_handle(family_name);
+    if (group_families.data_family == nullptr) {
+      return unusable_data_dir_error("the state in " + family_name + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
   }
@@ -612,13 +622,13 @@ inline Result<void> StoreDatabase::assign_family_handles() {
 }
 
 inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_family(GroupId group) {
-  const std::string name =
+  const std::string family_name =
       store_detail::generation_family_name(group, next_data_generation_number_.fetch_add(1));
   rocksdb::ColumnFamilyHandle* handle = nullptr;
   const std::unique_lock lock(column_families_mutex_);
   const rocksdb::Status status =
-      db_->CreateColumnFamily(column_families_of(group).data_options, name, &handle);
-  if (!status.ok()) return Error{name + " can't be created: " + status.ToString()};
+      db_->CreateColumnFamily(column_families_of(group).data_options, family_name, &handle);
+  if (!status.ok()) return Error{family_name + " can't be created: " + status.ToString()};
   return handle;
 }
 
@@ -643,11 +653,13 @@ inline Result<void> StoreDatabase::load_or_create_identity() {
              ? ": delete this directory, which holds no data because its join never succeeded"
              : ": give each node its own data directory, or start this one as node " + stored_id)};
   }
-  if (is_older_version(stored_identity->written_by, kReleases.front().version))
+  if (is_older_version(stored_identity->last_writer_version, kReleases.front().version))
     return unusable_data_dir_error(std::string(kDataTooOldError));
   identity_ = std::move(*stored_identity);
-  if (options_.is_read_only || !is_older_version(identity_.written_by, kVersion)) return {};
-  identity_.written_by = kVersion;  // record the upgrade before this version writes anything else
+  if (options_.is_read_only || !is_older_version(identity_.last_writer_version, kVersion))
+    return {};
+  // Record the upgrade before this version writes anything else.
+  identity_.last_writer_version = kVersion;
   return write_identity();
 }
 
@@ -682,9 +694,11 @@ inline void StoreDatabase::collect_measurements(
 // Logs are checked last, because skipping their deleted entries may be slow.
 inline bool StoreDatabase::has_no_group_data() const {
   std::vector families = {shared_families_[store_detail::kSystemRaftState],
-                          shared_families_[store_detail::kDataRaftState]};
-  for (const auto& [id, group] : list_group_families()) families.push_back(group.data_family);
-  for (const auto& [id, group] : list_group_families()) families.push_back(group.log_family);
+                          shared_families_[store_detail::kShardRaftState]};
+  for (const auto& [id, group_families] : list_group_families())
+    families.push_back(group_families.data_family);
+  for (const auto& [id, group_families] : list_group_families())
+    families.push_back(group_families.log_family);
   for (rocksdb::ColumnFamilyHandle* family : families) {
     const std::unique_ptr<rocksdb::Iterator> iterator(
         db_->NewIterator(rocksdb::ReadOptions(), family));

@@ -157,36 +157,38 @@ struct DeadBytesEstimate {
   constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
   DeadBytesEstimate estimate;
-  rocksdb::TablePropertiesCollection unordered_tables;
-  if (!db.GetPropertiesOfAllTables(&family, &unordered_tables).ok()) return estimate;
-  const std::map tables(unordered_tables.begin(), unordered_tables.end());
+  rocksdb::TablePropertiesCollection unordered_table_properties;
+  if (!db.GetPropertiesOfAllTables(&family, &unordered_table_properties).ok()) return estimate;
+  const std::map properties_by_table(unordered_table_properties.begin(),
+                                     unordered_table_properties.end());
   const auto table_size_bytes = [](const rocksdb::TableProperties& table) {
     return table.data_size + table.index_size + table.filter_size;
   };
   db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable,
                     &estimate.tombstone_count);
-  for (const auto& [name, table] : tables) {
+  for (const auto& [name, table] : properties_by_table) {
     estimate.table_bytes += table_size_bytes(*table);
     estimate.tombstone_count += table->num_deletions;
   }
   const std::uint64_t sample_distance_bytes =
       std::max(estimate.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
-  std::uint64_t offset = sample_distance_bytes / 2;
-  for (const auto& [name, table] : tables) {
+  std::uint64_t next_sample_offset = sample_distance_bytes / 2;
+  for (const auto& [name, table] : properties_by_table) {
     const std::uint64_t size_bytes = table_size_bytes(*table);
-    const auto samples = table->user_collected_properties.find(store_detail::kRowSamplesProperty);
-    if (samples == table->user_collected_properties.end()) {
+    const auto samples_property =
+        table->user_collected_properties.find(store_detail::kRowSamplesProperty);
+    if (samples_property == table->user_collected_properties.end()) {
       estimate.unsampled_bytes += size_bytes;
       continue;
     }
-    for (; offset < size_bytes; offset += sample_distance_bytes) {
+    for (; next_sample_offset < size_bytes; next_sample_offset += sample_distance_bytes) {
       const double relative_position =
-          static_cast<double>(offset) / static_cast<double>(size_bytes);
-      if (store_detail::is_sampled_row_dead(db, family, storage_numbers, samples->second,
+          static_cast<double>(next_sample_offset) / static_cast<double>(size_bytes);
+      if (store_detail::is_sampled_row_dead(db, family, storage_numbers, samples_property->second,
                                             relative_position))
         estimate.dead_bytes += sample_distance_bytes;
     }
-    offset -= size_bytes;
+    next_sample_offset -= size_bytes;
   }
   estimate.dead_bytes = std::min(estimate.dead_bytes, estimate.table_bytes);
   return estimate;

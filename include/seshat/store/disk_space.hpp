@@ -37,10 +37,10 @@ class DiskSpace {
     std::uint64_t free_bytes = 0;
     if (!env_.GetFreeSpace(path_, &free_bytes).ok()) return;
     free_bytes_ = free_bytes;
-    const std::uint64_t borrowed_bytes =
+    const std::uint64_t bytes_borrowed_from_clients =
         compaction_input_bytes_ - std::min(compaction_input_bytes_, reserve_bytes_ / 3);
     is_below_reserve_ = free_bytes + std::min(compaction_output_bytes_, compaction_input_bytes_) <
-                        reserve_bytes_ + borrowed_bytes;
+                        reserve_bytes_ + bytes_borrowed_from_clients;
   }
   // Counts written bytes, and measures the free space after every 4 MB. Measuring once a second is
   // not enough, because a fast disk can use up the reserved free space in that time.

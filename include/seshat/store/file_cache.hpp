@@ -126,8 +126,8 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
  public:
   NonblockingReadFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
 
-  static constexpr const char* kName = "seshat.TableFiles";
-  const char* Name() const override { return kName; }
+  static constexpr const char* kFileSystemName = "seshat.TableFiles";
+  const char* Name() const override { return kFileSystemName; }
 
   rocksdb::IOStatus NewRandomAccessFile(const std::string& path,
                                         const rocksdb::FileOptions& options,
@@ -153,7 +153,7 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
 [[nodiscard]] inline bool is_real_disk(const rocksdb::Env& env) {
   const std::string_view name = env.GetFileSystem()->Name();
   return &env == rocksdb::Env::Default() ||
-         name == file_cache_detail::NonblockingReadFileSystem::kName;
+         name == file_cache_detail::NonblockingReadFileSystem::kFileSystemName;
 }
 
 }  // namespace seshat

@@ -47,25 +47,25 @@ class StoreGroup {
              ColumnFamilyMap::CorruptionCallback on_corruption);
 
   // Loads the state of the group's Raft log from disk.
-  [[nodiscard]] Result<void> load_log() {
+  [[nodiscard]] Result<void> load_log_bounds() {
     if (Result<void> loaded = log.load(); !loaded) return inconsistency_error(loaded.error().text);
     return {};
   }
   // Restores `state_machine` from disk, and returns the state and log with which Raft starts.
-  [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
-                                               std::size_t tail_size_bytes) {
+  [[nodiscard]] Result<raft::Restored> load_state(StateMachine& state_machine,
+                                                  std::size_t applied_tail_bytes) {
     const Result<MachineState> state =
-        state_machine.restore(data.current_generation()->blocking_disk_view());
+        state_machine.load_state(data.current_generation()->blocking_disk_view());
     if (!state) return unusable_data_dir_error(state.error().text);
     machine = &state_machine;
     machine->on_batch_visible();
     // `state` was read from disk, so its applied index is also flushed and durable.
     applied_index = flushed_applied_index = durable_applied_index = state->applied_index.value;
-    return restore_log(*state, tail_size_bytes);
+    return load_raft_state(*state, applied_tail_bytes);
   }
   // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
-  [[nodiscard]] Result<raft::Restored> restore_log(const MachineState& state,
-                                                   std::size_t tail_size_bytes);
+  [[nodiscard]] Result<raft::Restored> load_raft_state(const MachineState& state,
+                                                       std::size_t applied_tail_bytes);
   [[nodiscard]] LogStats log_stats() const {
     return {log.first_index(), log.last_index(), Index{durable_applied_index}, log.size_bytes()};
   }
@@ -80,10 +80,10 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
-  // `flush_changes` must flush the buffered changes to RocksDB, so that range scans see them.
+  // `flush_earlier_batches` must flush the buffered changes to RocksDB, so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
-      ThreadPool& reader_pool, std::function<bool()> flush_changes);
+      ThreadPool& reader_pool, std::function<bool()> flush_earlier_batches);
 
   // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
@@ -155,7 +155,7 @@ class StoreGroup {
  private:
   // Returns the shared column family that holds the group's Raft state.
   [[nodiscard]] static store_detail::ColumnFamilyIndex raft_state_column_family(GroupId group) {
-    return group == kSystemGroup ? store_detail::kSystemRaftState : store_detail::kDataRaftState;
+    return group == kSystemGroup ? store_detail::kSystemRaftState : store_detail::kShardRaftState;
   }
   // Creates a DataGeneration (the group's data with its caches) for the column family `family`.
   [[nodiscard]] std::shared_ptr<const DataGeneration> generation_from_family(
@@ -221,19 +221,20 @@ inline StoreGroup::StoreGroup(const GroupInfo& info, StoreDatabase& database,
   data.switch_to_generation(generation_from_family(*database.take_data_family(id)));
 }
 
-inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
-                                                      std::size_t tail_size_bytes) {
+inline Result<raft::Restored> StoreGroup::load_raft_state(const MachineState& state,
+                                                          std::size_t applied_tail_bytes) {
   Result<std::optional<raft::HardState>> hard_state = log.hard_state();
   if (!hard_state) return unusable_data_dir_error(hard_state.error().text);
-  Result<raft::Restored> restored = log.restore(state.applied_index, tail_size_bytes);
+  Result<raft::Restored> restored = log.load_state(state.applied_index, applied_tail_bytes);
   if (!restored) return inconsistency_error(restored.error().text);
   if (*hard_state) restored->hard_state = **hard_state;
   restored->configuration = state.configuration;
   restored->configuration_index = state.configuration_index;
   if (const auto why = raft::check_restored(*restored)) return inconsistency_error(*why);
-  const std::uint64_t applied_offset = state.applied_index - restored->base_index;
-  const Term applied_term =
-      applied_offset == 0 ? restored->base_term : restored->entries[applied_offset - 1].term;
+  const std::uint64_t applied_entry_count = state.applied_index - restored->base_index;
+  const Term applied_term = applied_entry_count == 0
+                                ? restored->base_term
+                                : restored->entries[applied_entry_count - 1].term;
   if (applied_term != state.applied_term) {
     return inconsistency_error("the state machine has applied another entry " +
                                std::to_string(state.applied_index.value) + " than the log holds");
@@ -266,14 +267,14 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
-    ThreadPool& reader_pool, std::function<bool()> flush_changes) {
+    ThreadPool& reader_pool, std::function<bool()> flush_earlier_batches) {
   const std::shared_ptr<const DataGeneration> generation = data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->nonblocking_view(),
                    batch_changes);
   std::shared_ptr<RowPrefetchState> prefetch;
   batch.enable_disk_fallback(generation->blocking_disk_view(),
                              [&] { prefetch = prefetch_rows(entries, reader_pool); });
-  batch.enable_scans(std::move(flush_changes));
+  batch.enable_scans(std::move(flush_earlier_batches));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited_entries});
   if (prefetch != nullptr)
     prefetch->next_key_index = prefetch->keys.size();  // stop the prefetching threads
@@ -296,9 +297,9 @@ inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
   auto prefetch = std::make_shared<RowPrefetchState>();
   prefetch->keys = machine->rows_to_prefetch(entries);
-  const std::size_t extra_key_count =
+  const std::size_t max_prefetch_threads =
       prefetch->keys.size() - std::min<std::size_t>(prefetch->keys.size(), 1);
-  for (std::size_t i = 0; i < std::min(extra_key_count, reader_pool.thread_count() / 2); ++i) {
+  for (std::size_t i = 0; i < std::min(max_prefetch_threads, reader_pool.thread_count() / 2); ++i) {
     reader_pool.post([prefetch, generation = data.current_generation()] {
       for (std::size_t key_index = prefetch->next_key_index++; key_index < prefetch->keys.size();
            key_index = prefetch->next_key_index++) {
@@ -316,10 +317,10 @@ inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
 class StoreGroups {
  public:
   struct Iterator {
-    const std::atomic<StoreGroup*>* position;
-    StoreGroup& operator*() const { return **position; }
-    void operator++() { ++position; }
-    bool operator!=(std::nullptr_t) const { return *position != nullptr; }
+    const std::atomic<StoreGroup*>* current_group;
+    StoreGroup& operator*() const { return **current_group; }
+    void operator++() { ++current_group; }
+    bool operator!=(std::nullptr_t) const { return *current_group != nullptr; }
   };
   [[nodiscard]] Iterator begin() const { return {groups_in_insertion_order_.data()}; }
   [[nodiscard]] static std::nullptr_t end() { return nullptr; }

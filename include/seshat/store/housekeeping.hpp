@@ -2,7 +2,7 @@
 // seshat/store/housekeeping.hpp - the cleanup that a store runs once a second. It records which
 // Redis databases were emptied, and frees memory and disk space when the store becomes idle.
 //
-// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `post_work`.
+// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `schedule_work`.
 //          Any thread may call the other functions.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
@@ -33,10 +33,10 @@ namespace seshat {
 class StoreHousekeeping {
  public:
   // A function that queues slow background work. The work is dropped if the store stops or fails.
-  using PostWorkFunction = std::function<void(std::function<void()>)>;
+  using WorkScheduler = std::function<void(std::function<void()>)>;
 
-  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, PostWorkFunction post_work)
-      : database_(database), groups_(groups), post_background_work_(std::move(post_work)) {}
+  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, WorkScheduler schedule_work)
+      : database_(database), groups_(groups), schedule_background_work_(std::move(schedule_work)) {}
 
   // Lets compactions remove the rows of emptied databases, once the FLUSHDB or FLUSHALL is durable.
   void record_emptied_databases() {
@@ -68,12 +68,12 @@ class StoreHousekeeping {
   void reclaim_space_if_idle(const StoreStats& stats) {
     constexpr int kIdleChecksBeforeReclaim = 5;
     constexpr std::uint64_t kMinMemtableBytesToFlush = 8 << 20;
-    const bool is_idle = std::exchange(last_log_batch_count_, stats.log_write_batch_count) ==
-                         stats.log_write_batch_count;
+    const bool is_idle = std::exchange(last_seen_log_write_batch_count_,
+                                       stats.log_write_batch_count) == stats.log_write_batch_count;
     consecutive_idle_check_count_ =
         is_idle ? std::min(consecutive_idle_check_count_, kIdleChecksBeforeReclaim) + 1 : 0;
     if (consecutive_idle_check_count_ != kIdleChecksBeforeReclaim) return;
-    post_background_work_(
+    schedule_background_work_(
         [this, is_worth_flushing = stats.memtable_bytes >= kMinMemtableBytesToFlush] {
           if (is_worth_flushing) return flush_and_reclaim_space();
           for (StoreGroup& group : groups_) group.reclaim_log_space();
@@ -85,8 +85,8 @@ class StoreHousekeeping {
 
   StoreDatabase& database_;
   const StoreGroups& groups_;
-  const PostWorkFunction post_background_work_;
-  std::uint64_t last_log_batch_count_ = 0;
+  const WorkScheduler schedule_background_work_;
+  std::uint64_t last_seen_log_write_batch_count_ = 0;
   int consecutive_idle_check_count_ = 0;  // counted by reclaim_space_if_idle()
 };
 

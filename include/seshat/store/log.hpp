@@ -110,11 +110,12 @@ class LogReader {
   [[nodiscard]] Result<void> drop_overwritten_entries() {
     row_iterator_->Next();
     if (!row_iterator_->status().ok()) return make_read_error();
-    has_checked_next_row_ = true;
-    const std::optional<Index> next_row_start =
+    has_dropped_overwritten_entries_ = true;
+    const std::optional<Index> next_row_first_index =
         row_iterator_->Valid() ? parse_log_key(row_iterator_->key()) : std::nullopt;
-    if (next_row_start && *next_row_start - next_index_ < row_entries_.size() - position_in_row_)
-      row_entries_.resize(position_in_row_ + (*next_row_start - next_index_));
+    if (next_row_first_index &&
+        *next_row_first_index - next_index_ < row_entries_.size() - position_in_row_)
+      row_entries_.resize(position_in_row_ + (*next_row_first_index - next_index_));
     return {};
   }
   [[nodiscard]] Error make_read_error() const {
@@ -129,7 +130,7 @@ class LogReader {
   std::vector<raft::Entry> row_entries_;
   std::size_t position_in_row_ = 0;  // position of the next entry in `row_entries_`
   // Whether drop_overwritten_entries() has run for the current row.
-  bool has_checked_next_row_ = true;
+  bool has_dropped_overwritten_entries_ = true;
 };
 
 // Returns the key of the row that starts with the entry `first_index`. The index is padded with zeros to
@@ -182,12 +183,12 @@ inline std::unique_ptr<rocksdb::Iterator> log_row_iterator(
 inline Result<std::vector<raft::Entry>> decode_current_row(const rocksdb::Iterator& iterator) {
   const std::optional<Index> first_index = parse_log_key(iterator.key());
   if (!first_index) return Error{"the log contains a key that does not belong to a log entry"};
-  const std::string entry_name = describe_entry(*first_index);
+  const std::string entry_description = describe_entry(*first_index);
   const rocksdb::Slice value = iterator.value();
   auto entries = codec::decode_entries(std::string_view(value.data(), value.size()));
-  if (!entries) return Error{entry_name + ": " + entries.error().text};
+  if (!entries) return Error{entry_description + ": " + entries.error().text};
   if (entries->front().index != *first_index)
-    return Error{entry_name + " is damaged: it contains another index"};
+    return Error{entry_description + " is damaged: it contains another index"};
   return entries;
 }
 
@@ -203,7 +204,7 @@ inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHan
 }
 
 inline Result<raft::Entry> LogReader::next() {
-  if (!has_checked_next_row_) {
+  if (!has_dropped_overwritten_entries_) {
     if (Result<void> dropped = drop_overwritten_entries(); !dropped) return dropped.error();
   }
   if (position_in_row_ == row_entries_.size()) {
@@ -223,7 +224,7 @@ inline Result<void> LogReader::read_row() {
   if (first_index > next_index_ || next_index_ - first_index >= row_entries_.size())
     return Error{describe_entry(next_index_) + " is missing"};
   position_in_row_ = next_index_ - first_index;
-  has_checked_next_row_ = false;
+  has_dropped_overwritten_entries_ = false;
   return {};
 }
 
@@ -405,23 +406,23 @@ class StoreLog {
     low_watermark_->advance_to(store_detail::log_key(new_first_index).slice().ToString());
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
-  void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
+  void reclaim_disk_space(std::uint64_t min_bytes_to_compact) {
     // Keep the row that holds the last compacted entry, and drop only the rows before it. That row
     // may also hold later entries, which the log can need after a crash.
     advance_low_watermark(Index{durable_compacted_index_});
     store_detail::reclaim_log_space(db_, log_family_, low_watermark_->first_needed_key(),
-                                    min_compaction_bytes);
+                                    min_bytes_to_compact);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
   // Returns the log that Raft starts with. It contains all entries after `applied_index`. It also
-  // contains up to `tail_size_bytes` of earlier entries, for followers that are slightly behind.
-  [[nodiscard]] Result<raft::Restored> restore(Index applied_index,
-                                               std::size_t tail_size_bytes) const;
+  // contains up to `applied_tail_bytes` of earlier entries, for followers that are slightly behind.
+  [[nodiscard]] Result<raft::Restored> load_state(Index applied_index,
+                                                  std::size_t applied_tail_bytes) const;
   // Returns the entries that `fetch` asks for, and the term of the
   // entry before them. Returns no entries if they have been deleted.
   [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
-    Result<FetchedEntries> fetched = read_entries_unchecked(fetch);
+    Result<FetchedEntries> fetched = read_entries_ignoring_compaction(fetch);
     // Discard the result if log compaction deleted these entries during the read. The result could
     // be incomplete, or contain stale entries that had been overwritten after a conflict.
     if (fetch.from < first_index()) return FetchedEntries{};
@@ -429,7 +430,7 @@ class StoreLog {
   }
 
  private:
-  static constexpr std::size_t kSizeEstimateRangeCount = 64;  // see estimate_initial_size()
+  static constexpr std::size_t kInitialSizeEstimateRanges = 64;  // see estimate_initial_size()
 
   // Returns the index and term of the last entry that log compaction has deleted.
   [[nodiscard]] IndexAndTerm last_compacted_entry() const {
@@ -494,9 +495,10 @@ class StoreLog {
   }
   // Reads the entries that `fetch` asks for. Stops at the size limit of `fetch`, but always reads
   // at least one entry.
-  [[nodiscard]] Result<FetchedEntries> read_entries_unchecked(const raft::Fetch& fetch) const;
+  [[nodiscard]] Result<FetchedEntries> read_entries_ignoring_compaction(
+      const raft::Fetch& fetch) const;
   [[nodiscard]] Result<Index> first_index_to_preload(Index applied_index,
-                                                     std::size_t size_bytes) const;
+                                                     std::size_t max_preload_bytes) const;
 
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& log_family_;
@@ -522,9 +524,9 @@ class StoreLog {
 
 inline Result<void> StoreLog::load() {
   if (Result<void> loaded = load_last_compacted_entry(); !loaded) return loaded;
-  const Result<Index> last_stored = store_detail::last_stored_index(db_, log_family_);
-  if (!last_stored) return last_stored.error();
-  last_index_ = std::max(*last_stored, last_compacted_entry_.index);
+  const Result<Index> last_index_on_disk = store_detail::last_stored_index(db_, log_family_);
+  if (!last_index_on_disk) return last_index_on_disk.error();
+  last_index_ = std::max(*last_index_on_disk, last_compacted_entry_.index);
   if (last_index_ > last_compacted_entry_.index) {
     if (Result<raft::Entry> first_entry =
             reader_starting_at(last_compacted_entry_.index + 1).next();
@@ -540,20 +542,22 @@ inline Result<void> StoreLog::load() {
 inline void StoreLog::estimate_initial_size() {
   size_estimator_ = LogSizeEstimator(last_compacted_entry_.index);
   const std::uint64_t entry_count = last_index_ - last_compacted_entry_.index;
-  const std::uint64_t range_count = std::min<std::uint64_t>(entry_count, kSizeEstimateRangeCount);
+  const std::uint64_t range_count =
+      std::min<std::uint64_t>(entry_count, kInitialSizeEstimateRanges);
   rocksdb::SizeApproximationOptions options;
   options.include_files = options.include_memtables = true;
-  Index previous_range_end = last_compacted_entry_.index;
+  Index previous_range_last_index = last_compacted_entry_.index;
   for (std::uint64_t range_number = 1; range_number <= range_count; ++range_number) {
-    const Index range_end = last_compacted_entry_.index + entry_count / range_count * range_number +
-                            entry_count % range_count * range_number / range_count;
-    const store_detail::LogKey begin_key = store_detail::log_key(previous_range_end + 1);
-    const store_detail::LogKey end_key = store_detail::log_key(range_end + 1);
+    const Index range_last_index = last_compacted_entry_.index +
+                                   entry_count / range_count * range_number +
+                                   entry_count % range_count * range_number / range_count;
+    const store_detail::LogKey begin_key = store_detail::log_key(previous_range_last_index + 1);
+    const store_detail::LogKey end_key = store_detail::log_key(range_last_index + 1);
     const rocksdb::Range range{begin_key.slice(), end_key.slice()};
     std::uint64_t size_bytes = 0;
     db_.GetApproximateSizes(options, &log_family_, &range, 1, &size_bytes).PermitUncheckedError();
-    size_estimator_.record_append(range_end, size_bytes);
-    previous_range_end = range_end;
+    size_estimator_.record_append(range_last_index, size_bytes);
+    previous_range_last_index = range_last_index;
   }
 }
 
@@ -653,16 +657,16 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
 }
 
 // Returns the first log index to load into memory, chosen so that the entries from there to
-// `applied_index` take about `size_bytes`.
+// `applied_index` take about `max_preload_bytes`.
 inline Result<Index> StoreLog::first_index_to_preload(Index applied_index,
-                                                      std::size_t size_bytes) const {
+                                                      std::size_t max_preload_bytes) const {
   Index start_index = applied_index + 1;
   std::size_t preload_bytes = 0;
   const auto iterator = store_detail::log_row_iterator(db_, log_family_);
   iterator->SeekForPrev(store_detail::log_key(applied_index).slice());
   for (; start_index > last_compacted_entry_.index + 1 && iterator->Valid(); iterator->Prev()) {
     preload_bytes += iterator->value().size();
-    if (preload_bytes > size_bytes) break;
+    if (preload_bytes > max_preload_bytes) break;
     const std::optional<Index> row_first_index = store_detail::parse_log_key(iterator->key());
     if (!row_first_index) break;
     start_index = std::max(*row_first_index, last_compacted_entry_.index + 1);
@@ -672,8 +676,8 @@ inline Result<Index> StoreLog::first_index_to_preload(Index applied_index,
   return start_index;
 }
 
-inline Result<raft::Restored> StoreLog::restore(Index applied_index,
-                                                std::size_t tail_size_bytes) const {
+inline Result<raft::Restored> StoreLog::load_state(Index applied_index,
+                                                   std::size_t applied_tail_bytes) const {
   raft::Restored restored;
   restored.applied_index = applied_index;
   if (applied_index > last_index_) {
@@ -685,7 +689,7 @@ inline Result<raft::Restored> StoreLog::restore(Index applied_index,
         "the log begins at entry " + std::to_string(last_compacted_entry_.index.value + 1) +
         ", but the state machine has applied only entry " + std::to_string(applied_index.value)};
   }
-  const Result<Index> start_index = first_index_to_preload(applied_index, tail_size_bytes);
+  const Result<Index> start_index = first_index_to_preload(applied_index, applied_tail_bytes);
   if (!start_index) return start_index.error();
   restored.first_index = last_compacted_entry_.index + 1;
   restored.base_index = *start_index - 1;
@@ -701,7 +705,7 @@ inline Result<raft::Restored> StoreLog::restore(Index applied_index,
   return restored;
 }
 
-inline Result<StoreLog::FetchedEntries> StoreLog::read_entries_unchecked(
+inline Result<StoreLog::FetchedEntries> StoreLog::read_entries_ignoring_compaction(
     const raft::Fetch& fetch) const {
   FetchedEntries fetched;
   const Result<Term> prev_log_term = term_of(fetch.from - 1);

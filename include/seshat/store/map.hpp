@@ -267,8 +267,8 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
   } while (!write_behind_buffer_.try_get_many(unique_keys, flush_count_before, buffer_results));
   const auto buffer_result_of =
       [&](std::string_view key) -> const WriteBehindBuffer::LookupResult& {
-    const auto key_position = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
-    return buffer_results[static_cast<std::size_t>(key_position - unique_keys.begin())];
+    const auto key_it = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
+    return buffer_results[static_cast<std::size_t>(key_it - unique_keys.begin())];
   };
 
   constexpr std::size_t kKeysPerBatch = ColumnFamilyMap::kMaxMultiGetKeys;
@@ -333,11 +333,11 @@ class StoreBatch final : public Batch {
     disk_fallback_map_ = &disk_map;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
-  // Enables range scans; call enable_disk_fallback() first. Each scan calls `flush_changes`. That
+  // Enables range scans; call enable_disk_fallback() first. Each scan calls `flush_earlier_batches`. That
   // callback must wait until RocksDB has the changes of all earlier batches. It returns false if
   // those changes can't be written.
-  void enable_scans(std::function<bool()> flush_changes) {
-    wait_for_earlier_batches_ = std::move(flush_changes);
+  void enable_scans(std::function<bool()> flush_earlier_batches) {
+    flush_earlier_batches_ = std::move(flush_earlier_batches);
   }
 
   // Returns the RocksDB status of the last failed lookup, or OK if no lookup has failed.
@@ -359,7 +359,7 @@ class StoreBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
-    if (!wait_for_earlier_batches_ || !wait_for_earlier_batches_()) return Lookup::kFailed;
+    if (!flush_earlier_batches_ || !flush_earlier_batches_()) return Lookup::kFailed;
     if (!scanner_) scanner_ = std::make_unique<BatchScanner>(*disk_fallback_map_, changes_);
     return scanner_->scan(from, to, visit);
   }
@@ -393,7 +393,7 @@ class StoreBatch final : public Batch {
   const CachedColumnFamilyMap* disk_fallback_map_ = nullptr;
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
-  std::function<bool()> wait_for_earlier_batches_;
+  std::function<bool()> flush_earlier_batches_;
   mutable std::unique_ptr<BatchScanner> scanner_;  // created by the first scan
   // How many more bytes may be read. At 0, lookups return kNotInMemory.
   mutable std::uint64_t remaining_read_budget_bytes_;

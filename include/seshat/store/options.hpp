@@ -52,9 +52,10 @@ struct StoreOptions {
   NodeId node_id;
   // Whether to open an existing directory without changing any file. `node_id` is then not checked.
   bool is_read_only = false;
-  std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
-  NodeOrigin origin;            // how the node entered its cluster; used only if `data_dir` is new
-  std::uint32_t shards = 0;     // initial number of shards; used only if `data_dir` is new
+  std::vector<GroupId> groups_to_open;  // groups to open at startup; see Storage::open_groups
+  NodeOrigin origin;  // how the node entered its cluster; used only if `data_dir` is new
+  // Initial number of shards; used only if `data_dir` is new.
+  std::uint32_t initial_shard_count = 0;
   // The memory limit of the whole process; 0 means no limit. The caches shrink when the process
   // exceeds this limit.
   std::size_t memory_limit_bytes = 0;
@@ -70,7 +71,7 @@ struct StoreOptions {
 
   // How long applied changes are collected before they are written to RocksDB (store/writer.hpp).
   // After a crash, the unwritten changes are applied again from the Raft log.
-  std::uint64_t write_behind_ms = 3000;
+  std::uint64_t write_behind_interval_ms = 3000;
 
   // The memtable size of one column family. All families together may use 1.5 times as much.
   std::size_t write_buffer_size_bytes = 64u << 20;
@@ -84,7 +85,7 @@ struct StoreOptions {
   std::uint64_t small_data_threshold_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
-  std::size_t reader_pool_size = 2;
+  std::size_t reader_pool_threads = 2;
 
   // The RocksDB environment. Tests set it to simulate a disk.
   rocksdb::Env* env = nullptr;  // null: the real disk
@@ -98,9 +99,9 @@ enum ColumnFamilyIndex : std::size_t {
   kSystemLog,
   kSystemRaftState,
   kSystemData,
-  kDataLog,
-  kDataRaftState,
-  kDataKv,
+  kFirstShardLog,
+  kShardRaftState,
+  kFirstShardData,
 };
 
 inline constexpr std::array<const char*, 7> kColumnFamilyNames{
@@ -111,13 +112,13 @@ inline constexpr std::array<const char*, 7> kColumnFamilyNames{
 [[nodiscard]] inline bool uses_builtin_families(GroupId group) { return group <= kFirstDataGroup; }
 [[nodiscard]] inline std::string log_family_name(GroupId group) {
   if (!uses_builtin_families(group)) return "group_" + std::to_string(group.value) + "_log";
-  return kColumnFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
+  return kColumnFamilyNames[group == kSystemGroup ? kSystemLog : kFirstShardLog];
 }
 // Returns the name of the group's initial data column family. Installing a snapshot replaces that
 // family with a new one.
 [[nodiscard]] inline std::string initial_data_family_name(GroupId group) {
   if (!uses_builtin_families(group)) return "group_" + std::to_string(group.value) + "_rows";
-  return kColumnFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
+  return kColumnFamilyNames[group == kSystemGroup ? kSystemData : kFirstShardData];
 }
 
 // A logger that discards RocksDB's info log. RocksDB logs some lines while holding a lock that
@@ -271,7 +272,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   table_options.cache_index_and_filter_blocks = true;
   table_options.cache_index_and_filter_blocks_with_high_priority = true;
   table_options.pin_l0_filter_and_index_blocks_in_cache = true;
-  if (family == kDataKv) {
+  if (family == kFirstShardData) {
     family_options.disable_auto_compactions = true;  // StoreCompactor runs the compactions instead
     // Level 0 is rewritten soon, so compressing it does not pay.
     family_options.compression_per_level = {rocksdb::kNoCompression, family_options.compression};
@@ -311,16 +312,16 @@ inline StoreOptions store_options_from_config(const Config& config) {
   StoreOptions options;
   options.data_dir = config.node.data_dir;
   options.node_id = NodeId{config.node.id};
-  options.groups = {kSystemGroup, kFirstDataGroup};
+  options.groups_to_open = {kSystemGroup, kFirstDataGroup};
   options.origin = origin_from_settings(make_founding_settings(config));
-  options.shards = make_founding_settings(config).shards;
+  options.initial_shard_count = make_founding_settings(config).shards;
   options.memory_limit_bytes = config.storage.memory_mb << 20;
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
   const MemoryBudget budget = memory_budget(config.storage.memory_mb);
   options.write_buffer_size_bytes = (budget.write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = budget.write_behind_mb << 20;
-  options.reader_pool_size =
+  options.reader_pool_threads =
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
   options.max_open_files = open_file_budget(config).store_files;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;

@@ -43,19 +43,19 @@ class PageSweeper {
   void track_garbage_markers(const DataGeneration& generation, const RowTable& rows) {
     const std::uint32_t family_id = generation.column_family().GetID();
     if (std::exchange(column_family_id_, family_id) != family_id) {
-      sweep_position_by_marker_.clear();
+      last_swept_key_by_marker_.clear();
       marker_scan_resume_key_ = collections::kGarbageMarkerPrefix;
     }
     for (const RowTable::Row& row : rows) {
       if (!row.key().starts_with(collections::kGarbageMarkerPrefix)) continue;
-      sweep_position_by_marker_[std::string(row.key())].clear();
-      if (sweep_position_by_marker_.size() <= kMaxTrackedGarbageMarkers) continue;
-      sweep_position_by_marker_.clear();
+      last_swept_key_by_marker_[std::string(row.key())].clear();
+      if (last_swept_key_by_marker_.size() <= kMaxTrackedGarbageMarkers) continue;
+      last_swept_key_by_marker_.clear();
       marker_scan_resume_key_ = collections::kGarbageMarkerPrefix;
     }
   }
   [[nodiscard]] bool has_work() const {
-    return !sweep_position_by_marker_.empty() || !marker_scan_resume_key_.empty();
+    return !last_swept_key_by_marker_.empty() || !marker_scan_resume_key_.empty();
   }
 
   // Removes one batch of pages of deleted collections. Reads RocksDB directly, and ignores the
@@ -65,9 +65,9 @@ class PageSweeper {
     track_garbage_markers(generation, {});
     const ColumnFamilyMap map(database.db(), generation.column_family(), ReadTier::kDisk);
     rocksdb::WriteBatch batch;
-    bool ok = !sweep_position_by_marker_.empty() || find_garbage_markers(map);
+    bool ok = !last_swept_key_by_marker_.empty() || find_garbage_markers(map);
     collections::GarbageRows garbage{{}, true};
-    while (ok && garbage.is_complete && !sweep_position_by_marker_.empty() &&
+    while (ok && garbage.is_complete && !last_swept_key_by_marker_.empty() &&
            batch.Count() < kMaxRowsPerSweep) {
       ok = find_next_rows_to_delete(map, kMaxRowsPerSweep - batch.Count(), garbage);
       for (const std::string& row_key : garbage.row_keys)
@@ -81,29 +81,29 @@ class PageSweeper {
   }
 
  private:
-  // The maximum number of deletion markers in `sweep_position_by_marker_`. Above this limit, the
+  // The maximum number of deletion markers in `last_swept_key_by_marker_`. Above this limit, the
   // sweeper forgets all markers, and later finds them again by scanning RocksDB.
   static constexpr std::size_t kMaxTrackedGarbageMarkers = 20'000;
 
   // Continues the search for deletion markers, and adds them to
-  // `sweep_position_by_marker_`. Returns false on a read error.
+  // `last_swept_key_by_marker_`. Returns false on a read error.
   [[nodiscard]] bool find_garbage_markers(const ColumnFamilyMap& map) {
     if (marker_scan_resume_key_.empty()) return true;
     const std::string end_key(1, collections::kGarbageMarkerPrefix + 1);
     const auto track_marker = [&](std::string_view marker_key, std::string_view) {
-      if (sweep_position_by_marker_.size() < kMaxRowsPerSweep)
-        return sweep_position_by_marker_.emplace(marker_key, "").second;
+      if (last_swept_key_by_marker_.size() < kMaxRowsPerSweep)
+        return last_swept_key_by_marker_.emplace(marker_key, "").second;
       marker_scan_resume_key_ = marker_key;
       return false;
     };
     return map.scan(std::exchange(marker_scan_resume_key_, {}), end_key, track_marker) ==
            Lookup::kFound;
   }
-  // Finds up to `max_rows` rows to delete for the first collection in `sweep_position_by_marker_`,
+  // Finds up to `max_rows` rows to delete for the first collection in `last_swept_key_by_marker_`,
   // and stores them in `garbage`. Returns false on a read error.
   [[nodiscard]] bool find_next_rows_to_delete(const ColumnFamilyMap& map, std::size_t max_rows,
                                               collections::GarbageRows& garbage) {
-    auto& [marker_key, last_swept_key] = *sweep_position_by_marker_.begin();
+    auto& [marker_key, last_swept_key] = *last_swept_key_by_marker_.begin();
     std::string unused_value;
     garbage = {{}, true};
     // Check that the marker row still exists: moving keys to another shard may have erased the
@@ -112,14 +112,14 @@ class PageSweeper {
     if (lookup == Lookup::kFound)
       lookup = collections::find_garbage_rows(map, marker_key, max_rows, garbage, last_swept_key);
     if (!garbage.row_keys.empty()) last_swept_key = garbage.row_keys.back();
-    if (garbage.is_complete) sweep_position_by_marker_.erase(sweep_position_by_marker_.begin());
+    if (garbage.is_complete) last_swept_key_by_marker_.erase(last_swept_key_by_marker_.begin());
     return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
   }
 
-  // The id of the column family that `sweep_position_by_marker_` belongs to.
+  // The id of the column family that `last_swept_key_by_marker_` belongs to.
   std::optional<std::uint32_t> column_family_id_;
   // For each deleted collection (identified by its marker row), the last page removed so far.
-  std::map<std::string, std::string> sweep_position_by_marker_;
+  std::map<std::string, std::string> last_swept_key_by_marker_;
   // The key at which find_garbage_markers() continues its scan; empty if the scan is complete.
   std::string marker_scan_resume_key_;
 };

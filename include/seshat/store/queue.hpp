@@ -86,27 +86,27 @@ class StorageWorkQueue {
     wake_if_writes_ready(lock);
   }
   void add(SnapshotInstall install) {
-    update_and_wake_consumer([&] { snapshot_installs_.push_back(std::move(install)); });
+    update_and_wake_storage_thread([&] { snapshot_installs_.push_back(std::move(install)); });
   }
   void add(LogCompaction compaction) {
-    update_and_wake_consumer([&] { log_compactions_.push_back(compaction); });
+    update_and_wake_storage_thread([&] { log_compactions_.push_back(compaction); });
   }
   void add(NodeIdentity identity) {
-    update_and_wake_consumer([&] { pending_identity_ = std::move(identity); });
+    update_and_wake_storage_thread([&] { pending_identity_ = std::move(identity); });
   }
   // Wakes the storage thread from its wait in wait_and_take_batch(), even if the queue has no work.
   void wake_storage_thread() {
-    update_and_wake_consumer([&] { is_wake_requested_ = true; });
+    update_and_wake_storage_thread([&] { is_wake_requested_ = true; });
   }
   // Stops the queue. wait_and_take_batch() still returns the work that was added before, and then
   // returns false.
   void stop() {
-    update_and_wake_consumer([&] { is_stopping_ = true; });
+    update_and_wake_storage_thread([&] { is_stopping_ = true; });
   }
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
   void drop_pending_snapshots() { snapshot_installs_.clear(); }
 
-  // Waits for work and moves it into `work_batch`. The wait ends at the deadline `deadline`, so the batch may
+  // Waits for work and moves it into `work_batch`. The wait ends at `deadline`, so the batch may
   // be empty. Returns false if the queue is stopped and empty.
   [[nodiscard]] bool wait_and_take_batch(WorkBatch& work_batch, Clock::time_point deadline) {
     work_batch = {};
@@ -140,11 +140,11 @@ class StorageWorkQueue {
 
  private:
   // wait_and_take_batch() stops collecting log writes once they reach this total size.
-  static constexpr std::size_t kMaxBatchWriteBytes = 8 << 20;
+  static constexpr std::size_t kMaxLogWriteBytesPerBatch = 8 << 20;
 
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>
-  void update_and_wake_consumer(const Change& change) {
+  void update_and_wake_storage_thread(const Change& change) {
     {
       const std::lock_guard lock(mutex_);
       change();
@@ -162,10 +162,10 @@ class StorageWorkQueue {
     return log_writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() &&
            !pending_identity_;
   }
-  // Moves queued log writes into `work_batch` until their size reaches kMaxBatchWriteBytes.
+  // Moves queued log writes into `work_batch` until their size reaches kMaxLogWriteBytesPerBatch.
   void take_log_writes(WorkBatch& work_batch) {
     std::size_t batch_bytes = 0;
-    while (!log_writes_.empty() && batch_bytes < kMaxBatchWriteBytes) {
+    while (!log_writes_.empty() && batch_bytes < kMaxLogWriteBytesPerBatch) {
       batch_bytes += log_writes_.front().write.size_bytes();
       work_batch.log_writes.push_back(std::move(log_writes_.front()));
       log_writes_.pop_front();

@@ -67,7 +67,7 @@ class OfflineRecovery {
   // shards, also loads each shard's recently applied entries. Those entries are needed to find
   // multi-shard transactions.
   [[nodiscard]] Result<void> open_and_load_groups(bool should_load_applied_tail = false) {
-    constexpr std::size_t kMaxLogTailBytes = 512 << 20;
+    constexpr std::size_t kMaxAppliedTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, 0); !loaded) return loaded;
@@ -81,22 +81,22 @@ class OfflineRecovery {
     for (GroupId id = kFirstDataGroup; id.value < kMaxGroups; ++id.value) {
       const bool should_load_tail = should_load_applied_tail && shard_map->shards.size() > 1 &&
                                     std::ranges::count(shard_map->shards, id, &GroupInfo::id) != 0;
-      if (!database_.has_group(id)) continue;
-      if (Result<void> loaded =
-              load_group(id, should_load_tail ? kMaxLogTailBytes / shard_map->shards.size() : 0);
+      if (!database_.has_group_families(id)) continue;
+      if (Result<void> loaded = load_group(
+              id, should_load_tail ? kMaxAppliedTailBytes / shard_map->shards.size() : 0);
           !loaded)
         return loaded;
     }
     return {};
   }
 
-  [[nodiscard]] Result<void> load_group(GroupId id, std::size_t tail_bytes) {
+  [[nodiscard]] Result<void> load_group(GroupId id, std::size_t applied_tail_bytes) {
     StoreGroup& group = groups_.emplace_back(GroupInfo{id}, database_, nullptr);
-    if (Result<void> loaded = group.load_log(); !loaded) return loaded;
+    if (Result<void> loaded = group.load_log_bounds(); !loaded) return loaded;
     const OrderedMap& rows = group.data.current_generation()->blocking_disk_view();
     const auto state = detail::read_machine_state(rows, store_detail::machine_state_row_key(id));
     if (!state) return database_.unusable_data_dir_error(state.error().text);
-    Result<raft::Restored> restored_log = group.restore_log(*state, tail_bytes);
+    Result<raft::Restored> restored_log = group.load_raft_state(*state, applied_tail_bytes);
     if (!restored_log) return restored_log.error();
     surviving_node_.groups[id] = {&rows, *state, *std::move(restored_log)};
     return {};
@@ -119,10 +119,10 @@ class OfflineRecovery {
   [[nodiscard]] bool is_only_surviving_member(const raft::Configuration& members) const;
 
   [[nodiscard]] Result<void> bootstrap_single_node_cluster();
-  // Writes `batch` durably. `status` is the result of building the batch. If `status` is an error,
+  // Writes `batch` durably. `batch_status` is the result of building the batch. If `batch_status` is an error,
   // nothing is written.
   [[nodiscard]] Result<void> write_batch_durably(rocksdb::WriteBatch& batch,
-                                                 rocksdb::Status status);
+                                                 rocksdb::Status batch_status);
   // Adds to `batch` the log and data changes that `plan` specifies for `group`.
   [[nodiscard]] static rocksdb::Status stage_planned_changes(const RecoveryPlan& plan,
                                                              StoreGroup& group,
@@ -201,14 +201,14 @@ inline Result<StoppedNodeSummary> OfflineRecovery::recover_as_only_voter(
 
 inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOptions options) {
   Result<StoppedNodeSummary> summary = examine_data_dir(options);
-  if (!summary || !summary->has_lost_nodes) return summary;
+  if (!summary || !summary->has_replicas_on_lost_nodes) return summary;
   options.node_id = summary->identity.id;
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
   rocksdb::WriteBatch batch;
-  recovery.identity_.recovers.clear();
+  recovery.identity_.shards_to_recover.clear();
   for (const GroupInfo& shard : recovery.shard_map_->shards) {
-    if (shard.is_placed) recovery.identity_.recovers.push_back(shard.id);
+    if (shard.is_on_selected_nodes) recovery.identity_.shards_to_recover.push_back(shard.id);
   }
   const rocksdb::Status status =
       batch.Put(StoreDatabase::kNodeIdentityKey, codec::encode(recovery.identity_));
@@ -225,7 +225,7 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
   summary.identity = identity_;
   if (membership_) summary.membership = *membership_;
   summary.is_only_voter = is_only_voter();
-  summary.has_lost_nodes = !shard_map_->leaving.empty();
+  summary.has_replicas_on_lost_nodes = !shard_map_->leaving_nodes.empty();
   for (const GroupInfo& info : all_groups_of(*shard_map_)) {
     if (info.id == kSystemGroup || !surviving_node_.groups.contains(info.id)) continue;
     const SurvivingNode::Group& group = surviving_node_.groups.at(info.id);
@@ -239,8 +239,8 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
     // to find the most up-to-date surviving node. The SQL group contributes its last log index to
     // each sum.
     if (info.kind != GroupKind::kData) {
-      for (Index* sum : {&summary.last_index, &summary.applied_index, &summary.commit_index})
-        sum->value += group.last_index().value;
+      for (Index* index_sum : {&summary.last_index, &summary.applied_index, &summary.commit_index})
+        index_sum->value += group.last_index().value;
       continue;
     }
     const raft::Restored& log = group.log;
@@ -248,7 +248,7 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
     summary.was_learner =
         summary.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index group_last_index = group.last_index();
-    if (info.is_placed && group.has_replica() && is_only_surviving_member(members))
+    if (info.is_on_selected_nodes && group.has_replica() && is_only_surviving_member(members))
       summary.shards_without_quorum.push_back(info.id);
     summary.last_index.value += group_last_index.value;
     summary.applied_index.value += log.applied_index.value;
@@ -270,7 +270,8 @@ inline bool OfflineRecovery::is_only_surviving_member(const raft::Configuration&
     const auto member = membership_->members.find(node);
     const bool has_left =
         member != membership_->members.end() && member->second.state >= MemberState::kLeaving;
-    return node != identity_.id && (has_left || std::ranges::count(shard_map_->leaving, node) != 0);
+    return node != identity_.id &&
+           (has_left || std::ranges::count(shard_map_->leaving_nodes, node) != 0);
   };
   const auto is_lost_or_self = [&](NodeId node) { return node == identity_.id || is_lost(node); };
   return std::ranges::all_of(members.voters, is_lost_or_self) &&
@@ -280,8 +281,8 @@ inline bool OfflineRecovery::is_only_surviving_member(const raft::Configuration&
 }
 
 inline bool OfflineRecovery::is_only_voter() const {
-  if (identity_.removed) return false;
-  const std::vector<NodeId> only_self = {identity_.id};
+  if (identity_.was_removed) return false;
+  const std::vector<NodeId> only_this_node = {identity_.id};
   if (membership_) {
     const auto member = membership_->members.find(identity_.id);
     if (member == membership_->members.end()) return false;
@@ -294,7 +295,7 @@ inline bool OfflineRecovery::is_only_voter() const {
     const raft::Configuration members =
         recovery_detail::newest_configuration(surviving_node_.groups.at(info.id).log);
     if (members.voters.empty()) return is_sole_founder || info.kind == GroupKind::kSql;
-    return members.voters == only_self && !members.is_joint();
+    return members.voters == only_this_node && !members.is_joint();
   });
 }
 
@@ -340,8 +341,9 @@ inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
   rocksdb::Env& env = *database_.options().env;
   const std::string snapshots_path = database_.data_dir().snapshots_path();
   if (env.FileExists(snapshots_path).ok()) {
-    const rocksdb::Status removed = store_detail::remove_recursively(env, snapshots_path);
-    if (!removed.ok()) return Error{snapshots_path + " can't be deleted: " + removed.ToString()};
+    const rocksdb::Status remove_status = store_detail::remove_recursively(env, snapshots_path);
+    if (!remove_status.ok())
+      return Error{snapshots_path + " can't be deleted: " + remove_status.ToString()};
   }
   rocksdb::WriteBatch batch;
   rocksdb::Status status =
@@ -353,16 +355,16 @@ inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
 }
 
 inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& batch,
-                                                         rocksdb::Status status) {
+                                                         rocksdb::Status batch_status) {
   rocksdb::WriteOptions sync_options;
   sync_options.sync = true;
-  if (status.ok()) status = database_.write(sync_options, batch);
-  if (!status.ok())
-    return database_.unusable_data_dir_error("it can't be written: " + status.ToString());
-  Result<void> recorded =
+  if (batch_status.ok()) batch_status = database_.write(sync_options, batch);
+  if (!batch_status.ok())
+    return database_.unusable_data_dir_error("it can't be written: " + batch_status.ToString());
+  Result<void> mark_updated =
       database_.synced_sequence_file().advance_to(database_.db().GetLatestSequenceNumber());
-  if (recorded) recorded = database_.synced_sequence_file().sync();
-  return recorded;
+  if (mark_updated) mark_updated = database_.synced_sequence_file().sync();
+  return mark_updated;
 }
 
 inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan& plan,

@@ -37,7 +37,7 @@ class StoreEventDispatcher {
   }
   [[nodiscard]] bool has_started() const { return listener_ != nullptr; }
 
-  // Calls event(StoreEvents&), unless the store has failed.
+  // Calls notify(StoreEvents&), unless the store has failed.
   template <class Notify>
   void dispatch(Notify notify) {
     const std::lock_guard lock(mutex_);
@@ -67,7 +67,7 @@ class StoreEventDispatcher {
 };
 
 // The statistics that several threads update.
-class StoreCounters {
+class SharedStoreStats {
  public:
   // Calls change(StoreStats&) under the lock, so `change` must be quick.
   template <class Change>
@@ -93,7 +93,8 @@ class StoreCounters {
 class StoreUsageMeter {
  public:
   // Creates a meter for `database`, which must be open.
-  StoreUsageMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
+  StoreUsageMeter(const StoreDatabase& database, const StoreGroups& groups,
+                  SharedStoreStats& counters)
       : database_(database), groups_(groups), counters_(counters) {}
 
   // Measures disk and memory use, and stores the results in the counters. Only one thread may call
@@ -131,7 +132,7 @@ class StoreUsageMeter {
 
   const StoreDatabase& database_;
   const StoreGroups& groups_;
-  StoreCounters& counters_;
+  SharedStoreStats& counters_;
 };
 
 }  // namespace seshat

@@ -46,19 +46,19 @@ class CompactRowTable {
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
   [[nodiscard]] bool contains(std::uint64_t hash, std::string_view key) const {
-    return !rows_.empty() && rows_[find_bucket(hash, key)] != nullptr;
+    return !buckets_.empty() && buckets_[find_bucket(hash, key)] != nullptr;
   }
 
   [[nodiscard]] bool get(std::uint64_t hash, std::string_view key, std::string& value) const {
-    const char* row = rows_.empty() ? nullptr : rows_[find_bucket(hash, key)].get();
+    const char* row = buckets_.empty() ? nullptr : buckets_[find_bucket(hash, key)].get();
     if (row == nullptr) return false;
     value.assign(value_of(row));
     return true;
   }
   void put(std::uint64_t hash, std::string_view key, std::string_view value) {
-    if (4 * (row_count_ + 1) > 3 * rows_.size()) grow();
+    if (4 * (row_count_ + 1) > 3 * buckets_.size()) grow();
     const std::size_t bucket = find_bucket(hash, key);
-    Row& row = rows_[bucket];
+    RowBuffer& row = buckets_[bucket];
     const std::size_t row_bytes = row_allocation_bytes(key, value);
     if (row == nullptr || row_allocation_bytes(key, value_of(row.get())) != row_bytes) {
       if (row != nullptr) free_row(row);
@@ -73,19 +73,19 @@ class CompactRowTable {
     hash_tags_[bucket] = hash_tag_of(hash);
   }
   void erase(std::uint64_t hash, std::string_view key) {
-    const std::size_t bucket = rows_.empty() ? 0 : find_bucket(hash, key);
-    if (rows_.empty() || rows_[bucket] == nullptr) return;
-    free_row(rows_[bucket]);
+    const std::size_t bucket = buckets_.empty() ? 0 : find_bucket(hash, key);
+    if (buckets_.empty() || buckets_[bucket] == nullptr) return;
+    free_row(buckets_[bucket]);
     // Reinsert the rows that follow the erased one. Otherwise a lookup would stop at the empty
     // bucket and miss them.
-    for (std::size_t later_bucket = next_bucket(bucket); rows_[later_bucket] != nullptr;
+    for (std::size_t later_bucket = next_bucket(bucket); buckets_[later_bucket] != nullptr;
          later_bucket = next_bucket(later_bucket)) {
-      reinsert_row(std::move(rows_[later_bucket]));
+      reinsert_row(std::move(buckets_[later_bucket]));
     }
   }
 
  private:
-  using Row = std::unique_ptr<char[]>;
+  using RowBuffer = std::unique_ptr<char[]>;
   struct RowHeader {
     std::uint32_t key_size;
     std::uint32_t value_size;
@@ -113,40 +113,40 @@ class CompactRowTable {
     return static_cast<std::uint8_t>(hash >> 56);
   }
   [[nodiscard]] std::size_t next_bucket(std::size_t bucket) const {
-    return (bucket + 1) & (rows_.size() - 1);
+    return (bucket + 1) & (buckets_.size() - 1);
   }
   // Returns the bucket that holds `key`, or the empty bucket where `key` belongs.
   [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
-    std::size_t bucket = hash & (rows_.size() - 1);
-    while (rows_[bucket] != nullptr &&
-           (hash_tags_[bucket] != hash_tag_of(hash) || key_of(rows_[bucket].get()) != key)) {
+    std::size_t bucket = hash & (buckets_.size() - 1);
+    while (buckets_[bucket] != nullptr &&
+           (hash_tags_[bucket] != hash_tag_of(hash) || key_of(buckets_[bucket].get()) != key)) {
       bucket = next_bucket(bucket);
     }
     return bucket;
   }
-  void reinsert_row(Row row) {
+  void reinsert_row(RowBuffer row) {
     const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
     const std::size_t bucket = find_bucket(hash, key_of(row.get()));
-    rows_[bucket] = std::move(row);
+    buckets_[bucket] = std::move(row);
     hash_tags_[bucket] = hash_tag_of(hash);
   }
   // Frees `row`, and subtracts it from the row count and the memory use.
-  void free_row(Row& row) {
+  void free_row(RowBuffer& row) {
     --row_count_;
     size_bytes_ -= kRowOverheadBytes + row_allocation_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
   }
   // Doubles the size of the hash table, and reinserts all rows.
   void grow() {
-    const std::size_t bucket_count = std::max<std::size_t>(16, 2 * rows_.size());
+    const std::size_t bucket_count = std::max<std::size_t>(16, 2 * buckets_.size());
     hash_tags_.assign(bucket_count, 0);
-    for (Row& row : std::exchange(rows_, std::vector<Row>(bucket_count))) {
+    for (RowBuffer& row : std::exchange(buckets_, std::vector<RowBuffer>(bucket_count))) {
       if (row != nullptr) reinsert_row(std::move(row));
     }
   }
 
-  std::vector<Row> rows_;  // a hash table with open addressing; its size is a power of two
-  // One byte of the key's hash for each bucket of `rows_`. Comparing this byte first avoids most
+  std::vector<RowBuffer> buckets_;  // a hash table with open addressing; its size is a power of two
+  // One byte of the key's hash for each element of `buckets_`. Comparing this byte first avoids most
   // key comparisons.
   std::vector<std::uint8_t> hash_tags_;
   std::size_t row_count_ = 0;
@@ -158,11 +158,11 @@ class RowCache {
  public:
   // Creates a cache of about `limit_bytes`; 0 disables it. The row `pinned_key` is never evicted to
   // make room for another row. A row is never cached if the first byte of its key is in
-  // `uncached_prefixes`.
+  // `uncached_first_bytes`.
   explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
-                    std::string uncached_prefixes = {})
+                    std::string uncached_first_bytes = {})
       : pinned_key_(pinned_key),
-        uncached_prefixes_(std::move(uncached_prefixes)),
+        uncached_first_bytes_(std::move(uncached_first_bytes)),
         partition_limit_bytes_(limit_bytes / kPartitionCount) {}
 
   // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
@@ -183,7 +183,7 @@ class RowCache {
   // others. A frequently read row still gets in soon.
   [[nodiscard]] bool should_cache_nonblocking_read() const {
     thread_local std::minstd_rand random;
-    return !has_filled_up_.load(std::memory_order_relaxed) || random() % 8 == 0;
+    return !has_evicted_rows_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }
   // Returns the version to pass to put_unless_stale(). Call it before reading the row from RocksDB.
   [[nodiscard]] std::uint64_t write_version() const { return write_version_; }
@@ -267,7 +267,7 @@ class RowCache {
     return size_bytes <= partition_limit_bytes_ / 8;
   }
   [[nodiscard]] bool has_uncached_prefix(std::string_view key) const {
-    return !key.empty() && uncached_prefixes_.find(key.front()) != std::string::npos;
+    return !key.empty() && uncached_first_bytes_.find(key.front()) != std::string::npos;
   }
   // Adds a row to `partition`. The caller holds its lock. Evicted rows are moved to
   // `evicted_rows`, so that the caller can free them after unlocking.
@@ -275,7 +275,7 @@ class RowCache {
            CompactRowTable& evicted_rows) {
     if (2 * partition.young_rows.size_bytes() >= partition_limit_bytes_) {
       std::swap(evicted_rows, partition.old_rows);
-      if (evicted_rows.size_bytes() != 0) has_filled_up_.store(true, std::memory_order_relaxed);
+      if (evicted_rows.size_bytes() != 0) has_evicted_rows_.store(true, std::memory_order_relaxed);
       std::swap(partition.old_rows, partition.young_rows);
       const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
@@ -288,7 +288,7 @@ class RowCache {
   void evict_to_limit(std::size_t limit_bytes) {
     for (Partition& partition : partitions_) {
       // Declared before the lock, so that the evicted rows are freed after unlocking.
-      CompactRowTable young_rows, old_rows;
+      CompactRowTable evicted_young_rows, evicted_old_rows;
       const std::lock_guard lock(partition.mutex);
       if (partition.young_rows.size_bytes() + partition.old_rows.size_bytes() <= limit_bytes)
         continue;
@@ -296,22 +296,22 @@ class RowCache {
       std::string pinned_value;
       const bool has_pinned_row = partition.young_rows.get(hash, pinned_key_, pinned_value) ||
                                   partition.old_rows.get(hash, pinned_key_, pinned_value);
-      std::swap(old_rows, partition.old_rows);
+      std::swap(evicted_old_rows, partition.old_rows);
       if (partition.young_rows.size_bytes() > limit_bytes)
-        std::swap(young_rows, partition.young_rows);
+        std::swap(evicted_young_rows, partition.young_rows);
       if (has_pinned_row && limit_bytes != 0)
         partition.young_rows.put(hash, pinned_key_, pinned_value);
     }
   }
 
   const std::string pinned_key_;
-  const std::string uncached_prefixes_;
+  const std::string uncached_first_bytes_;
   std::mutex resize_mutex_;
   std::atomic<std::size_t> partition_limit_bytes_;
   // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not
   // cached.
   std::atomic<std::uint64_t> write_version_{0};
-  std::atomic<bool> has_filled_up_{false};  // set once rows were evicted to make room
+  std::atomic<bool> has_evicted_rows_{false};  // set once rows were evicted to make room
   std::array<Partition, kPartitionCount> partitions_;
 };
 

@@ -31,21 +31,21 @@ class RowTable {
  public:
   class Row {
    public:
-    [[nodiscard]] std::string_view key() const { return {bytes_.data(), key_size_}; }
+    [[nodiscard]] std::string_view key() const { return {key_and_value_.data(), key_size_}; }
     [[nodiscard]] std::string_view value() const {
-      return std::string_view(bytes_).substr(key_size_);
+      return std::string_view(key_and_value_).substr(key_size_);
     }
     // Returns whether the row is a tombstone, which marks its key as deleted.
     [[nodiscard]] bool is_tombstone() const { return is_tombstone_; }
-    [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
+    [[nodiscard]] std::size_t size_bytes() const { return key_and_value_.size(); }
     void set_value(std::string_view value) {
-      bytes_.resize(key_size_);
-      bytes_.append(value);
+      key_and_value_.resize(key_size_);
+      key_and_value_.append(value);
       free_excess_capacity();
       is_tombstone_ = false;
     }
     void mark_deleted() {
-      bytes_.resize(key_size_);
+      key_and_value_.resize(key_size_);
       free_excess_capacity();
       is_tombstone_ = true;
     }
@@ -55,29 +55,30 @@ class RowTable {
     // Frees the spare capacity left by a much larger old value. Memory limits count only the
     // current size of a row, so they would miss that capacity.
     void free_excess_capacity() {
-      if (!is_tombstone_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
+      if (!is_tombstone_ && key_and_value_.capacity() > 3 * key_and_value_.size() + 256)
+        key_and_value_.shrink_to_fit();
     }
     void set_key(std::string_view key) {
-      bytes_.assign(key);
+      key_and_value_.assign(key);
       key_size_ = static_cast<std::uint32_t>(key.size());
       is_tombstone_ = true;
     }
 
-    std::string bytes_;
+    std::string key_and_value_;
     std::uint32_t key_size_ = 0;
     bool is_tombstone_ = true;
   };
 
-  [[nodiscard]] std::size_t size() const { return size_; }
-  [[nodiscard]] bool empty() const { return size_ == 0; }
+  [[nodiscard]] std::size_t size() const { return row_count_; }
+  [[nodiscard]] bool empty() const { return row_count_ == 0; }
   [[nodiscard]] const Row* begin() const { return rows_.data(); }
-  [[nodiscard]] const Row* end() const { return rows_.data() + size_; }
+  [[nodiscard]] const Row* end() const { return rows_.data() + row_count_; }
 
   [[nodiscard]] static std::uint64_t hash_of(std::string_view key) { return KeyedHash()(key); }
   // Returns the row for `key`, or null. The pointer is valid until the table changes.
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
-    if (size_ == 0) return nullptr;
+    if (row_count_ == 0) return nullptr;
     const std::uint64_t bucket_value = buckets_[find_bucket(hash, key)];
     return bucket_value == 0 ? nullptr : &rows_[(bucket_value & kRowPositionMask) - 1];
   }
@@ -114,7 +115,7 @@ class RowTable {
     bool is_new = false;
     Row& row = find_or_add_row(hash_of(key), key, is_new);
     if (is_new) {
-      row.bytes_.reserve(rounded_allocation_size(key.size() + value.size()));
+      row.key_and_value_.reserve(rounded_allocation_size(key.size() + value.size()));
       row.set_key(key);
     }
     row.set_value(value);
@@ -132,23 +133,24 @@ class RowTable {
     return stored_row;
   }
   [[nodiscard]] Row* begin() { return rows_.data(); }
-  [[nodiscard]] Row* end() { return rows_.data() + size_; }
+  [[nodiscard]] Row* end() { return rows_.data() + row_count_; }
   // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
   // Removes all rows. Small rows keep their memory for reuse. If capacity() exceeds `max_kept_rows`,
   // all memory is freed instead.
   void clear(std::size_t max_kept_rows = kMaxRowsKeptForReuse) {
-    if (size_ == 0) return;
+    if (row_count_ == 0) return;
     if (capacity() > max_kept_rows) {
       std::vector<Row>().swap(rows_);  // an assignment would keep the memory
       std::vector<std::uint64_t>().swap(buckets_);
-      size_ = 0;
+      row_count_ = 0;
     }
     for (Row& row : *this) {
-      if (row.bytes_.capacity() > kMaxReusableRowBytes) std::string().swap(row.bytes_);
+      if (row.key_and_value_.capacity() > kMaxReusableRowBytes)
+        std::string().swap(row.key_and_value_);
     }
     std::fill(buckets_.begin(), buckets_.end(), 0);
-    size_ = 0;
+    row_count_ = 0;
   }
 
  private:
@@ -161,14 +163,14 @@ class RowTable {
   // Returns the row for `key`, and adds one if needed. Sets `was_inserted` to true if the row is
   // new. The caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
-    if (2 * (size_ + 1) > buckets_.size()) grow();
+    if (2 * (row_count_ + 1) > buckets_.size()) grow();
     std::uint64_t& bucket_value = buckets_[find_bucket(hash, key)];
     was_inserted = bucket_value == 0;
     if (!was_inserted) return rows_[(bucket_value & kRowPositionMask) - 1];
-    if (size_ == rows_.size()) rows_.emplace_back();
-    ++size_;
-    bucket_value = (hash & ~kRowPositionMask) | size_;
-    return rows_[size_ - 1];
+    if (row_count_ == rows_.size()) rows_.emplace_back();
+    ++row_count_;
+    bucket_value = (hash & ~kRowPositionMask) | row_count_;
+    return rows_[row_count_ - 1];
   }
   // Returns the bucket that holds `key`, or the empty bucket where `key` belongs. The probing ends
   // because the table is never full.
@@ -184,7 +186,7 @@ class RowTable {
   void grow() {
     buckets_.assign(std::max(kMinBuckets, 2 * buckets_.size()), 0);
     const std::size_t mask = buckets_.size() - 1;
-    for (std::size_t row_index = 0; row_index < size_; ++row_index) {
+    for (std::size_t row_index = 0; row_index < row_count_; ++row_index) {
       const std::uint64_t hash = hash_of(rows_[row_index].key());
       std::size_t bucket = hash & mask;
       while (buckets_[bucket] != 0) bucket = (bucket + 1) & mask;
@@ -192,11 +194,11 @@ class RowTable {
     }
   }
 
-  std::vector<Row> rows_;  // only the first `size_` rows are in use
+  std::vector<Row> rows_;  // only the first `row_count_` rows are in use
   // Each bucket holds the upper 32 bits of the hash, then the row's position + 1. An empty bucket
   // is 0.
   std::vector<std::uint64_t> buckets_;
-  std::size_t size_ = 0;
+  std::size_t row_count_ = 0;
 };
 
 }  // namespace seshat

@@ -222,10 +222,10 @@ class SnapshotDirectory {
   // Returns the metadata of the group's newest snapshot, or nullopt if the group has none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot_metadata(GroupId group) const {
     const std::lock_guard lock(mutex_);
-    const auto next_group_start = snapshots_.lower_bound({group + 1, Index{}});
-    if (next_group_start == snapshots_.begin() || std::prev(next_group_start)->first.first != group)
+    const auto next_group_it = snapshots_.lower_bound({group + 1, Index{}});
+    if (next_group_it == snapshots_.begin() || std::prev(next_group_it)->first.first != group)
       return std::nullopt;
-    return std::prev(next_group_start)->second->metadata;
+    return std::prev(next_group_it)->second->metadata;
   }
   [[nodiscard]] Result<std::shared_ptr<SnapshotReader>> open_reader(GroupId group, Index index);
   // Unregisters and returns the snapshot of `group` at `index`, or null if there is none. Its files
@@ -245,7 +245,7 @@ class SnapshotDirectory {
     return is_building_snapshot_ || !snapshots_.empty();
   }
   // Creates an empty temporary directory and returns its path. The next open() deletes it.
-  [[nodiscard]] Result<std::string> make_temp_directory(const char* purpose);
+  [[nodiscard]] Result<std::string> make_temp_directory(const char* name_prefix);
 
  private:
   using SnapshotPtr = std::shared_ptr<store_detail::SnapshotOnDisk>;
@@ -314,8 +314,9 @@ class SnapshotDirectory {
       it = snapshots_.erase(it);
     }
   }
-  [[nodiscard]] Error make_io_error(const char* verb, const rocksdb::Status& status) const {
-    return Error{std::string("a snapshot could not be ") + verb + " in " + path_ + ": " +
+  [[nodiscard]] Error make_io_error(const char* failed_action,
+                                    const rocksdb::Status& status) const {
+    return Error{std::string("a snapshot could not be ") + failed_action + " in " + path_ + ": " +
                  status.ToString()};
   }
 
@@ -344,7 +345,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   // A function that returns an error if the disk has no room for more rows. write() calls it first,
   // with the size of the rows received so far and the disk space that those rows take.
   using DiskSpaceCheck =
-      std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
+      std::function<Result<void>(std::uint64_t received_row_bytes, std::uint64_t used_disk_bytes)>;
 
   // Prepares to receive a snapshot into the empty `directory`, which the destructor deletes.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
@@ -489,22 +490,22 @@ inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
     last_read_key_ = after_key;
     can_verify_checksum_ = can_verify_checksum_ && after_key <= last_checksummed_key_;
   }
-  SnapshotRows rows;
-  while (iterator_->Valid() && (rows.rows.empty() || rows.rows.size() < max_size_bytes)) {
+  SnapshotRows chunk;
+  while (iterator_->Valid() && (chunk.rows.empty() || chunk.rows.size() < max_size_bytes)) {
     append_snapshot_row(iterator_->key().ToStringView(), iterator_->value().ToStringView(),
-                        rows.rows);
+                        chunk.rows);
     add_to_checksum(iterator_->key().ToStringView(), iterator_->value().ToStringView());
     last_read_key_.assign(iterator_->key().data(), iterator_->key().size());
     iterator_->Next();
   }
   if (!iterator_->status().ok()) return make_error(iterator_->status().ToString());
-  rows.last_key = last_read_key_;
-  rows.is_last_chunk = !iterator_->Valid();
-  if (rows.is_last_chunk && can_verify_checksum_ &&
+  chunk.last_key = last_read_key_;
+  chunk.is_last_chunk = !iterator_->Valid();
+  if (chunk.is_last_chunk && can_verify_checksum_ &&
       !snapshot_checksum_.matches(snapshot_->metadata)) {
     return make_error("its rows have changed since it was built");
   }
-  return rows;
+  return chunk;
 }
 
 }  // namespace store_detail
@@ -524,15 +525,15 @@ inline Result<void> SnapshotDirectory::open() {
       register_snapshot(snapshot);
       continue;
     }
-    const rocksdb::Status removed = store_detail::remove_recursively(env_, path);
-    if (!removed.ok()) return make_io_error("removed", removed);
+    const rocksdb::Status remove_status = store_detail::remove_recursively(env_, path);
+    if (!remove_status.ok()) return make_io_error("removed", remove_status);
   }
   return {};
 }
 
-inline Result<std::string> SnapshotDirectory::make_temp_directory(const char* purpose) {
+inline Result<std::string> SnapshotDirectory::make_temp_directory(const char* name_prefix) {
   const std::string path =
-      path_ + "/" + purpose + "-" + std::to_string(next_temp_directory_number_.fetch_add(1));
+      path_ + "/" + name_prefix + "-" + std::to_string(next_temp_directory_number_.fetch_add(1));
   rocksdb::Status status = env_.CreateDirIfMissing(path_);
   store_detail::restrict_to_owner(env_, path_);
   if (status.ok()) status = store_detail::sync_directory(env_, path_.substr(0, path_.rfind('/')));
@@ -675,11 +676,11 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
   const Result<std::string> directory = make_temp_directory("incoming");
   if (!directory) return directory.error();
   const auto check_disk_space = [&disk_space, &disk_bytes_per_kb, min_free_bytes, disk_full_error](
-                                    std::uint64_t row_bytes,
-                                    std::uint64_t disk_bytes) -> Result<void> {
+                                    std::uint64_t received_row_bytes,
+                                    std::uint64_t used_disk_bytes) -> Result<void> {
     disk_space.measure_free_space();
-    if (row_bytes == 0 || disk_space.free_bytes() >= min_free_bytes) return {};
-    disk_bytes_per_kb = disk_bytes * 1024 / row_bytes + 1;
+    if (received_row_bytes == 0 || disk_space.free_bytes() >= min_free_bytes) return {};
+    disk_bytes_per_kb = used_disk_bytes * 1024 / received_row_bytes + 1;
     return disk_full_error;
   };
   return std::shared_ptr<SnapshotWriter>(std::make_shared<IncomingSnapshot>(
@@ -687,9 +688,10 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
 }
 
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
-  const std::uint64_t disk_bytes =
+  const std::uint64_t used_disk_bytes =
       finished_table_bytes_ + (table_writer_ != nullptr ? table_writer_->FileSize() : 0);
-  if (Result<void> space_check = check_disk_space_(snapshot_checksum_.size_bytes(), disk_bytes);
+  if (Result<void> space_check =
+          check_disk_space_(snapshot_checksum_.size_bytes(), used_disk_bytes);
       !space_check)
     return space_check;
   std::string_view key;

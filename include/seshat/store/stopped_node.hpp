@@ -42,7 +42,7 @@ struct StoppedNodeSummary {
   // The shards whose other members were all asked to leave the cluster.
   std::vector<GroupId> shards_without_quorum = {};
   // Whether any shard still has a replica on a node that was asked to leave.
-  bool has_lost_nodes = false;
+  bool has_replicas_on_lost_nodes = false;
 
   // Positions in the Raft log of the node's data shard. With several shards, each index is the sum
   // over all shards, and the term is the highest one.
@@ -87,7 +87,7 @@ enum class RecoveryMode : std::uint8_t {
   kDryRun,      // changes nothing, and reports what a recovery would lose
   kNewCluster,  // makes this node the only member of a new cluster, even if data is lost
   // Keeps the node in its cluster, and only records the shards that it may take over
-  // (NodeIdentity::recovers). The running cluster then recovers them (cluster/placement.hpp).
+  // (NodeIdentity::shards_to_recover). The running cluster then recovers them (cluster/placement.hpp).
   kTakeOverShards,
 };
 

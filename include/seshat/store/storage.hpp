@@ -92,8 +92,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Completes all queued work and reports its results. No callback runs after stop() has returned.
   virtual void stop() = 0;
 
-  // Delays queued log writes while `should_hold` is true, so that the writes of all groups share a sync.
-  virtual void hold_appends(bool /*should_hold*/) {}
+  // Delays queued log writes while `should_defer` is true, so that the writes of all groups share a sync.
+  virtual void set_appends_deferred(bool /*should_defer*/) {}
 
   // ---- reading applied data
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.

@@ -74,7 +74,7 @@ class WalGapDetector final : public rocksdb::WalFilter {
   [[nodiscard]] std::uint64_t first_sequence() const { return first_sequence_; }
   [[nodiscard]] std::uint64_t next_expected_sequence() const { return next_expected_sequence_; }
   // Returns the WAL file that contains the last good record.
-  [[nodiscard]] const std::string& last_good_file() const { return last_good_file_; }
+  [[nodiscard]] const std::string& last_intact_wal_path() const { return last_intact_wal_path_; }
   // Returns whether the WAL's sequence numbers have a gap, which means that records are missing.
   [[nodiscard]] bool has_gap() const { return has_gap_; }
 
@@ -85,14 +85,15 @@ class WalGapDetector final : public rocksdb::WalFilter {
   std::uint64_t first_sequence_ = 0;
   std::uint64_t next_expected_sequence_ = 0;
   // The WAL file that contains the last good record.
-  std::string last_good_file_;
+  std::string last_intact_wal_path_;
   bool has_gap_ = false;
 };
 
 struct WalCheckResult {
   std::uint64_t last_intact_sequence = 0;  // sequence number up to which no change is missing
   std::uint64_t flushed_sequence = 0;      // last sequence number that is contained in tables
-  std::string last_good_file;  // the WAL file with the last good record; empty if there is none
+  // The WAL file with the last good record; empty if there is none.
+  std::string last_intact_wal_path;
 };
 
 // =================================================================================================
@@ -109,7 +110,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
                                                           : sequence == next_expected_sequence_;
   if (operation_count > 0 && !is_contiguous) has_gap_ = true;
   if (has_gap_) return WalProcessingOption::kStopReplay;
-  last_good_file_ = wal_path;
+  last_intact_wal_path_ = wal_path;
   if (operation_count > 0) {  // RocksDB itself writes empty batches
     if (first_sequence_ == 0) first_sequence_ = sequence;
     next_expected_sequence_ = sequence + operation_count;
@@ -141,7 +142,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   // No WAL record was replayed, so the latest sequence number is the last one in the table files.
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
   const bool is_contiguous = gap_detector.first_sequence() <= flushed_sequence + 1;
-  WalCheckResult result{flushed_sequence, flushed_sequence, gap_detector.last_good_file()};
+  WalCheckResult result{flushed_sequence, flushed_sequence, gap_detector.last_intact_wal_path()};
   if (gap_detector.next_expected_sequence() != 0 && is_contiguous) {
     result.last_intact_sequence =
         std::max(flushed_sequence, gap_detector.next_expected_sequence() - 1);
@@ -172,7 +173,7 @@ namespace wal_detail {
 // WAL record that combines hundreds of Raft log writes.
 inline constexpr std::size_t kZeroFillAheadBytes = 256 * 1024;
 // A WAL append larger than this does not write zeros ahead.
-inline constexpr std::size_t kZeroFillAppendLimitBytes = 128 * 1024;
+inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
 // Zero-filling of the WAL file pauses while recent appends are larger than this on average.
 inline constexpr std::size_t kBulkAppendThresholdBytes = 48 * 1024;
 inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
@@ -182,21 +183,22 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
  public:
   using Status = rocksdb::IOStatus;
   using Options = rocksdb::IOOptions;
-  using Debug = rocksdb::IODebugContext;
+  using DebugContext = rocksdb::IODebugContext;
 
   ZeroFilledWalFile(std::unique_ptr<rocksdb::FSWritableFile> file,
-                    std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file)
-      : FSWritableFileOwnerWrapper(std::move(file)), zero_fill_file_(std::move(zero_fill_file)) {}
+                    std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_handle)
+      : FSWritableFileOwnerWrapper(std::move(file)),
+        zero_fill_handle_(std::move(zero_fill_handle)) {}
 
-  Status Append(const rocksdb::Slice& bytes, const Options& options, Debug* debug) override {
-    Status zero_filled = zero_fill_ahead(bytes.size(), options, debug);
-    if (!zero_filled.ok()) return zero_filled;
+  Status Append(const rocksdb::Slice& bytes, const Options& options, DebugContext* debug) override {
+    Status fill_status = zero_fill_ahead(bytes.size(), options, debug);
+    if (!fill_status.ok()) return fill_status;
     return disable_truncation_if_failed(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
   }
   Status Append(const rocksdb::Slice& bytes, const Options& options,
-                const rocksdb::DataVerificationInfo& verification, Debug* debug) override {
-    Status zero_filled = zero_fill_ahead(bytes.size(), options, debug);
-    if (!zero_filled.ok()) return zero_filled;
+                const rocksdb::DataVerificationInfo& verification, DebugContext* debug) override {
+    Status fill_status = zero_fill_ahead(bytes.size(), options, debug);
+    if (!fill_status.ok()) return fill_status;
     return disable_truncation_if_failed(
         FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
@@ -208,10 +210,10 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
         std::min(size_bytes, kMaxPreallocationBytes));
   }
   // Cuts off the zero-filled space after the written data, and closes the file.
-  Status Close(const Options& options, Debug* debug) override {
+  Status Close(const Options& options, DebugContext* debug) override {
     if (zero_fill_end_offset_ > appended_bytes_) {
-      Status truncated = Truncate(appended_bytes_, options, debug);
-      if (!truncated.ok()) return truncated;
+      Status truncate_status = Truncate(appended_bytes_, options, debug);
+      if (!truncate_status.ok()) return truncate_status;
     }
     return FSWritableFileOwnerWrapper::Close(options, debug);
   }
@@ -219,13 +221,13 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
  private:
   // Extends the file with zeros before an append of `size_bytes`, so that the next appends need not
   // grow it. Writes no zeros while appends are large, or if the disk is full.
-  Status zero_fill_ahead(std::size_t size_bytes, const Options& options, Debug* debug) {
+  Status zero_fill_ahead(std::size_t size_bytes, const Options& options, DebugContext* debug) {
     std::uint64_t fill_offset = std::max(appended_bytes_, zero_fill_end_offset_);
     appended_bytes_ += size_bytes;
     mean_append_bytes_ =
-        (7 * mean_append_bytes_ + std::min(size_bytes, kZeroFillAppendLimitBytes)) / 8;
+        (7 * mean_append_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
     const bool is_bulk_append =
-        size_bytes > kZeroFillAppendLimitBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
+        size_bytes > kMaxZeroFilledAppendBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
     if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk_append || is_disk_full_)
       return Status::OK();
     const std::uint64_t fill_end_offset =
@@ -235,7 +237,7 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
       // truncated record header, and report damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
       const std::uint64_t chunk_end_offset = (fill_offset / kZeros.size() + 1) * kZeros.size();
-      const Status status = zero_fill_file_->Write(
+      const Status status = zero_fill_handle_->Write(
           fill_offset, {kZeros.data(), chunk_end_offset - fill_offset}, options, debug);
       // A full disk is not an error here, because the record itself may still fit.
       is_disk_full_ = status.IsNoSpace();
@@ -253,7 +255,7 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   }
 
   // A second handle to the WAL file, used to write the zeros.
-  const std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file_;
+  const std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_handle_;
   std::uint64_t appended_bytes_ = 0;  // bytes appended by RocksDB
   std::uint64_t zero_fill_end_offset_ = 0;
   std::size_t mean_append_bytes_ = 0;  // moving average of the size of appends
@@ -272,9 +274,10 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
                                     rocksdb::IODebugContext* debug) override {
     rocksdb::IOStatus status = FileSystemWrapper::NewWritableFile(path, options, result, debug);
     if (!status.ok() || !std::string_view(path).ends_with(".log")) return status;
-    std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file;
-    if (FileSystemWrapper::NewRandomRWFile(path, options, &zero_fill_file, debug).ok()) {
-      *result = std::make_unique<ZeroFilledWalFile>(std::move(*result), std::move(zero_fill_file));
+    std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_handle;
+    if (FileSystemWrapper::NewRandomRWFile(path, options, &zero_fill_handle, debug).ok()) {
+      *result =
+          std::make_unique<ZeroFilledWalFile>(std::move(*result), std::move(zero_fill_handle));
     }
     return status;
   }
@@ -318,7 +321,7 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 // Limit:    the mark lags behind, so a loss of the newest synced data can go unnoticed. The lag is
 //           up to a second after a power failure (the time since the last sync()), and up to 20 ms
 //           after the process is killed (the time since the last advance_to()).
-// Threads:  one owner. All functions except sequence() may block on the disk.
+// Threads:  one owner. All functions except synced_sequence() may block on the disk.
 class SyncedSequenceFile {
  public:
   // Opens the file at `path`, or durably creates it with sequence number 0.
@@ -334,33 +337,33 @@ class SyncedSequenceFile {
   }
 
   // Returns the mark: the last RocksDB sequence number that is known to be durable.
-  [[nodiscard]] std::uint64_t sequence() const { return sequence_; }
+  [[nodiscard]] std::uint64_t synced_sequence() const { return synced_sequence_; }
 
   // Records that all changes up to `sequence` are durable. The new mark survives if the process is
   // killed. It survives a power failure only after the next sync(). Lower values are ignored.
   [[nodiscard]] Result<void> advance_to(std::uint64_t sequence) {
-    if (sequence <= sequence_) return {};
+    if (sequence <= synced_sequence_) return {};
     return write_record(sequence);
   }
   // Raises the file's format version, so that releases without sharding refuse this directory.
   // Every release reads this file first, and reports an unknown version with a clear error.
   [[nodiscard]] Result<void> upgrade_to_sharded_format() {
     format_version_ = kNewestFormatVersion;
-    if (Result<void> written = write_record(sequence_); !written) return written;
+    if (Result<void> written = write_record(synced_sequence_); !written) return written;
     return sync();
   }
   [[nodiscard]] Result<void> sync() {
     if (!needs_sync_) return {};
     const rocksdb::Status status = file_->Sync();
     if (!status.ok()) return make_io_error("sync", status);
-    next_record_index_ = 1 - next_record_index_;
+    next_slot_index_ = 1 - next_slot_index_;
     needs_sync_ = false;
     return {};
   }
 
  private:
   // The file stores the synced sequence number in slots that are this far apart.
-  static constexpr std::size_t kRecordSpacingBytes = 4096;
+  static constexpr std::size_t kSlotSpacingBytes = 4096;
   static constexpr std::size_t kRecordSizeBytes = 28;
   static constexpr std::string_view kMagic = "SESHMARK";
   static constexpr std::uint32_t kNewestFormatVersion = 2;
@@ -377,10 +380,10 @@ class SyncedSequenceFile {
 
   // Writes `sequence` to the next slot, without syncing.
   [[nodiscard]] Result<void> write_record(std::uint64_t sequence) {
-    const rocksdb::Status status = file_->Write(next_record_index_ * kRecordSpacingBytes,
+    const rocksdb::Status status = file_->Write(next_slot_index_ * kSlotSpacingBytes,
                                                 encode_record(sequence, format_version_));
     if (!status.ok()) return make_io_error("write", status);
-    sequence_ = sequence;
+    synced_sequence_ = sequence;
     needs_sync_ = true;
     return {};
   }
@@ -398,7 +401,7 @@ class SyncedSequenceFile {
   [[nodiscard]] static rocksdb::Status create_file(rocksdb::Env& env, const std::string& path) {
     const std::string new_path = path + ".new";
     std::string content = encode_record(0);
-    content.resize(kRecordSpacingBytes);
+    content.resize(kSlotSpacingBytes);
     content += encode_record(0);
     rocksdb::Status status =
         rocksdb::WriteStringToFile(&env, content, new_path, /*should_sync=*/true);
@@ -409,10 +412,10 @@ class SyncedSequenceFile {
   // Reads both slots, and takes the sequence number from the newest valid one.
   [[nodiscard]] Result<void> load_newest_record() {
     std::array<SequenceRecord, 2> records;
-    for (std::size_t record_index = 0; record_index < records.size(); ++record_index) {
-      Result<SequenceRecord> record = read_record(record_index);
+    for (std::size_t slot_index = 0; slot_index < records.size(); ++slot_index) {
+      Result<SequenceRecord> record = read_record(slot_index);
       if (!record) return record.error();
-      records[record_index] = *record;
+      records[slot_index] = *record;
       if (record->is_valid) format_version_ = std::max(format_version_, record->version);
       if (record->is_valid && record->version > kNewestFormatVersion) {
         return Error{path_ + " has version " + std::to_string(record->version) +
@@ -428,8 +431,8 @@ class SyncedSequenceFile {
     }
     const bool is_second_record_newest =
         !records[0].is_valid || (records[1].is_valid && records[1].sequence > records[0].sequence);
-    sequence_ = records[is_second_record_newest ? 1 : 0].sequence;
-    next_record_index_ = is_second_record_newest ? 0 : 1;
+    synced_sequence_ = records[is_second_record_newest ? 1 : 0].sequence;
+    next_slot_index_ = is_second_record_newest ? 0 : 1;
     // Sync the file. If the previous process was killed before its sync(), the newest slot may
     // exist only in the page cache.
     if (const rocksdb::Status status = file_->Sync(); !status.ok())
@@ -437,11 +440,11 @@ class SyncedSequenceFile {
     return {};
   }
   // Reads slot 0 or 1. A missing or damaged slot is returned as not valid.
-  [[nodiscard]] Result<SequenceRecord> read_record(std::size_t record_index) {
+  [[nodiscard]] Result<SequenceRecord> read_record(std::size_t slot_index) {
     std::array<char, kRecordSizeBytes> buffer{};
     rocksdb::Slice bytes;
     const rocksdb::Status status =
-        file_->Read(record_index * kRecordSpacingBytes, buffer.size(), &bytes, buffer.data());
+        file_->Read(slot_index * kSlotSpacingBytes, buffer.size(), &bytes, buffer.data());
     if (!status.ok()) return make_io_error("read", status);
     SequenceRecord decoded_record;
     const std::string_view record_bytes = bytes.ToStringView();
@@ -461,11 +464,11 @@ class SyncedSequenceFile {
   std::string path_;
   std::unique_ptr<rocksdb::RandomRWFile> file_;
   // The RocksDB sequence number up to which all changes are durable.
-  std::uint64_t sequence_ = 0;
+  std::uint64_t synced_sequence_ = 0;
   // The format version that is written to the file.
   std::uint32_t format_version_ = 1;
   // The slot that is written next. A power failure can damage only that slot.
-  std::size_t next_record_index_ = 0;
+  std::size_t next_slot_index_ = 0;
   bool needs_sync_ = false;
 };
 

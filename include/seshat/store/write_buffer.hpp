@@ -111,14 +111,14 @@ class WriteBehindBuffer {
   // batch was much smaller than earlier ones.
   void release_frozen_rows() {
     RowTable flushed_rows,
-        unused_rows;  // declared before the lock, so that they are freed after unlocking
+        empty_active_rows;  // declared before the lock, so that they are freed after unlocking
     {
       const std::lock_guard lock(mutex_);
       ++flushed_batch_count_;
       std::swap(flushed_rows, frozen_rows_);
       frozen_rows_bytes_ = 0;
       is_flushing_frozen_rows_ = false;
-      if (active_rows_.empty()) return std::swap(unused_rows, active_rows_);
+      if (active_rows_.empty()) return std::swap(empty_active_rows, active_rows_);
     }
     flushed_rows.clear(4 * flushed_rows.size());
     const std::lock_guard lock(mutex_);

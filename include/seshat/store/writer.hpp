@@ -75,7 +75,7 @@ class WriteBehindFlusher {
   [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t budget_bytes) {
     // Three things use memory during a flush: the newly buffered rows, the rows being flushed, and
     // their copy in a RocksDB WriteBatch.
-    return budget_bytes / (3 * kMaxBufferGrowthFactor);
+    return budget_bytes / (3 * kMaxBufferToThresholdRatio);
   }
 
   void start(Options options, Callbacks callbacks) {
@@ -105,7 +105,7 @@ class WriteBehindFlusher {
   // the disk is slower than the clients.
   [[nodiscard]] bool is_buffer_full(const StoreGroup& group) const {
     return group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
-           kMaxBufferGrowthFactor * flush_threshold_bytes_;
+           kMaxBufferToThresholdRatio * flush_threshold_bytes_;
   }
   // Waits until the write-behind buffer of `group` has room. Call on_entries_applied() first,
   // because that call schedules the write that empties the buffer. If the group's last batch would
@@ -129,10 +129,11 @@ class WriteBehindFlusher {
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group);
-  // Waits until all applied changes of `group` are in RocksDB, and then calls `callback`. Flushing
-  // is paused while `callback` runs, so the callback can take a RocksDB snapshot that contains no
+  // Waits until all applied changes of `group` are in RocksDB, and then calls `run_while_paused`. Flushing
+  // is paused while `run_while_paused` runs, so the callback can take a RocksDB snapshot that contains no
   // half-written flush. Returns false if cancel_waits() ended the wait.
-  [[nodiscard]] bool flush_and_wait(StoreGroup& group, const std::function<void()>& callback);
+  [[nodiscard]] bool flush_and_wait(StoreGroup& group,
+                                    const std::function<void()>& run_while_paused);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
   // is limited because clients may keep deleting collections. Call this function after
   // flush_and_wait().
@@ -164,15 +165,15 @@ class WriteBehindFlusher {
       std::chrono::nanoseconds wall_time, NodeId node) {
     if (interval.count() == 0) return -oldest_change_age;
     const std::chrono::nanoseconds min_delay = interval / 2 - oldest_change_age;
-    const std::chrono::nanoseconds phase =
+    const std::chrono::nanoseconds time_into_interval =
         (wall_time + min_delay - interval / 3 * static_cast<int>(node.value % 3)) % interval;
-    return min_delay + (interval - phase) % interval;
+    return min_delay + (interval - time_into_interval) % interval;
   }
 
  private:
   // While a flush is running, the write-behind buffer may grow to this multiple of the flush
   // threshold.
-  static constexpr std::size_t kMaxBufferGrowthFactor = 4;
+  static constexpr std::size_t kMaxBufferToThresholdRatio = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
   static constexpr std::size_t kWriteBatchRowOverheadBytes = 16;
 
@@ -181,7 +182,7 @@ class WriteBehindFlusher {
   }
   // Starts writing the group's buffered changes to RocksDB.
   void start_flush_unless_busy(StoreDatabase& database, StoreGroup& group);
-  // Writes the `frozen_changes` changes to RocksDB, and advances StoreGroup::flushed_applied_index on
+  // Writes `frozen_changes` to RocksDB, and advances StoreGroup::flushed_applied_index on
   // success.
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
@@ -194,7 +195,7 @@ class WriteBehindFlusher {
     if (key.size() >= 8) return read_big_endian(key.substr(0, 8));
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
   }
-  // Writes the `frozen_changes` changes to RocksDB, and then removes them from the buffer.
+  // Writes `frozen_changes` to RocksDB, and then removes them from the buffer.
   [[nodiscard]] static rocksdb::Status write_frozen_changes(
       StoreDatabase& database, const DataGeneration& generation,
       const WriteBehindBuffer::FrozenChanges& frozen_changes);
@@ -352,7 +353,7 @@ inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group) {
 }
 
 inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group,
-                                               const std::function<void()>& callback) {
+                                               const std::function<void()>& run_while_paused) {
   if (!flush_and_wait(group)) return false;
   bool should_run_callback = false;
   {
@@ -361,7 +362,7 @@ inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group,
     state_changed_.wait(lock, [&] { return !group.is_flushing || are_waits_cancelled_; });
     --flush_pause_request_count_;
     should_run_callback = !are_waits_cancelled_;
-    if (should_run_callback) callback();
+    if (should_run_callback) run_while_paused();
   }
   callbacks_.wake_storage_thread();
   return should_run_callback;

@@ -35,12 +35,13 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
   };
   add(value.data, collections::element_order_of(value.type));
   if (has_field_expiry_times(value))
-    add(field_expiry_times(value).sorted_set, collections::ElementOrder::kScore);
+    add(field_expiry_times(value).encoded_sorted_set, collections::ElementOrder::kScore);
   return text;
 }
 
 inline std::map<std::string, std::string> contents_of(const KeySet& keys, const Records& records) {
-  const MovedDatabases databases = databases_containing(keys, state_of(kFirstDataGroup, records));
+  const DatabaseByStorageNumber databases =
+      databases_containing(keys, state_of(kFirstDataGroup, records));
   std::map<std::string, std::string> contents;
   for (const auto& [row, bytes] : records) {
     const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);

@@ -30,7 +30,7 @@ class Mover {
       if (leader == nullptr || group == kSystemGroup) return leader != nullptr;
       const ShardAccessState& guard =
           *leader->node().components().groups[group].access_state().current();
-      return guard.prepared.empty() && guard.committed.empty();
+      return guard.prepared_transactions.empty() && guard.committed_transactions.empty();
     });
   }
   void check(const Ask& ask) const {
@@ -57,7 +57,7 @@ class Mover {
         random_.chance(750) ? KeySet{{{slot, slot}}} : KeySet{{}, {scenario_.queue_database}};
     if (random_.chance(250)) request.action = AdminAction::kReshard;
     if (random_.chance(100)) request.action = AdminAction::kCancelMoves;
-    request.shards = static_cast<std::uint32_t>(random_.between(1, Scenario::kMostShards));
+    request.shard_count = static_cast<std::uint32_t>(random_.between(1, Scenario::kMostShards));
     request.keeps_database_0 = random_.chance(150);
     if (Process* process = any_process()) process->administer(request, [](const CallReply&) {});
     world_.after(random_.between(50, 400) * kMillisecond, [this] { this->request(); });
@@ -78,9 +78,9 @@ class Mover {
   }
 
   void send_late_piece(ReplicatedStore& store, GroupId shard) {
-    const std::uint64_t last = store.access_state(shard).current()->ownership->move;
+    const std::uint64_t last = store.access_state(shard).current()->ownership->move_number;
     if (last == 0) return;
-    MoveStep step{.kind = MoveStep::Kind::kRows, .move = last - 1};
+    MoveStep step{.kind = MoveStep::Kind::kRows, .move_number = last - 1};
     MovedRow row;
     build_value_row_key(0, slot_of(kCounter), kCounter, row.key);
     row.append_to(step.rows);
@@ -90,20 +90,23 @@ class Mover {
   }
 
   void lose_patience(ReplicatedStore& store, GroupId shard) {
-    const ShardAccessState::Transactions prepared = store.access_state(shard).current()->prepared;
-    if (prepared.empty() || store.routing_table().find_group(prepared[0]->step.home) == nullptr)
+    const ShardAccessState::Transactions prepared_transactions =
+        store.access_state(shard).current()->prepared_transactions;
+    if (prepared_transactions.empty() ||
+        store.routing_table().find_group(prepared_transactions[0]->step.decision_shard) == nullptr)
       return;
     const auto take = [this, &store](GroupId in, const CommitStep& step,
-                                     CallbackWaiters::Callback done) {
+                                     CallbackWaiters::OutcomeOrNullCallback done) {
       (void)store.propose(
           in, {OperationType::kCommitStep, 0, {protobuf::encode<proto::CommitStep>(step)}},
           waiters_.create_waiter(std::move(done)));
     };
-    const TransactionId id = prepared[0]->step.id;
-    take(prepared[0]->step.home, {CommitStep::Kind::kAbort, id}, [=](const Outcome* decision) {
-      if (decision != nullptr && decision->integer == 0)
-        take(shard, {CommitStep::Kind::kFinish, id}, [](const Outcome*) {});
-    });
+    const TransactionId id = prepared_transactions[0]->step.id;
+    take(prepared_transactions[0]->step.decision_shard, {CommitStep::Kind::kAbort, id},
+         [=](const Outcome* decision) {
+           if (decision != nullptr && decision->integer == 0)
+             take(shard, {CommitStep::Kind::kFinish, id}, [](const Outcome*) {});
+         });
   }
 
   // Most answers are lost.

@@ -114,14 +114,17 @@ class PostgresModel final : public sql::Postgres {
     return {};
   }
   Result<void> write_wal(const sql::WalPiece& piece) override {
-    if (piece.beginning && piece.beginning->parent != 0 && !files_.forks.contains(piece.timeline)) {
-      files_.forks[piece.timeline] = {piece.beginning->parent, piece.offset};
-      files_.wal[piece.timeline] = files_.wal[piece.beginning->parent].substr(0, piece.offset);
-      synced_wal_[piece.timeline] = files_.wal[piece.timeline];
+    if (piece.timeline_start && piece.timeline_start->parent_timeline != 0 &&
+        !files_.forks.contains(piece.timeline_number)) {
+      files_.forks[piece.timeline_number] = {piece.timeline_start->parent_timeline,
+                                             piece.start_lsn};
+      files_.wal[piece.timeline_number] =
+          files_.wal[piece.timeline_start->parent_timeline].substr(0, piece.start_lsn);
+      synced_wal_[piece.timeline_number] = files_.wal[piece.timeline_number];
     }
-    std::string& file = files_.wal[piece.timeline];
+    std::string& file = files_.wal[piece.timeline_number];
     file.resize(std::max<std::size_t>(file.size(), piece.end_lsn()));
-    file.replace(piece.offset, piece.bytes.size(), piece.bytes);
+    file.replace(piece.start_lsn, piece.bytes.size(), piece.bytes);
     return {};
   }
   bool is_still_replica() override { return files_.is_replica; }
@@ -136,7 +139,7 @@ class PostgresModel final : public sql::Postgres {
     return save_copy_metadata(copy);
   }
   void try_demote_to_standby(const sql::WalMetadata& log) override {
-    files_.is_replica = log.end >= wal().size();
+    files_.is_replica = log.end_lsn >= wal().size();
   }
   void terminate_sessions() override {}
   bool start_or_poll_checkpoint() override { return world_.one_in(10); }
@@ -152,7 +155,7 @@ class PostgresModel final : public sql::Postgres {
   }
   Result<ReplayProgress> replay_progress(const sql::WalMetadata& log) override {
     const Lsn position = files_.tables.size();
-    return ReplayProgress{position, true, position + kRecordBytes > log.end};
+    return ReplayProgress{position, true, position + kRecordBytes > log.end_lsn};
   }
   void promote() override {
     begin(LifecycleState::kStarting, 100);
@@ -164,7 +167,7 @@ class PostgresModel final : public sql::Postgres {
   }
   void stream_wal(std::shared_ptr<sql::WalFeed> feed) override {
     feed_ = std::move(feed);
-    sent_to_ = feed_->first_piece().offset;
+    sent_to_ = feed_->first_piece().start_lsn;
     feed_->set_acknowledge_callback([this](Lsn safe) {
       acknowledged_ = safe;
       visible_to_ = std::max(visible_to_, safe);
@@ -254,7 +257,7 @@ inline void PostgresModel::tick() {
       sent_to_ >= wal().size() || !feed_->wait_for_capacity({}))
     return;
   // Only the first piece of a timeline is sure to end with a record.
-  const bool is_first = feed_->first_piece().beginning.has_value();
+  const bool is_first = feed_->first_piece().timeline_start.has_value();
   const std::string piece =
       wal().substr(sent_to_, is_first ? std::string::npos : 1 + world_.below(3 * kRecordBytes));
   sent_to_ += piece.size();
@@ -296,7 +299,7 @@ inline void PostgresModel::finish_copy() {
   } else if (source_->runs_ != source_runs_ || find_primary_() != source_ ||
              log_().current_timeline() != plan_.timeline) {
     return fail("the primary is gone");
-  } else if (log_().end < source_commit_) {
+  } else if (log_().end_lsn < source_commit_) {
     return;
   }
   status_.copied_to_lsn = next_.wal[next_.forks.rbegin()->first].size();

@@ -182,7 +182,8 @@ class Simulation {
       for (Node& each : nodes_) {  // promotions are short, and much can go wrong in them
         const bool is_starting =
             each.process && each.process->report.state == sql::PostgresState::kStarting;
-        if (is_starting && each.process->keeper.group_view().is_ready_leader && world_.one_in(60))
+        if (is_starting && each.process->keeper.group_view().is_caught_up_leader &&
+            world_.one_in(60))
           cause_fault(each);
       }
       step(true);
@@ -392,8 +393,8 @@ class Simulation {
   // ---- A majority has a copy
   void check_copies(Node& stepped) {
     const sql::WalMetadata log = stepped.process->group.view().wal_metadata;
-    if (std::tie(log.next, log.first, log.is_established) >
-        std::tie(log_.next, log_.first, log_.is_established))
+    if (std::tie(log.next_piece_number, log.first_piece_number, log.is_established) >
+        std::tie(log_.next_piece_number, log_.first_piece_number, log_.is_established))
       log_ = log;
     const Lsn end = stepped.postgres.take_acknowledged();
     if (!log_.is_established) return;
@@ -406,7 +407,7 @@ class Simulation {
     if (!is_majority([](const Node&) { return true; })) throw Violation("no majority has a copy");
     // A paused node may hear late of what was true before the next primary began.
     if (end == 0 || log.current_timeline() != log_.current_timeline() ||
-        !log.has_timeline(stepped.postgres.load_copy_metadata().timeline))
+        !log.has_timeline(stepped.postgres.load_copy_metadata().timeline_random_id))
       return;
     if (!is_majority(
             [&](const Node& each) { return &each == &stepped || has_logged(each, end); })) {

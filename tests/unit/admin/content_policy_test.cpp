@@ -8,8 +8,8 @@ namespace seshat::content_policy_test {
 
 TEST_CASE("the page may run its own scripts and read from members", "[admin]") {
   const std::string hash = " 'sha256-qVpDBgj7bpq5hMAcGp3AOc79J3Y1Z4HvySTwKrWDoy4='";
-  CHECK(script_hashes("<script id=\"x\" type=\"text/plain\">b</script><script>a()</script>") ==
-        hash);
+  CHECK(format_script_hashes(
+            "<script id=\"x\" type=\"text/plain\">b</script><script>a()</script>") == hash);
   CHECK(content_security_policy(hash, {"kv-1:9090", "kv-2:9090"}, false) ==
         "default-src 'none'; script-src" + hash +
             "; style-src 'unsafe-inline'; img-src data:; connect-src 'self' http://kv-1:9090 "

@@ -69,8 +69,8 @@ TEST_CASE("while nobody takes events, the memory for them is bounded", "[admin]"
   feed.write("next");
   CHECK(feed.collect_new_events());
   const std::string text = read(feed, cursor);
-  CHECK(text.size() > EventFeed::kMaxBatchBytes / 2);
-  CHECK(text.size() < EventFeed::kMaxBatchBytes + 200);
+  CHECK(text.size() > EventFeed::kMaxIncomingBytes / 2);
+  CHECK(text.size() < EventFeed::kMaxIncomingBytes + 200);
   CHECK_THAT(text, ContainsSubstring("\"kind\":\"left_out\"") && EndsWith("data: next\n\n"));
 }
 

@@ -105,7 +105,7 @@ class Endpoint {
   enum class Loop : std::uint8_t { kAnswers, kHangs };
 
   explicit Endpoint(Loop loop = Loop::kAnswers,
-                    std::chrono::milliseconds max_connection_time = 20s) {
+                    std::chrono::milliseconds max_connection_lifetime = 20s) {
     const int listener = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     sockaddr_in address = local("127.0.0.1", 0);
     socklen_t size = sizeof(address);
@@ -115,8 +115,8 @@ class Endpoint {
     port_ = ntohs(address.sin_port);
     HttpEndpoint::Options options;
     options.listener_fd = listener;
-    options.access_rules.host_names = {"localhost"};
-    options.max_connection_time = max_connection_time;
+    options.access_rules.allowed_hosts = {"localhost"};
+    options.max_connection_lifetime = max_connection_lifetime;
     options.request_metrics = [this, loop] {
       ++requests_;
       if (loop == Loop::kAnswers) server_->publish_metrics(std::make_shared<ServerMetrics>());
@@ -280,12 +280,12 @@ TEST_CASE("a hundred streams that nobody reads cost little, and probes are answe
   }
   CHECK_THAT(endpoint.connect().get("/events"),
              StartsWith("HTTP/1.1 503 ") && EndsWith("too many event streams are open\n"));
-  const std::uint64_t before_bytes = process_memory_usage().used_bytes;
+  const std::uint64_t before_bytes = process_memory_usage().anonymous_bytes;
   const std::string line(1000, 'x');
   for (int i = 0; i < 100'000; ++i) endpoint.server().event_feed().write(line);  // 100 MB for each
   CHECK_THAT(endpoint.connect().get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
   CHECK_THAT(endpoint.connect().get("/health"), StartsWith("HTTP/1.1 200 OK\r\n"));
-  CHECK(process_memory_usage().used_bytes < before_bytes + 50'000'000);
+  CHECK(process_memory_usage().anonymous_bytes < before_bytes + 50'000'000);
   idle.pop_back();
   CHECK(eventually([&] {  // the endpoint notices it when it writes to the stream
     endpoint.server().event_feed().write(line);

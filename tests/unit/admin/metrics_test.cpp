@@ -110,7 +110,7 @@ TEST_CASE("the page never has more than kMaxSeries series", "[admin]") {
     group.commit_index = i;
     group.key_count = 1;
     metrics.node.groups.push_back(group);
-    metrics.node.round_trip_times[NodeId{i}].add(i);
+    metrics.node.round_trip_histograms[NodeId{i}].add(i);
     metrics.commands.push_back({names.emplace_back("command" + std::to_string(i)), {}, 0});
   }
   const std::string page = render_metrics_page(metrics);

@@ -79,9 +79,11 @@ TEST_CASE("pages of other members may only read events", "[admin]") {
 
 // Such a request has no Origin: it comes from an <img>, for example.
 TEST_CASE("other web sites can't open streams that they can't read", "[admin]") {
-  const auto stream = [](const char* fetch_site) {
-    return refusal(
-        {.method = "GET", .path = "/events", .host = "localhost", .fetch_site = fetch_site});
+  const auto stream = [](const char* sec_fetch_site) {
+    return refusal({.method = "GET",
+                    .path = "/events",
+                    .host = "localhost",
+                    .sec_fetch_site = sec_fetch_site});
   };
   CHECK(stream("") == 0);
   CHECK(stream("none") == 0);

@@ -152,7 +152,7 @@ TEST_CASE("expiry times, databases and facts of an RDB file are read", "[rdb]") 
                        "\xfc\1\0\0\0\0\0\0\0\xf8\5\xf9\7\0\1m\1"s + "2" + "\xfe\3\0\1n\1"s + "3"));
   CHECK(dump.problem.empty());
   CHECK(dump.info.taken_at_ms == 1'800'000'000'000);
-  CHECK(dump.info.version == "7.0.15");
+  CHECK(dump.info.server_version == "7.0.15");
   CHECK(dump.rows == std::vector<Row>{{"s", "1", 0, 1'800'000'000'000},
                                       {"m", "2", 0, 1},
                                       {"n", "3", 3, std::nullopt}});
@@ -303,7 +303,8 @@ TEST_CASE("what is written to an RDB file is read back", "[rdb]") {
                                       {15, RecordType::kString, middle, large},
                                       {0, RecordType::kString, "z", "\0\n"s}}));
   CHECK(dump.problem.empty());
-  CHECK(dump.info == backup::BackupInfo{.taken_at_ms = 1'800'000'000'000, .version = "0.3.0"});
+  CHECK(dump.info ==
+        backup::BackupInfo{.taken_at_ms = 1'800'000'000'000, .server_version = "0.3.0"});
   CHECK(dump.rows == std::vector<Row>{{"a", "1", 0, std::nullopt},
                                       {"", "", 0, 1'800'000'000'001},
                                       {middle, large, 15, std::nullopt},

@@ -55,7 +55,7 @@ TEST_CASE("the disk is measured without leaving a file", "[cli][doctor]") {
   CHECK(disk.dir == dir.path().string());
   CHECK_FALSE(disk.error);
   CHECK_FALSE(disk.fsync_durations_us.empty());
-  CHECK(disk.size_bytes >= disk.free_bytes);
+  CHECK(disk.capacity_bytes >= disk.free_bytes);
   CHECK(std::filesystem::is_empty(dir.path()));
 }
 

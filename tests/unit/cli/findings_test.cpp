@@ -24,7 +24,7 @@ cli::DiskProbeResult healthy_disk() {
           .error = std::nullopt,
           .fsync_durations_us = {900, 1'000, 1'100},
           .free_bytes = std::uint64_t{500} << 30,
-          .size_bytes = std::uint64_t{1000} << 30};
+          .capacity_bytes = std::uint64_t{1000} << 30};
 }
 
 cli::LocalNodeInfo node_1() { return {NodeId{1}, "c1", 0xab}; }
@@ -37,7 +37,7 @@ StoppedNodeSummary stopped(std::string written_by) {
   node.data_dir = "/data";
   node.identity.id = NodeId{1};
   node.identity.cluster_id = "c1";
-  node.identity.written_by = std::move(written_by);
+  node.identity.last_writer_version = std::move(written_by);
   return node;
 }
 
@@ -129,7 +129,7 @@ TEST_CASE("a data directory that does not fit the node is found", "[cli][doctor]
   CHECK_THAT(shown(cli::diagnose(Result<StoppedNodeSummary>(node), config)),
              StartsWith("PROBLEM  /data belongs to node 7, but node.id is 1\n"));
   node = stopped(now);
-  node.identity.removed = true;
+  node.identity.was_removed = true;
   CHECK_THAT(shown(cli::diagnose(Result<StoppedNodeSummary>(node), config)),
              StartsWith("PROBLEM  this node was removed from its cluster, c1\n"));
 }

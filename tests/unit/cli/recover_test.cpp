@@ -73,7 +73,7 @@ TEST_CASE("seshat recover says what may be missing", "[cli][recover]") {
   text = cli::detail::recovery_risks_text(node);
   CHECK_THAT(text, !ContainsSubstring("may never"));
   CHECK_THAT(text, ContainsSubstring("This node had no vote"));
-  node.identity.removed = true;
+  node.identity.was_removed = true;
   CHECK_THAT(cli::detail::recovery_risks_text(node),
              ContainsSubstring("This node was removed from its cluster"));
 }
@@ -94,7 +94,7 @@ TEST_CASE("seshat recover leaves a node alone that needs no other node", "[cli][
   StoreOptions options;
   options.data_dir = parent / "data";
   options.node_id = NodeId{1};
-  options.groups = {kSystemGroup, kFirstDataGroup};
+  options.groups_to_open = {kSystemGroup, kFirstDataGroup};
   options.origin.founders[NodeId{1}] = "";
   REQUIRE(Store::open(options));
   const Run alone = run({"recover", "--yes", "--data-dir", parent / "data"});

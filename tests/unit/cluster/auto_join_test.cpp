@@ -15,7 +15,7 @@ FoundingDecider empty_node(NodeId id, std::uint64_t incarnation, std::uint32_t s
 
 CallReply reply_with(FounderReport report) {
   CallReply reply;
-  reply.founder = std::move(report);
+  reply.founder_report = std::move(report);
   return reply;
 }
 

@@ -299,7 +299,7 @@ std::optional<NodeStatus> Citizen::recent_status_of(NodeId node) const {
     GroupStatus& of = status.groups.emplace_back();
     of.group = group == &town.system ? kSystemGroup : kFirstDataGroup;
     of.applied_index = other.says_applied.value_or(group->raft(node.value).last_applied());
-    of.restoring = other.restoring == of.group;
+    of.is_restoring_snapshot = other.restoring == of.group;
   }
   return status;
 }

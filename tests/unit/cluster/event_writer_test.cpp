@@ -63,7 +63,7 @@ struct Reader final : EventSink {
     term = number(line, "term");
     switch (kind) {
       case EventKind::kStart:
-      case EventKind::kState:
+      case EventKind::kFullState:
         return read_state(line);
       case EventKind::kFollower:
       case EventKind::kPreCandidate:
@@ -97,7 +97,7 @@ struct Reader final : EventSink {
       case EventKind::kMembers:
         members_since = number(line, "index");
         return;
-      case EventKind::kProgress:
+      case EventKind::kPeerProgress:
         progress = table(line, "peers");
         return;
       case EventKind::kCompacted:

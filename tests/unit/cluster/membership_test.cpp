@@ -270,9 +270,9 @@ TEST_CASE("a handshake says who a node is", "[membership]") {
   CHECK(hello.incarnation == 102);
   CHECK(hello.client_addr == "node-2:6379");
   CHECK(hello.cluster_id.empty());
-  CHECK(hello.empty);
-  CHECK_FALSE(node(2).make_hello(false, false).empty);
-  CHECK_FALSE(node(2).make_hello(true, true).empty);
+  CHECK(hello.has_no_log_or_vote);
+  CHECK_FALSE(node(2).make_hello(false, false).has_no_log_or_vote);
+  CHECK_FALSE(node(2).make_hello(true, true).has_no_log_or_vote);
 }
 
 TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
@@ -343,7 +343,7 @@ TEST_CASE("after a recovery, nodes of the old cluster are refused and told why",
   Membership survivor = node(1);
   ClusterMembership record = record_of({1});
   record.cluster_id = "new";
-  record.recovered_from = "old";
+  record.previous_cluster_id = "old";
   std::erase_if(record.members, [](const auto& member) { return member.first != NodeId{1}; });
   survivor.set_record(record);
   Hello old = hello_of(2);

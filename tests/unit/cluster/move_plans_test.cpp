@@ -11,7 +11,7 @@ namespace seshat::move_plans_test {
 namespace {
 
 AdminRequest reshard(std::uint32_t shards) {
-  return {.action = AdminAction::kReshard, .node = {}, .force = true, .shards = shards};
+  return {.action = AdminAction::kReshard, .node = {}, .force = true, .shard_count = shards};
 }
 
 // The leader of the system group. Its moves end at once, as `state` says.

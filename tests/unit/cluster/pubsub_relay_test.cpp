@@ -27,7 +27,7 @@ class Cluster;
 
 struct Node final : PubSubRelay::Host, LocalSubscribers {
   Node(Cluster& owner, std::uint64_t number);
-  void send_pubsub_message(NodeId to, Published published) override;
+  void send_pubsub_message(NodeId to, PubSubMessage published) override;
   [[nodiscard]] bool is_connected(NodeId node) const override;
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override { return others; }
   void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
@@ -95,7 +95,7 @@ class Cluster {
   struct Packet {
     NodeId from;
     NodeId to;
-    Published published;
+    PubSubMessage published;
   };
   ManualClock clock;
   std::deque<Packet> wire;
@@ -113,7 +113,7 @@ Node::Node(Cluster& owner, std::uint64_t number)
     if (other != number) others[NodeId{other}] = "";
   }
 }
-void Node::send_pubsub_message(NodeId to, Published published) {
+void Node::send_pubsub_message(NodeId to, PubSubMessage published) {
   cluster.wire.push_back({id, to, std::move(published)});
 }
 bool Node::is_connected(NodeId) const { return cluster.is_connected; }

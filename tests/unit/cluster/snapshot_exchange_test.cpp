@@ -148,7 +148,8 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   Site(MemoryDisk& disk, SnapshotExchange::Options options, std::vector<NodeId> voters = {kSelf})
       : env_(disk.env()) {
     StoreOptions store_options = options_for("/data", env_.get());
-    store_options.write_behind_ms = 0;  // the store's clock is not the one that goes fast here
+    store_options.write_behind_interval_ms =
+        0;  // the store's clock is not the one that goes fast here
     auto opened = Store::open(store_options);
     REQUIRE(opened);
     store_ = std::move(*opened);

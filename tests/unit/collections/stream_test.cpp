@@ -75,16 +75,16 @@ void check_pending(Stream& stream, const std::string& name, const ModelGroup& ex
   REQUIRE(group.pending_count() == expected.pending.size());
   REQUIRE(group.consumer_count() == expected.consumers.size());
   auto at = expected.pending.begin();
-  group.visit_pending_entries({}, kMaxStreamId, {},
-                              [&](const StreamId& id, const PendingEntry& entry) {
-                                REQUIRE(at != expected.pending.end());
-                                REQUIRE(id == at->first);
-                                REQUIRE(group.consumer_name(entry.consumer) == at->second.consumer);
-                                REQUIRE(entry.delivered_at_ms == at->second.delivered_ms);
-                                REQUIRE(entry.delivery_count == at->second.deliveries);
-                                ++at;
-                                return true;
-                              });
+  group.visit_pending_entries(
+      {}, kMaxStreamId, {}, [&](const StreamId& id, const PendingEntry& entry) {
+        REQUIRE(at != expected.pending.end());
+        REQUIRE(id == at->first);
+        REQUIRE(group.consumer_name(entry.consumer_number) == at->second.consumer);
+        REQUIRE(entry.delivered_at_ms == at->second.delivered_ms);
+        REQUIRE(entry.delivery_count == at->second.deliveries);
+        ++at;
+        return true;
+      });
   REQUIRE(at == expected.pending.end());
   for (const auto& expected_consumer : expected.consumers) {
     const std::string& consumer = expected_consumer.first;

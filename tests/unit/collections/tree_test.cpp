@@ -77,9 +77,9 @@ std::uint64_t check_page(const tests::CountingBatch& batch, std::uint64_t number
         FAIL("a leaf is not in order");
       }
       before = key;
-      if (entry.row == 0) continue;
-      REQUIRE(batch.rows.contains(page_key(entry.row)));
-      REQUIRE(reached.insert(page_key(entry.row)).second);
+      if (entry.page_number == 0) continue;
+      REQUIRE(batch.rows.contains(page_key(entry.page_number)));
+      REQUIRE(reached.insert(page_key(entry.page_number)).second);
     }
     return page.entries.size();
   }
@@ -89,7 +89,7 @@ std::uint64_t check_page(const tests::CountingBatch& batch, std::uint64_t number
     const std::string begin(i == 0 ? from : child.key);
     std::string end;
     if (i + 1 < page.entries.size()) end = page.entries[i + 1].key;
-    const std::uint64_t count = check_page(batch, child.row, page.level - 1, begin,
+    const std::uint64_t count = check_page(batch, child.page_number, page.level - 1, begin,
                                            i + 1 < page.entries.size() ? &end : to, reached);
     REQUIRE(count == child.count);
     total += count;
@@ -101,15 +101,17 @@ std::uint64_t check_page(const tests::CountingBatch& batch, std::uint64_t number
 void check_tree(const Fixture& f) {
   std::set<std::string> reached;
   std::uint64_t count = 0;
-  if (f.root.page != 0) count = check_page(f.batch, f.root.page, -1, "", nullptr, reached);
+  if (f.root.page_number != 0)
+    count = check_page(f.batch, f.root.page_number, -1, "", nullptr, reached);
   REQUIRE(count == f.root.count);
   const auto collect = [&](auto& self, std::uint64_t number) -> void {
     REQUIRE(reached.insert(page_key(number)).second);
     Page page;
     REQUIRE(collections::decode(f.batch.rows.at(page_key(number)), page));
     for (const Entry& entry : page.entries) {
-      if (!page.is_leaf()) self(self, entry.row);
-      if (page.is_leaf() && entry.row != 0) REQUIRE(reached.insert(page_key(entry.row)).second);
+      if (!page.is_leaf()) self(self, entry.page_number);
+      if (page.is_leaf() && entry.page_number != 0)
+        REQUIRE(reached.insert(page_key(entry.page_number)).second);
     }
   };
   std::size_t garbage = 0;
@@ -281,25 +283,25 @@ TEST_CASE("the same operations give the same rows", "[collections][tree]") {
 TEST_CASE("a queue that moves forever needs no new page numbers", "[collections][tree]") {
   Fixture f;
   for (int i = 0; i < 500; ++i) f.tree.insert_at(f.tree.size(), {}, number_text(i, 20));
-  const std::uint64_t next_unused_page = f.numbers.next_unused_page;
+  const std::uint64_t next_unused_page_number = f.numbers.next_unused_page_number;
   for (int i = 0; i < 5000; ++i) {
     f.tree.insert_at(f.tree.size(), {}, number_text(i, 20));
     f.tree.erase_range(0, 1);
   }
-  CHECK(f.numbers.next_unused_page <= next_unused_page + 4);
+  CHECK(f.numbers.next_unused_page_number <= next_unused_page_number + 4);
   check_tree(f);
 }
 
 TEST_CASE("a stream that is trimmed for years does not run out of page numbers",
           "[collections][tree]") {
   Fixture f;
-  f.numbers.next_unused_page = (std::uint64_t{1} << 32) - 20;
+  f.numbers.next_unused_page_number = (std::uint64_t{1} << 32) - 20;
   for (int i = 0; i < 2000; ++i) {
     f.tree.insert_at(f.tree.size(), {}, number_text(i, i % 10 == 0 ? 600 : 20));
     if (f.tree.size() > 500) f.tree.erase_range(0, 200);
   }
   CHECK_FALSE(f.rows.failed());
-  CHECK(f.numbers.next_unused_page > std::uint64_t{1} << 32);
+  CHECK(f.numbers.next_unused_page_number > std::uint64_t{1} << 32);
   check_tree(f);
 }
 
@@ -320,7 +322,7 @@ TEST_CASE("pages are joined again when elements go", "[collections][tree]") {
 TEST_CASE("a read of a row that is on disk only is passed up", "[collections][tree]") {
   Fixture f;
   for (int i = 0; i < 1000; ++i) f.tree.put(number_text(i), "value");
-  f.batch.cold.insert(page_key(f.root.page));
+  f.batch.cold.insert(page_key(f.root.page_number));
   PageRows rows(f.batch, kId);
   Tree tree(rows, f.root);
   CHECK_FALSE(tree.find("00000007").found);

@@ -82,8 +82,8 @@ ClusterMembership membership() {
   membership.cluster_id = std::string(32, 'a');
   for (std::uint64_t id = 1; id <= 5; ++id) membership.members[NodeId{id}] = node_info(id);
   membership.membership_version = 7;
-  membership.recovered_from = std::string(32, 'b');
-  membership.sql_founder = 77;
+  membership.previous_cluster_id = std::string(32, 'b');
+  membership.sql_founder_incarnation = 77;
   return membership;
 }
 
@@ -101,7 +101,7 @@ Hello hello() {
   hello.members_hash = 0xfedcba9876543210;
   hello.node_id = NodeId{3};
   hello.incarnation = 42;
-  hello.empty = true;
+  hello.has_no_log_or_vote = true;
   hello.client_addr = "kvstore-3:6379";
   hello.client_tls_port = 6380;
   hello.http_addr = "kvstore-3:9090";
@@ -164,7 +164,7 @@ Frame full_frame() {
       message(append_reply(false)),
       message(raft::TimeoutNow{})};
   frame.status = node_status();
-  frame.heard = true;
+  frame.confirms_receipt = true;
   return frame;
 }
 
@@ -294,15 +294,15 @@ TEST_CASE("hard state, machine state and identity come back", "[codec]") {
   begun.origin = {{{{1}, "a:7379"}, {{9}, std::string(300, 'b')}}, {}};
   CHECK(*codec::decode_node_identity(codec::encode(begun)) == begun);
   begun.origin = {{}, "a:7379"};
-  begun.removed = true;
+  begun.was_removed = true;
   CHECK(*codec::decode_node_identity(codec::encode(begun)) == begun);
 }
 
 TEST_CASE("rare records come back with their longest texts", "[codec]") {
   NodeIdentity identity{NodeId{9}, ~0ULL, std::string(64, 'f')};
   identity.origin = {{{{1}, "a:7379"}, {{9}, std::string(300, 'b')}}, "b:7379"};
-  identity.removed = true;
-  identity.written_by = "0.5.0";
+  identity.was_removed = true;
+  identity.last_writer_version = "0.5.0";
   const SnapshotMetadata metadata{
       GroupId{1}, {Index{9}, Term{2}, joint(), Index{3}}, membership(), 4, 5, 6, ~7ULL};
   CHECK(*codec::decode_node_identity(codec::encode(identity)) == identity);
@@ -340,13 +340,13 @@ TEST_CASE("a handshake comes back", "[codec]") {
   CHECK(frame->hello == hello());
   CHECK(frame->hello_reply == full_frame().hello_reply);
   CHECK(frame->status == node_status());
-  CHECK(frame->heard);
+  CHECK(frame->confirms_receipt);
   const auto empty = codec::decode_frame("");
   REQUIRE(empty);
   CHECK(!empty->hello);
   CHECK(!empty->hello_reply);
   CHECK(!empty->status);
-  CHECK(!empty->heard);
+  CHECK(!empty->confirms_receipt);
   CHECK(empty->messages.empty());
 }
 

@@ -88,9 +88,9 @@ class Random {
     for (std::size_t i = below(4); i > 0; --i) {
       state.databases[below(one_in(2) ? kStandardDatabaseCount : kMaxDatabases)] = {
           static_cast<std::uint32_t>(number()), number(), number()};
-      state.next_database_number = 1 + static_cast<std::uint32_t>(below(1000));
-      state.last_creation = Index{number()};
-      state.creation_before_flush = Index{number()};
+      state.next_storage_number = 1 + static_cast<std::uint32_t>(below(1000));
+      state.last_key_creation_index = Index{number()};
+      state.creation_index_before_flush = Index{number()};
     }
     return state;
   }
@@ -142,7 +142,7 @@ class Random {
       }
     }
     if (one_in(4)) frame.body_size_bytes = number();
-    if (one_in(4)) frame.piece = text();
+    if (one_in(4)) frame.body_chunk = text();
     for (std::uint64_t i = one_in(4) ? below(3) : 0; i > 0; --i) {
       const auto kind = static_cast<PubSubMessageKind>(below(7));
       frame.published.push_back(
@@ -183,7 +183,7 @@ class Random {
     hello.members_hash = number();
     hello.node_id = NodeId{number()};
     hello.addr = "kv-3:7379";
-    hello.shards = static_cast<std::uint32_t>(below(33));
+    hello.shard_count = static_cast<std::uint32_t>(below(33));
     return hello;
   }
 
@@ -216,8 +216,9 @@ auto with_operation(Random& random, Then then) {
   operation.has_waited = random.one_in(3);
   for (std::uint64_t* number :
        {&operation.max_value_size_bytes, &operation.max_transaction_size_bytes,
-        &operation.max_key_size_bytes, &operation.max_steps, &operation.after_message.source.value,
-        &operation.after_message.number, &operation.max_memory_bytes})
+        &operation.max_key_size_bytes, &operation.max_steps,
+        &operation.preceding_message.source.value, &operation.preceding_message.number,
+        &operation.max_memory_bytes})
     *number = random.number();
   operation.scope = {static_cast<KeyScope::Kind>(random.below(4)),
                      static_cast<Slot>(random.below(kSlotCount))};
@@ -249,13 +250,13 @@ std::string nanopb_field(const std::vector<raft::Entry>& entries) {
   const raft::Entry& first = entries.front();
   struct Row : Versioned<raft::Entry> {
     std::string data = {};
-    std::vector<std::string> followed_by = {};
+    std::vector<std::string> following_entries = {};
   } row{{first, entries.size() > 1 ? 6 : codec::record_version_of(first)}};
   if (first.data) row.data = *first.data;
   if (first.configuration)
     row.data = protobuf::encode<proto::RaftConfiguration>(*first.configuration);
   for (std::size_t i = 1; i < entries.size(); ++i)
-    row.followed_by.push_back(nanopb_field(std::vector{entries[i]}));
+    row.following_entries.push_back(nanopb_field(std::vector{entries[i]}));
   return protobuf::encode<proto::VersionedLogEntry>(row);
 }
 
@@ -269,7 +270,7 @@ std::string nanopb_field(const MachineState& state) {
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     if (database != DatabaseState{i}) flat.databases.push_back({i, database});
   });
-  if (!must_store_database_states(state)) flat.next_database_number = 0;
+  if (!must_store_database_states(state)) flat.next_storage_number = 0;
   return protobuf::encode<proto::MachineState>(flat);
 }
 

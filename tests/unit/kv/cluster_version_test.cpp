@@ -31,7 +31,7 @@ std::uint64_t steps_of(ClusterVersion version, const ScriptReplica::Words& comma
   ScriptReplica replica;
   replica.cluster_version = version;
   replica.apply(command);
-  return replica.machine.total_work_steps();
+  return replica.machine.total_work_in_lua_steps();
 }
 
 }  // namespace
@@ -74,7 +74,7 @@ TEST_CASE("the version of a state never falls, and survives a restart", "[kv][ve
                                        std::pair(ClusterVersion::k1_0, ClusterVersion::k1_1)}) {
     replica.cluster_version = stamp;
     replica.apply({"INCR", "n"});
-    CHECK(replica.machine.restore(replica.map)->cluster_version == version);
+    CHECK(replica.machine.load_state(replica.map)->cluster_version == version);
   }
 }
 

@@ -78,7 +78,7 @@ class Replica1 {
   }
   [[nodiscard]] MachineState state() const {
     KeyValueStateMachine fresh;
-    return *fresh.restore(map);
+    return *fresh.load_state(map);
   }
   // The keys in each database, as the state counts them.
   [[nodiscard]] std::vector<std::uint64_t> counts() const {
@@ -216,14 +216,14 @@ TEST_CASE("numbers of databases are never used again", "[databases]") {
   std::vector<std::uint32_t> seen;
   for (int i = 0; i < 20; ++i) {
     r.run(1, "set a 1");
-    seen.push_back(r.state().databases[1].number);
+    seen.push_back(r.state().databases[1].storage_number);
     r.run(i % 2 == 0 ? 1 : 0, i % 2 == 0 ? "flushdb" : "flushall");
   }
   std::ranges::sort(seen);
   CHECK(std::ranges::adjacent_find(seen) == seen.end());
-  const std::uint32_t next = r.state().next_database_number;
+  const std::uint32_t next = r.state().next_storage_number;
   r.run(1, "flushdb");  // there is nothing to remove
-  CHECK(r.state().next_database_number == next);
+  CHECK(r.state().next_storage_number == next);
 }
 
 TEST_CASE("SWAPDB exchanges two databases, also database 0", "[databases]") {
@@ -433,7 +433,7 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_at_ms == now + 50);
   r.run(2, "flushdb");
   CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_at_ms == now + 100);
-  const ExpiredKeys found = find_expired_keys(r.rows, {{}, now + 250});
+  const ExpiryScanResult found = find_expired_keys(r.rows, {{}, now + 250});
   CHECK(found.keys == Keys{"one", "three"});
   CHECK(found.next_expiry_at_ms == now + 300);
   r.time_ms += 250;
@@ -442,7 +442,7 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   CHECK(r.apply(make_removal_operation(found, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 0, 0, 0});
   r.time_ms += 50;
-  const ExpiredKeys last = find_expired_keys(r.rows, {{}, now + 300});
+  const ExpiryScanResult last = find_expired_keys(r.rows, {{}, now + 300});
   CHECK(r.apply(make_removal_operation(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.state().expiring_count == 0);
 }
@@ -453,11 +453,11 @@ TEST_CASE("the numbers of a snapshot count when its rows can be read", "[databas
   Replica1 leader;
   leader.run(1, "set a 1");
   KeyValueStateMachine follower;
-  REQUIRE(follower.restore(leader.rows));
+  REQUIRE(follower.load_state(leader.rows));
   follower.on_batch_visible();
   const std::uint64_t before = follower.database_storage_numbers().seqlock_version();
   leader.run(1, "flushdb");
-  REQUIRE(follower.restore(leader.rows));
+  REQUIRE(follower.load_state(leader.rows));
   CHECK(follower.database_storage_numbers().storage_number(1) == 1);
   CHECK_FALSE(follower.database_storage_numbers().is_unchanged_since(before));
   follower.on_batch_visible();
@@ -474,7 +474,7 @@ TEST_CASE("a reader notices a change of the numbers while it reads", "[databases
   numbers.begin_renumbering(databases);  // nothing changes
   numbers.finish_renumbering(databases);
   CHECK(numbers.is_unchanged_since(before));
-  databases[3].number = 16;
+  databases[3].storage_number = 16;
   numbers.begin_renumbering(databases);
   CHECK_FALSE(numbers.is_unchanged_since(before));
   CHECK_FALSE(numbers.is_unchanged_since(numbers.seqlock_version()));  // not yet

@@ -65,7 +65,7 @@ class Replica1 {
   std::string run(std::string_view line) { return run(split(line)); }
   [[nodiscard]] MachineState state() const {
     KeyValueStateMachine fresh;
-    return *fresh.restore(map);
+    return *fresh.load_state(map);
   }
   [[nodiscard]] std::size_t rows(char prefix) const {
     std::size_t count = 0;
@@ -235,9 +235,9 @@ TEST_CASE("a watched key must be unchanged, whether it existed or not", "[keyspa
 
 TEST_CASE("a key that is absent is watched by itself: others may go", "[keyspace][transaction]") {
   Replica1 r;
-  CHECK(r.state().removals_since == Index{});
+  CHECK(r.state().removal_tracking_start_index == Index{});
   r.apply({OperationType::kTrackRemovals, 0, {}});
-  CHECK(r.state().removals_since == Index{1});
+  CHECK(r.state().removal_tracking_start_index == Index{1});
   r.run("mset a 1 b 2");
   r.run("set old 1 PX 50");
   r.time_ms += 50;
@@ -375,9 +375,9 @@ TEST_CASE("a transaction is read as it was written, and nothing else is", "[tran
   const Words words = encode_transaction(watched, {{0, &first}, {15, &second}}, numbers);
   const auto record = decode_transaction(words);
   REQUIRE(record);
-  REQUIRE(record->watched.size() == 2);
-  CHECK(record->watched[0].first == "a");
-  CHECK(record->watched[0].second == watched[0].token);
+  REQUIRE(record->watched_keys.size() == 2);
+  CHECK(record->watched_keys[0].first == "a");
+  CHECK(record->watched_keys[0].second == watched[0].token);
   REQUIRE(record->commands.size() == 2);
   const auto args = record->commands[0].args;
   CHECK(Words(args.begin(), args.end()) == Words{"set", "", "3"});
@@ -475,7 +475,7 @@ TEST_CASE("clients that wait do not hear of changes that were undone", "[keyspac
   // The event loop may take both reports together.
   const ReadyKeys gained = r.machine.ready_key_reports().take_reports_up_to(Index{2});
   REQUIRE(gained.keys.size() == 1);
-  CHECK(gained.keys.begin()->second.elements == 1);
+  CHECK(gained.keys.begin()->second.element_count == 1);
 }
 
 // Otherwise the thread that also writes the log would be busy for seconds, and the leader would
@@ -666,7 +666,7 @@ TEST_CASE("a scan continues after the keys that were removed, also within a mill
   for (int i = 0; i < 3000; ++i) r.run("set k" + std::to_string(i) + " 1 PX 50");
   ExpiryScheduler expiry;
   const auto scan = [&](std::uint64_t now_ms) {
-    const ExpiredKeys found = find_expired_keys(
+    const ExpiryScanResult found = find_expired_keys(
         tests::ScannedMap(r.map), expiry.begin_scan_if_due(now_ms, r.time_ms + 50).value());
     expiry.on_scan_result(found);
     return found.keys;

@@ -16,9 +16,10 @@ using Step = MoveStep::Kind;
 
 struct Shard {
   Outcome run(Commit kind, std::uint64_t id, TransactionQueue::Words words = {}) {
-    return store.run(2, StepOperation({.kind = kind, .id = {id}, .home = {4}, .is_committed = true},
-                                      std::move(words))
-                            .get());
+    return store.run(
+        2, StepOperation({.kind = kind, .id = {id}, .decision_shard = {4}, .is_committed = true},
+                         std::move(words))
+               .get());
   }
   Outcome::Kind run(Step kind, std::uint64_t sequence, std::uint64_t move = 7,
                     std::uint64_t token = 1) {

@@ -85,7 +85,8 @@ TEST_CASE("the writes before and after a slow entry do not wait for it in one ba
   const std::vector<Outcome> outcomes = r.apply({slow, set});
   REQUIRE(outcomes.size() == 1);
   CHECK(outcomes[0].was_slow);
-  CHECK(r.machine.total_work_steps() < kMaxSteps * 3 / 2);  // it has not run to its limit twice
+  CHECK(r.machine.total_work_in_lua_steps() <
+        kMaxSteps * 3 / 2);  // it has not run to its limit twice
   CHECK_FALSE(r.apply({set}).at(0).was_slow);
 }
 
@@ -136,7 +137,7 @@ TEST_CASE("large values that expire together are removed by several entries", "[
   for (std::uint64_t now_ms = 100'000; const auto scan = expiry.begin_scan_if_due(now_ms, now_ms);
        now_ms += 1000) {
     REQUIRE(++entries < 10);
-    const ExpiredKeys found = find_expired_keys(tests::ScannedMap(r.map), *scan);
+    const ExpiryScanResult found = find_expired_keys(tests::ScannedMap(r.map), *scan);
     expiry.on_scan_result(found);
     std::vector<std::string> numbers;
     Operation removal = make_removal_operation(found, numbers);

@@ -77,7 +77,7 @@ struct Applied {
   }
   [[nodiscard]] MachineState state() const {
     Machine fresh;
-    return *fresh.restore(map);
+    return *fresh.load_state(map);
   }
 
   Machine machine;
@@ -208,7 +208,7 @@ TEMPLATE_TEST_CASE("a change of the configuration is kept with how far the machi
   CHECK(group.state().configuration == after);
   CHECK(group.state().configuration_index == Index{3});
   TestType fresh;
-  REQUIRE(fresh.restore(group.map));
+  REQUIRE(fresh.load_state(group.map));
   MemoryBatch batch(group.map);
   REQUIRE(fresh.apply(batch, {no_op(5)}));
   batch.commit();
@@ -260,7 +260,7 @@ TEST_CASE("a machine that is restored from its map continues as if it had never 
     REQUIRE(before.apply({log.begin(), log.begin() + cut}));
     Data after;
     after.map = before.map;
-    REQUIRE(after.machine.restore(after.map));
+    REQUIRE(after.machine.load_state(after.map));
     REQUIRE(after.apply({log.begin() + cut, log.end()}));
     CHECK(after.map.bytes == whole.map.bytes);
   }
@@ -295,7 +295,7 @@ TEST_CASE("a failed read of the disk stops the machine", "[state_machine]") {
     set.map.answer = del.map.answer = answer;
     CHECK_FALSE(set.apply({entry(1, set_op("k", "v"))}));
     CHECK_FALSE(del.apply({entry(1, del_op({"k"}))}));
-    CHECK_FALSE(KeyValueStateMachine().restore(set.map));
+    CHECK_FALSE(KeyValueStateMachine().load_state(set.map));
   }
 }
 
@@ -353,14 +353,14 @@ TEST_CASE("a record that could not be read again is not kept", "[state_machine]"
 TEST_CASE("a restored system machine reports the records that it found", "[state_machine]") {
   System system;
   SystemStateMachine fresh;
-  REQUIRE(fresh.restore(system.map));
+  REQUIRE(fresh.load_state(system.map));
   CHECK_FALSE(fresh.restored_membership());
   propose(system, membership(1));
-  REQUIRE(fresh.restore(system.map));
+  REQUIRE(fresh.load_state(system.map));
   CHECK(fresh.restored_membership() == membership(1));
   CHECK_FALSE(fresh.restored_shard_map());
   system.map.bytes[std::string(kMembershipKey)] = "rot";
-  CHECK_THAT(fresh.restore(system.map).error().text,
+  CHECK_THAT(fresh.load_state(system.map).error().text,
              StartsWith("record 'membership' can't be read: ClusterMembership is damaged"));
 }
 
@@ -396,7 +396,7 @@ TEST_CASE("changes are reported once, when readers can see them", "[state_machin
   machine.set_enabled_event_classes(parse_key_event_classes("KEA").value());
   apply(false);  // as if a key had not been in memory
   CHECK(told.empty());
-  REQUIRE(machine.restore(map));
+  REQUIRE(machine.load_state(map));
   apply(true);
   CHECK(told ==
         std::vector<std::string>{"1 set a", "2 set b", "2 expire b", "3 del a", "4 expired b"});
@@ -475,7 +475,7 @@ TEST_CASE("after a restart, a replica has the next whole interval in common with
   Data restarted;
   (void)digests_of(running, slow_log(1, 70), 1);
   (void)digests_of(restarted, slow_log(1, 70), 1);
-  REQUIRE(restarted.machine.restore(restarted.map));
+  REQUIRE(restarted.machine.load_state(restarted.map));
   CHECK(restarted.machine.digest_tracker().recent_digests().empty());
   const std::vector<StateDigest> all = digests_of(running, slow_log(71, 170), 1);
   const std::vector<StateDigest> found = digests_of(restarted, slow_log(71, 170), 1);

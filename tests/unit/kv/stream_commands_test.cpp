@@ -124,9 +124,9 @@ TEST_CASE("a request that waits remembers what $ was", "[streams][commands]") {
   CHECK(is_null_reply(bytes));
   CHECK(retry_args == std::vector<std::string>{"XREAD", "BLOCK", "50", "STREAMS", "a", "none", "b",
                                                "7-0", "0-0", "5-1"});
-  CHECK(command->block_timeout(args) == 50);
-  CHECK(command->block_timeout(tests::split("XREAD STREAMS a $")) == std::nullopt);
-  CHECK(command->block_timeout(tests::split("XREAD BLOCK 0 STREAMS a $")) == 0);
+  CHECK(command->block_timeout_of(args) == 50);
+  CHECK(command->block_timeout_of(tests::split("XREAD STREAMS a $")) == std::nullopt);
+  CHECK(command->block_timeout_of(tests::split("XREAD BLOCK 0 STREAMS a $")) == 0);
   CHECK(keys_to_block_on(*command, args) == std::vector<std::string>{"a", "none", "b"});
 }
 

@@ -85,7 +85,7 @@ TEST_CASE("users are there after a restart, whatever their names are", "[users]"
   (void)replica.changes();
 
   KeyValueStateMachine restarted;
-  REQUIRE(restarted.restore(replica.map));
+  REQUIRE(restarted.load_state(replica.map));
   const ChangedUsers users = restarted.user_change_queue().take_changes();
   CHECK(users.lists_all_users);
   REQUIRE(users.users.size() == names.size());
@@ -120,7 +120,7 @@ TEST_CASE("a node does not start with users that it can't read", "[users]") {
   for (auto& [key, value] : replica.map.bytes) {
     if (key.ends_with("alice")) value = "2\non";  // of a later release
   }
-  const auto restored = KeyValueStateMachine().restore(replica.map);
+  const auto restored = KeyValueStateMachine().load_state(replica.map);
   REQUIRE_FALSE(restored);
   CHECK_THAT(restored.error().text,
              ContainsSubstring("alice") && ContainsSubstring("newer version"));

@@ -119,7 +119,7 @@ TEST_CASE("a backup is read in pieces of bounded size, and says what it contains
   Host host;
   const std::uint64_t id = host.begin();
   REQUIRE(id != 0);
-  CHECK(host.info.index == 20);
+  CHECK(host.info.last_included_index == 20);
   CHECK(host.info.key_count == 20);
   CHECK(host.info.cluster_id == "cluster");
   std::size_t records = 0;

@@ -44,7 +44,7 @@ TEST_CASE_METHOD(Cluster, "Coordinator asks all participants at once, and home a
   CHECK(values() == "123");
   coordinator.tick({});
   store.commit_all();
-  CHECK(store.guard_of(4).committed.empty());
+  CHECK(store.guard_of(4).committed_transactions.empty());
 }
 
 TEST_CASE_METHOD(Cluster, "Coordinator does nothing if any shard refuses", "[shards]") {
@@ -74,9 +74,9 @@ TEST_CASE_METHOD(Cluster, "any replica completes what a Coordinator has left", "
   const bool leads = GENERATE(false, true);
   const bool is_committed = GENERATE(false, true);
   const TransactionId id{5, 5};
-  store.run(2, StepOperation({.id = id, .home = {4}}, {"set", "b", "1"}).get());
+  store.run(2, StepOperation({.id = id, .decision_shard = {4}}, {"set", "b", "1"}).get());
   if (is_committed)
-    store.run(4, StepOperation({.kind = CommitStep::Kind::kCommit, .id = id, .others = {{2}}},
+    store.run(4, StepOperation({.kind = CommitStep::Kind::kCommit, .id = id, .other_shards = {{2}}},
                                {"set", "a", "3"})
                      .get());
   for (const std::uint64_t ms : {0U, leads ? 1'999U : 2'999U, 1U}) {

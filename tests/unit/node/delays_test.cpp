@@ -55,8 +55,8 @@ TEST_CASE("a node that returns is behind until it has what was committed before"
 }
 
 TEST_CASE("the first answer to a heartbeat measures the round trip", "[metrics]") {
-  RoundTripTimes trips;
-  RoundTripTimes::Time now;
+  RoundTripTracker trips;
+  RoundTripTracker::TimePoint now;
   const auto clock = [&] { return now; };
   trips.on_heartbeat_sent(kFirstDataGroup, Term{3}, 1, clock);
   now += std::chrono::microseconds(500);

@@ -18,7 +18,9 @@ struct Leader {
 
   void prepare(std::uint64_t id, std::uint64_t rank, Answer& answer) {
     queue.append_or_enqueue(
-        StepOperation({.id = {id}, .home = {4}, .rank = rank}, {"incr", "b"}).get(), answer);
+        StepOperation({.id = {id}, .decision_shard = {4}, .lock_priority = rank}, {"incr", "b"})
+            .get(),
+        answer);
   }
   void increment(std::string_view key, Answer& answer) {
     Operation operation = command_of({"incr", key});

@@ -71,9 +71,10 @@ TEST_CASE_METHOD(Moving, "MoveSender copies every write, also if answers are los
   });
   REQUIRE(state() == State::kComplete);
   store[3].refuses_outcomes = false;
-  store.run(
-      3,
-      MoveStep{.kind = MoveStep::Kind::kFinish, .move = 7, .routing_epoch = 8, .has_moved = true});
+  store.run(3, MoveStep{.kind = MoveStep::Kind::kFinish,
+                        .move_number = 7,
+                        .routing_epoch = 8,
+                        .has_moved = true});
   CHECK(store.number(2, "b") == -1);
   CHECK(store.number(3, "b", 8) == written);
   for (int i = 0; i < 100; ++i) CHECK(store.number(3, "{b}" + std::to_string(i), 8) == 1);
@@ -140,13 +141,13 @@ TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decis
   store.set_keys({2}, move.keys);
   start(1);
   const TransactionId id{1, 1};
-  store.run(2, StepOperation({.kind = CommitStep::Kind::kCommit, .id = id, .others = {{4}}},
+  store.run(2, StepOperation({.kind = CommitStep::Kind::kCommit, .id = id, .other_shards = {{4}}},
                              {"incr", "b"})
                    .get());
   int rounds = 0;
   run_until([&] { return store.guard_of(2).ownership->is_closed && ++rounds == 50; });
   CHECK(state() == State::kCopying);
-  store.run(2, StepOperation({.kind = CommitStep::Kind::kForget, .forgotten = {id}}).get());
+  store.run(2, StepOperation({.kind = CommitStep::Kind::kForget, .forgotten_ids = {id}}).get());
   run_until([&] { return state() == State::kComplete; });
 }
 

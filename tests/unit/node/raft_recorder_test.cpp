@@ -106,8 +106,9 @@ TEST_CASE("a leader records when each step of an entry happened first", "[traces
   CHECK(times.synced_at_us == 40);
   CHECK(times.committed_at_us == 51);
   CHECK(times.applied_at_us == 60);
-  REQUIRE(times.peers.size() == 1);
-  CHECK((times.peers[0].sent_at_us == 20 && times.peers[0].answered_at_us == 50));
+  REQUIRE(times.peer_round_trips.size() == 1);
+  CHECK((times.peer_round_trips[0].sent_at_us == 20 &&
+         times.peer_round_trips[0].answered_at_us == 50));
   CHECK(leader.recorder.recorded_times(kGroup, Index{7}, 11).proposed_at_us == 0);
   CHECK(leader.recorder.recorded_times(GroupId{0}, Index{7}, 0).proposed_at_us == 0);
 }
@@ -129,8 +130,9 @@ TEST_CASE("a follower reports how long it held and wrote entries, if the leader 
   CHECK(times_in(reply).sync_us == 700);
   CHECK_FALSE(follower.recorder.is_listening);
   leader.receive(2000, reply);
-  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).peers.at(0).follower_times.sync_us ==
-        700);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0)
+            .peer_round_trips.at(0)
+            .follower_times.sync_us == 700);
 }
 
 TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat", "[traces]") {
@@ -142,13 +144,14 @@ TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat"
   (void)leader.send(21, heartbeat(3, 7));
   leader.receive(25, heard(2, 6));  // an earlier heartbeat
   leader.receive(30, heard(2, 7));
-  leader.request(31, RequestEvent::Kind::kConfirmed, 1, 7);
+  leader.request(31, RequestEvent::Kind::kLeadershipConfirmed, 1, 7);
   leader.request(32, RequestEvent::Kind::kReadMemory, 1);
   const AnsweredRequest get{.command = "get", .began_at_us = 9, .ended_at_us = 40, .is_read = true};
   RequestTimes times = leader.recorder.recorded_times(1, get);
   REQUIRE(times.steps.size() == 2);
-  REQUIRE(times.steps[0].peers.size() == 2);
-  CHECK((times.steps[0].peers[0].sent_at_us == 20 && times.steps[0].peers[0].answered_at_us == 30));
+  REQUIRE(times.steps[0].peer_round_trips.size() == 2);
+  CHECK((times.steps[0].peer_round_trips[0].sent_at_us == 20 &&
+         times.steps[0].peer_round_trips[0].answered_at_us == 30));
   CHECK_FALSE(times.have_all_peers_replied());
   leader.receive(50, heard(3, 8));
   CHECK(leader.recorder.recorded_times(1, get).have_all_peers_replied());

@@ -26,7 +26,7 @@ std::string encoded(const Message& message) {
 
 ClusterMembership membership() {
   ClusterMembership membership;
-  membership.recovered_from = std::string(32, 'b');
+  membership.previous_cluster_id = std::string(32, 'b');
   membership.cluster_id = std::string(32, 'a');
   for (std::uint64_t id = 1; id <= 5; ++id) {
     NodeInfo& info = membership.members[NodeId{id}];
@@ -44,7 +44,7 @@ Hello hello() {
   hello.cluster_id = std::string(32, 'c');
   hello.node_id = NodeId{3};
   hello.incarnation = 42;
-  hello.empty = true;
+  hello.has_no_log_or_vote = true;
   hello.addr = "kv-3:7379";
   return hello;
 }

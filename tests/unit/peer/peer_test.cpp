@@ -177,7 +177,7 @@ TEST_CASE("entries fill a quarter of a frame") {
     counts.push_back(frame->messages.size());
   }
   CHECK(counts == std::vector<std::size_t>{4, 2});
-  CHECK(link.stats().queued_size_bytes == 0);
+  CHECK(link.stats().queued_entry_bytes == 0);
 }
 
 TEST_CASE("urgent messages go between the pieces of a large value, and before all other entries") {
@@ -195,8 +195,8 @@ TEST_CASE("urgent messages go between the pieces of a large value, and before al
     REQUIRE(urgent->messages.size() == 1);
     CHECK(round_of(urgent->messages.front()) == round);
     const std::optional<Frame> piece = link.take_next_frame(size_bytes);
-    CHECK(piece->piece.size() <= 1'000);
-    sent += piece->piece;
+    CHECK(piece->body_chunk.size() <= 1'000);
+    sent += piece->body_chunk;
   }
   CHECK(sent == value);
   link.push({GroupId{0}, heartbeat(1, 2, 20)});
@@ -688,7 +688,7 @@ TEST_CASE("send never waits, not even for a peer that takes nothing any more", "
   }
   CHECK(since(start) < 2s);
   CHECK(a.stats(2).dropped_message_count > 3000);
-  CHECK(a.stats(2).queued_size_bytes <= (64u << 20) + 2 * value->size());
+  CHECK(a.stats(2).queued_entry_bytes <= (64u << 20) + 2 * value->size());
   const auto stop = SteadyClock::now();
   a.peers.reset();
   CHECK(since(stop) < 2s);
@@ -813,7 +813,7 @@ TEST_CASE("a stream that breaks the rules is ended with a status and a log line"
   SECTION("a piece that belongs to no frame") {
     stream->greet(2);
     REQUIRE(stream->wait_received(1));
-    frame.piece = "piece";
+    frame.body_chunk = "piece";
     stream->send(frame);
     expected = "a piece that belongs to no frame";
   }

@@ -13,11 +13,11 @@
 namespace seshat::published_test {
 namespace {
 
-Published message(std::string text) { return {PubSubMessageKind::kMessage, 0, 1, "c" + text}; }
+PubSubMessage message(std::string text) { return {PubSubMessageKind::kMessage, 0, 1, "c" + text}; }
 
-std::string sent_text(const std::vector<Published>& parts) {
+std::string sent_text(const std::vector<PubSubMessage>& parts) {
   std::string text;
-  for (const Published& part : parts) text += part.body;
+  for (const PubSubMessage& part : parts) text += part.body;
   return text;
 }
 
@@ -34,7 +34,7 @@ TEST_CASE("a long message is cut into parts, between which other messages go", "
   std::string received;
   for (std::size_t size_bytes = 0;
        const std::optional<Frame> frame = link.take_next_frame(size_bytes);) {
-    CHECK(frame->piece.size() <= 8'000 / 4);
+    CHECK(frame->body_chunk.size() <= 8'000 / 4);
     if (frame->body_size_bytes != 0) link.push({GroupId{1}, {{1}, {2}, {1}, raft::RequestVote{}}});
     const std::optional<Frame> whole = *assembly.add_frame(*frame);
     if (whole) received += whole->messages.empty() ? sent_text(whole->published) : "vote";
@@ -120,7 +120,7 @@ TEST_CASE("a kind of published message that only newer nodes know is skipped", "
   codec::encode(frame, bytes);
   const Result<Frame> read = codec::decode_frame(bytes);
   REQUIRE(read);
-  CHECK(read->published == std::vector<Published>{{PubSubMessageKind::kPause}});
+  CHECK(read->published == std::vector<PubSubMessage>{{PubSubMessageKind::kPause}});
 }
 
 }  // namespace seshat::published_test

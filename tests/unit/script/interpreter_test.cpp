@@ -134,7 +134,7 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
   if (body.starts_with("t[i]")) lua.set_cluster_version(ClusterVersion::k1_0);
   INFO(body);
   (void)run(lua, "local x " + before + " for i = 1, 1000 do " + body + " end");
-  CHECK(lua.used_steps() >= kTimes * least_steps);
+  CHECK(lua.last_run_steps() >= kTimes * least_steps);
 }
 
 TEST_CASE("a scan of a long text counts as work from the cluster version 1.1 on", "[script]") {
@@ -154,7 +154,7 @@ TEST_CASE("a scan of a long text counts as work from the cluster version 1.1 on"
   lua.set_cluster_version(version);
   INFO(text + ": " + body);
   CHECK(reply_of(lua, "local a, x = " + text + " for i = 1, 100 do " + body + " end") == "$-1\r\n");
-  CHECK((lua.used_steps() >= 100 * 50'000) == (version == ClusterVersion::k1_1));
+  CHECK((lua.last_run_steps() >= 100 * 50'000) == (version == ClusterVersion::k1_1));
 }
 
 TEST_CASE("a text that only begins like \"inf\" is not charged as a number", "[script]") {
@@ -271,7 +271,7 @@ TEST_CASE("a script pays for every kind of lookup among keys that collide", "[sc
         ", i)] = 1 end local heir = setmetatable({}, {__index = t}) for i = 1, 50000 do " + use +
         " end";
     REQUIRE(run(lua, body, {.max_steps = 1'000'000'000}).reply == "$-1\r\n");
-    return lua.used_steps();
+    return lua.last_run_steps();
   };
   const std::string use = GENERATE("local n = #t", "local x = heir[1]", "unpack(t, 1, 1)",
                                    "for _ in ipairs(t) do end", "table.getn(t)", "table.concat(t)");

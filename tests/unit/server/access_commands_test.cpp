@@ -473,7 +473,7 @@ TEST_CASE("WAIT has the errors of Redis", "[access]") {
 
 TEST_CASE("the slow log shows the client, the request and its duration", "[access]") {
   Client client;
-  client.server().stats.slow_log.slower_than_us = 100;
+  client.server().stats.slow_log.threshold_us = 100;
   client.ask("CLIENT SETNAME me");
   client.server().tick_us = 100;  // every look at the clock finds it so much later
   client.ask("ECHO a");
@@ -496,7 +496,7 @@ TEST_CASE("the slow log shows the client, the request and its duration", "[acces
 
 TEST_CASE("a write's time ends when it is applied, a read's when it is served", "[access]") {
   Client client;
-  client.server().stats.slow_log.slower_than_us = 1000;
+  client.server().stats.slow_log.threshold_us = 1000;
   client.ask("SET key value");
   client.server().clock_us += 5000;
   client.db.apply_next();
@@ -516,7 +516,7 @@ TEST_CASE("a write's time ends when it is applied, a read's when it is served", 
 
 TEST_CASE("passwords in requests are not in the slow log", "[access]") {
   Client client("s3cret");
-  client.server().stats.slow_log.slower_than_us = 0;
+  client.server().stats.slow_log.threshold_us = 0;
   client.ask(
       "AUTH wr0ng\r\nAUTH s3cret\r\nHELLO 2 AUTH default s3cret\r\nCONFIG SET requirepass n3w");
   const std::string log = client.ask("SLOWLOG GET -1");

@@ -170,11 +170,11 @@ TEST_CASE("the slow log has commands at or above the threshold; 0 logs all, -1 n
   SlowLog log;
   CHECK_FALSE(log.should_record(9'999));
   CHECK(log.should_record(10'000));
-  log.slower_than_us = 0;
+  log.threshold_us = 0;
   CHECK(log.should_record(0));
-  log.slower_than_us = -1;
+  log.threshold_us = -1;
   CHECK_FALSE(log.should_record(1'000'000'000));
-  log.slower_than_us = 0;
+  log.threshold_us = 0;
   log.set_max_entries(0);
   CHECK_FALSE(log.should_record(5));
 }

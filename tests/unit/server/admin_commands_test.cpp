@@ -168,7 +168,7 @@ TEST_CASE("learners are distinguished from followers, and restoring nodes are ma
   CHECK(at(status_of(4), "role").text == "learner");
   CHECK(at(status_of(4), "state").text == "joining");
   ClusterStatus cluster = five_nodes();
-  cluster.members[3].status->groups[0].restoring = true;
+  cluster.members[3].status->groups[0].is_restoring_snapshot = true;
   CHECK(at(status_of(4, cluster), "state").text == "restoring");
 }
 

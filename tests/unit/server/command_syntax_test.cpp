@@ -54,7 +54,7 @@ Words words_of(const std::vector<ArgumentSpec>& arguments) {
 }
 
 int arity_of(const Command& command) {
-  const Words words = words_of(parse_syntax(command.arguments));
+  const Words words = words_of(parse_syntax(command.syntax));
   const int names = command.name.find('|') == std::string_view::npos ? 1 : 2;
   const int arity = names + static_cast<int>(words.fewest);
   return words.may_be_more ? -arity : arity;
@@ -108,13 +108,13 @@ TEST_CASE("people read usage without names of groups and versions", "[syntax]") 
 // In Redis, the documented arguments of these commands do not agree with the arity, either.
 TEST_CASE("the arguments of every command agree with its arity", "[syntax][commands]") {
   const auto check = [](const Command& command) {
-    INFO(command.name << " " << command.arguments);
+    INFO(command.name << " " << command.syntax);
     constexpr std::array<std::string_view, 5> kOthers = {"geohash", "geopos", "pfmerge", "quit",
                                                          "replconf"};
     const bool is_container = !command.subcommands.empty();
     const bool must_agree = !is_container && std::ranges::count(kOthers, command.name) == 0;
     if (must_agree) CHECK(command.arity == arity_of(command));
-    const auto count = [&](char c) { return std::ranges::count(command.arguments, c); };
+    const auto count = [&](char c) { return std::ranges::count(command.syntax, c); };
     CHECK((count('[') == count(']') && count('(') == count(')')));
   };
   for (const Command& command : all_commands()) {

@@ -19,7 +19,7 @@ inline std::string usage_of(const Command& command) {
   std::string usage = to_upper(command.name);
   std::replace(usage.begin(), usage.end(), '|', ' ');
   const std::string arguments =
-      command_docs::format_usage(command_docs::parse_syntax(command.arguments));
+      command_docs::format_usage(command_docs::parse_syntax(command.syntax));
   if (!arguments.empty()) usage += " ";
   for (const char c : arguments) {
     if (c == '|') usage += "\\";

@@ -133,14 +133,14 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
     const bool is_about_all = command->kind == CommandKind::kScan || command->name == "dbsize" ||
                               command->name == "swapdb" || command->name.starts_with("flush") ||
                               command->name.starts_with("script|") || is_about_functions;
-    const bool names_shard_channels = command->keys.access == "not_key";
+    const bool names_shard_channels = command->keys.key_spec_flags == "not_key";
     const bool touches_keys = command->accesses_keys() || names_shard_channels;
     const bool has_keys = command->keys.first != 0 || command->keys.numkeys_position != 0 ||
-                          command->keys.streams_position != 0;
+                          command->keys.min_streams_position != 0;
     CHECK(has_keys == (touches_keys && !is_about_all));
     if (command->kind == CommandKind::kAdmin) CHECK(command->has_flag(kAdmin));
     CHECK((command->keys.first == 0) == (command->keys.step == 0 || command->name == "msetex"));
-    CHECK(has_keys == !command->keys.access.empty());
+    CHECK(has_keys == !command->keys.key_spec_flags.empty());
     CHECK(command->arity != 0);
   }
 }
@@ -686,7 +686,7 @@ TEST_CASE("SENTINEL MASTERS has an entry for each name of client.master_names", 
   for (const bool resp3 : {false, true}) {
     Client client;
     if (resp3) client.resp3();
-    client.server.master_names = "mymaster, cache";
+    client.server.sentinel_master_names = "mymaster, cache";
     const resp::Value masters = client.reply("SENTINEL MASTERS");
     REQUIRE(masters.elements.size() == 2);
     CHECK(masters.elements[0].kind == (resp3 ? resp::Kind::kMap : resp::Kind::kArray));

@@ -246,7 +246,7 @@ TEST_CASE("FLUSHALL, SWAPDB and a snapshot make clients forget everything", "[tr
   SECTION("FLUSHALL") { (void)node.ask(3, "FLUSHALL"); }
   SECTION("SWAPDB") { (void)node.ask(3, "SWAPDB 0 1"); }
   SECTION("a snapshot") {
-    REQUIRE(node.db.machine.restore(node.db.map));
+    REQUIRE(node.db.machine.load_state(node.db.map));
     node.db.machine.on_batch_visible();
     node.serve();
   }

@@ -107,7 +107,7 @@ class Caller {
 // The bytes that the read of `event` has brought. Marks them as consumed.
 std::string consumed(const SocketEvent& event) {
   ClientSocket& client = *event.client;
-  client.input_end += event.size_bytes;
+  client.input_end += event.bytes_read;
   std::string bytes(client.unconsumed_input());
   client.input_begin = client.input_end;
   return bytes;

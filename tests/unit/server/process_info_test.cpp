@@ -40,8 +40,8 @@ TEST_CASE("a rate covers the last one or two seconds, and is 0 without samples",
 
 TEST_CASE("used memory is part of the resident memory, and never above the peak", "[info]") {
   const seshat::ProcessMemoryUsage now = seshat::process_memory_usage();
-  CHECK(now.used_bytes > 0);
-  CHECK(now.used_bytes <= now.resident_bytes);
+  CHECK(now.anonymous_bytes > 0);
+  CHECK(now.anonymous_bytes <= now.resident_bytes);
   std::string text;
   process_info::append_memory_section(text, {.peak_bytes = std::uint64_t{1} << 50});
   CHECK_THAT(text, ContainsSubstring("used_memory_peak:1125899906842624\r\n") &&
@@ -58,7 +58,7 @@ TEST_CASE("memory whose use is not known counts as fragmentation", "[info]") {
                        ContainsSubstring("mem_fragmentation_bytes:0\r\n") &&
                        ContainsSubstring("used_memory_overhead:0\r\n"));
   text.clear();
-  const std::uint64_t half_bytes = seshat::process_memory_usage().used_bytes / 2;
+  const std::uint64_t half_bytes = seshat::process_memory_usage().anonymous_bytes / 2;
   process_info::append_memory_section(
       text, {.startup_bytes = half_bytes / 2, .clients_bytes = half_bytes / 2});
   const std::string field = "mem_fragmentation_ratio:";

@@ -51,12 +51,12 @@ std::vector<TraceStep> steps_of_write() {
   times.synced_at_us = 5800;
   times.committed_at_us = 5700;
   times.applied_at_us = 5900;
-  times.peers = {{NodeId{2}, 5100, 5700, {500, 400}}, {NodeId{3}, 5105}};
+  times.peer_round_trips = {{NodeId{2}, 5100, 5700, {500, 400}}, {NodeId{3}, 5105}};
   return build_trace_steps({.command = "set",
                             .began_at_us = 5000,
                             .ended_at_us = 6000,
                             .group = GroupId{1},
-                            .index = Index{9}},
+                            .log_index = Index{9}},
                            NodeId{1}, {times});
 }
 
@@ -101,7 +101,7 @@ TEST_CASE("the steps of a read: whom it asked, what it waited for, and where it 
   CHECK(lines_of(steps_of_request("get", {})) ==
         std::vector<std::string>{"get 1 0+1000", "  read from memory 1 0+1000"});
   RequestStep majority{Kind::kConfirmLeadership, 5010, GroupId{1}, 7};
-  majority.peers = {{NodeId{2}, 5020, 5400}, {NodeId{3}, 5020}};
+  majority.peer_round_trips = {{NodeId{2}, 5020, 5400}, {NodeId{3}, 5020}};
   CHECK(lines_of(steps_of_request("get", {majority,
                                           {Kind::kCatchUp, 5410},
                                           {Kind::kReadMemory, 5500},
@@ -143,7 +143,7 @@ TEST_CASE("times that are missing or contradict each other do not break the sum"
   EntryTimes times;
   times.proposed_at_us = 90;
   times.committed_at_us = 500;  // after the end
-  times.peers = {{NodeId{2}, 120, 130, {4'000'000, 4'000'000}}};
+  times.peer_round_trips = {{NodeId{2}, 120, 130, {4'000'000, 4'000'000}}};
   const std::vector<TraceStep> steps = build_trace_steps(
       {.command = "set", .began_at_us = 100, .ended_at_us = 200}, NodeId{1}, {times});
   std::uint64_t sum_us = 0;
@@ -191,7 +191,7 @@ TEST_CASE("a peer that does not answer delays the trace of a write, but not fore
                                    .began_at_us = node.time.us,
                                    .ended_at_us = node.time.us,
                                    .group = GroupId{1},
-                                   .index = Index{9}},
+                                   .log_index = Index{9}},
                                   node.time.us);
   node.traces.finish_pending_traces(node.time.us);
   node.traces.finish_pending_traces(node.time.us + RequestTracer::kPeerTimeoutUs - 1);

@@ -60,7 +60,7 @@ TEST_CASE("an old primary is rewound only if the log has its timeline", "[sql]")
 
 TEST_CASE("a replica needs a clone if its next piece was deleted", "[sql]") {
   WalMetadata log = two_pieces();
-  log.first = 1;
+  log.first_piece_number = 1;
   CHECK(eligible_role({LocalCopyMetadata::Kind::kReplica, kDatabase, 0, 0}, log) ==
         CopyRole::kNone);
   CHECK(eligible_role({LocalCopyMetadata::Kind::kReplica, kDatabase, 0, 1}, log) ==

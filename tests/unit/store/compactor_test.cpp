@@ -235,7 +235,7 @@ TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
   }
   ExpiryScheduler expiry;
   while (const auto scan = expiry.begin_scan_if_due(0, 1000)) {
-    const ExpiredKeys found = find_expired_keys(rows.map(), *scan);
+    const ExpiryScanResult found = find_expired_keys(rows.map(), *scan);
     expiry.on_scan_result(found);
     for (const std::string& key : found.keys) rows.erase(index_row(std::stoi(key), 20));
     if (!found.keys.empty()) expiry.on_done({Outcome::Kind::kInteger, std::ssize(found.keys)});

@@ -35,7 +35,7 @@ StoreOptions options_on(rocksdb::Env& env, std::size_t write_buffer_size_bytes =
   StoreOptions options;
   options.data_dir = "/data/node1";
   options.node_id = NodeId{1};
-  options.groups = {kGroups.begin(), kGroups.end()};
+  options.groups_to_open = {kGroups.begin(), kGroups.end()};
   options.block_cache_size_bytes = 1 << 20;
   options.write_buffer_size_bytes = write_buffer_size_bytes;
   options.env = &env;
@@ -223,7 +223,7 @@ void live(MemoryDisk& disk, Model& model, std::uint64_t seed, int steps) {
   Listener listener;
   Machines machines;
   StoreOptions options = options_on(*env);
-  options.write_behind_ms = kWriteBehindMs[seed % kWriteBehindMs.size()];
+  options.write_behind_interval_ms = kWriteBehindMs[seed % kWriteBehindMs.size()];
   auto store = Store::open(options);
   INFO((store ? "" : store.error().text));
   REQUIRE(store);  // a mere power cut never keeps a node from starting
@@ -378,7 +378,7 @@ class SyncedLog {
     REQUIRE(eventually([&] {
       const Killed now(disk_);
       const auto mark = SyncedSequenceFile::open(*now.env, "/data/node1/durable-mark");
-      return mark && mark->sequence() >= sequence;
+      return mark && mark->synced_sequence() >= sequence;
     }));
   }
   void append_record(std::size_t size_bytes) {

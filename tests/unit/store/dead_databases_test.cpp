@@ -35,8 +35,8 @@ std::string index_row(std::uint32_t number) {
 // The state after database 1 was emptied.
 MachineState emptied() {
   MachineState state;
-  state.databases[1].number = kStandardDatabaseCount;
-  state.next_database_number = kStandardDatabaseCount + 1;
+  state.databases[1].storage_number = kStandardDatabaseCount;
+  state.next_storage_number = kStandardDatabaseCount + 1;
   return state;
 }
 

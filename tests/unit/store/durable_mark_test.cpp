@@ -18,7 +18,7 @@ std::uint64_t mark_on(MemoryDisk& disk) {
   const auto mark = SyncedSequenceFile::open(*env, kPath);
   INFO((mark ? "" : mark.error().text));
   REQUIRE(mark);
-  return mark->sequence();
+  return mark->synced_sequence();
 }
 
 }  // namespace
@@ -48,7 +48,7 @@ TEST_CASE("a mark never goes back", "[durable_mark]") {
   const auto env = disk.env();
   auto mark = SyncedSequenceFile::open(*env, kPath);
   REQUIRE((mark->advance_to(10) && mark->advance_to(7)));
-  CHECK(mark->sequence() == 10);
+  CHECK(mark->synced_sequence() == 10);
   REQUIRE(mark->sync());
   CHECK(mark_on(disk) == 10);
 }

@@ -53,7 +53,7 @@ struct LargeStore {
   void open(StateMachine& machine) {
     StoreOptions options = options_for(dir / "data");
     options.block_cache_size_bytes = 1;
-    options.reader_pool_size = 8;
+    options.reader_pool_threads = 8;
     auto opened = Store::open(options);
     REQUIRE(opened);
     store = std::move(*opened);
@@ -187,7 +187,7 @@ struct ForeseeingMachine final : StateMachine {
     may_end.wait();
     return std::vector<Outcome>(entries.size());
   }
-  Result<MachineState> restore(const OrderedMap& map) override {
+  Result<MachineState> load_state(const OrderedMap& map) override {
     return detail::read_machine_state(map, kMachineStateRowKey);
   }
   std::vector<std::string> rows_to_prefetch(const std::vector<raft::Entry>&) const override {

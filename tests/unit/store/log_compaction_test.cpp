@@ -179,7 +179,7 @@ TEST_CASE("a log that was cut needs a seshat that knows rows of several entries"
   }
   with_database(*disk.env(), [](rocksdb::DB& db, const auto& handles) {
     std::string base;
-    auto* const family = handles[store_detail::kDataRaftState];
+    auto* const family = handles[store_detail::kShardRaftState];
     REQUIRE(db.Get(rocksdb::ReadOptions(), family, "base", &base).ok());
     CHECK(base.substr(0, 2) == std::string{'\x08', static_cast<char>(kFirstReleaseRecordVersion)});
   });
@@ -197,7 +197,7 @@ TEST_CASE("a log that begins after what was applied is refused (class 16)", "[st
   const auto env = disk.env();
   std::string bytes;
   SECTION("the state is older than the log") {
-    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey),
+    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey),
            codec::encode(MachineState{Index{10}, Term{1}}));
     CHECK_THAT(why_not(disk), ContainsSubstring("begins at entry 16, but the state machine has "
                                                 "applied only entry 10"));
@@ -205,7 +205,7 @@ TEST_CASE("a log that begins after what was applied is refused (class 16)", "[st
   }
   SECTION("the log was cut too far") {
     codec::encode(raft::Entry{Term{1}, Index{25}, raft::EntryType::kNoOp, nullptr}, bytes);
-    tamper(*env, store_detail::kDataRaftState, "base", bytes);
+    tamper(*env, store_detail::kShardRaftState, "base", bytes);
     CHECK_THAT(why_not(disk), ContainsSubstring("begins at entry 26"));
   }
 }

@@ -38,7 +38,7 @@ class PageMachine final : public StateMachine {
     }
     return std::vector<Outcome>(entries.size());
   }
-  Result<MachineState> restore(const OrderedMap& map) override {
+  Result<MachineState> load_state(const OrderedMap& map) override {
     return detail::read_machine_state(map, kMachineStateRowKey);
   }
 };
@@ -49,7 +49,7 @@ TEST_CASE("pages of a deleted collection disappear from disk", "[store]") {
   MemoryDisk disk;
   const auto env = disk.env();
   StoreOptions options = options_for("/data", env.get());
-  options.write_behind_ms = 1;
+  options.write_behind_interval_ms = 1;
   auto store = Store::open(options);
   REQUIRE(store);
   SystemStateMachine system;

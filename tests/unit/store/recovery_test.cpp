@@ -50,7 +50,7 @@ std::string record_of_members(std::uint64_t incarnation) {
 // and `rest` is in its log.
 MemoryDisk survivor(std::vector<raft::Entry> rest = {}) {
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = 1});
+  Node node(disk, {.write_behind_interval_ms = 1});
   const std::uint64_t incarnation = node->identity().incarnation;
   node->set_cluster_id(kOldCluster);
   const std::vector<raft::Entry> system = {configuration(1, 1, {kAll, {}, {}}),
@@ -147,7 +147,7 @@ TEST_CASE("a recovered node is the only voter, and commits everything that is in
   CHECK(node->identity().origin.founders.size() == 1);
   const ClusterMembership membership = node.system_machine.restored_membership().value();
   CHECK(membership.cluster_id == recovered->identity.cluster_id);
-  CHECK(membership.recovered_from == kOldCluster);
+  CHECK(membership.previous_cluster_id == kOldCluster);
   REQUIRE(membership.members.size() == 1);
   CHECK(membership.members.at(NodeId{1}).incarnation == node->identity().incarnation);
 
@@ -158,7 +158,7 @@ TEST_CASE("a recovered node is the only voter, and commits everything that is in
   CHECK(committed[2].configuration->voters == kOnlySelf);
   node.apply(kData, {committed.begin(), committed.begin() + 3});
   read_disk(*node, kData, [](const OrderedMap& map) {
-    CHECK(KeyValueStateMachine().restore(map)->key_count == 3);
+    CHECK(KeyValueStateMachine().load_state(map)->key_count == 3);
   });
 }
 
@@ -174,20 +174,20 @@ TEST_CASE("recovery can be repeated, and then changes nothing", "[store][recover
 TEST_CASE("the first start after an upgrade records the new version on disk", "[store]") {
   MemoryDisk disk = survivor();
   NodeIdentity identity = examine(disk)->identity;
-  CHECK(identity.written_by == kVersion);
-  identity.written_by = "1.0.0";
+  CHECK(identity.last_writer_version == kVersion);
+  identity.last_writer_version = "1.0.0";
   tamper(*disk.env(), store_detail::kDefaultFamily, "identity", codec::encode(identity));
-  CHECK(examine(disk)->identity.written_by == "1.0.0");
+  CHECK(examine(disk)->identity.last_writer_version == "1.0.0");
   {
     const Node upgraded(disk);
   }
-  CHECK(examine(disk)->identity.written_by == kVersion);
+  CHECK(examine(disk)->identity.last_writer_version == kVersion);
 }
 
 TEST_CASE("data from before 1.0 is refused, with the way to upgrade it", "[store]") {
   MemoryDisk disk = survivor();
   NodeIdentity identity = examine(disk)->identity;
-  identity.written_by = GENERATE(as<std::string>{}, "", "0.5.0");
+  identity.last_writer_version = GENERATE(as<std::string>{}, "", "0.5.0");
   tamper(*disk.env(), store_detail::kDefaultFamily, "identity", codec::encode(identity));
   const auto refused = examine(disk);
   REQUIRE_FALSE(refused);
@@ -261,8 +261,8 @@ TEST_CASE("what a learner and a removed node had can be recovered, too", "[store
     node->mark_node_removed();
     REQUIRE(eventually([&] { return node->stats().wal_sync_count != 0; }));
   }
-  CHECK(examine(removed)->identity.removed);
-  CHECK_FALSE(recover(removed)->identity.removed);
+  CHECK(examine(removed)->identity.was_removed);
+  CHECK_FALSE(recover(removed)->identity.was_removed);
   Node node(removed);
   CHECK(committed_alone(node.data, kAll).back().term > Term{2});
 }

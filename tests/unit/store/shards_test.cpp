@@ -23,7 +23,7 @@ struct TwoShards {
   explicit TwoShards(const TemporaryDir& dir, std::size_t memory_limit_bytes = 0) {
     StoreOptions options = options_for(dir / "data");
     options.memory_limit_bytes = memory_limit_bytes;
-    options.write_behind_ms = 10;
+    options.write_behind_interval_ms = 10;
     auto opened = Store::open(options);
     REQUIRE(opened);
     store = *std::move(opened);
@@ -114,10 +114,10 @@ TEST_CASE("each shard has its own log, term and rows after a restart", "[store]"
 
 TEST_CASE("the caches make room for every large entry of a log write", "[store]") {
   const TemporaryDir dir;
-  const std::size_t entry_bytes = process_memory_usage().used_bytes / 16 + (8 << 20);
+  const std::size_t entry_bytes = process_memory_usage().anonymous_bytes / 16 + (8 << 20);
   const std::vector<raft::Entry> large = entries(kFirst.value, 2, 3, entry_bytes);
   // The memory suffices for one of the entries, but not for both.
-  TwoShards node(dir, process_memory_usage().used_bytes + 14 * entry_bytes);
+  TwoShards node(dir, process_memory_usage().anonymous_bytes + 14 * entry_bytes);
   node.run(kFirst, 1, 0, {"SET", "a", "1"});
   REQUIRE(eventually([&] { return node.store->stats().row_cache_bytes > 0; }));
   node.store->append(kFirst, write(2, large, std::nullopt));

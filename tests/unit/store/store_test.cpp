@@ -160,16 +160,16 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
                                  std::to_string(kNewestRecordVersion)));
   }
   SECTION("hard state") {
-    tamper(*env, store_detail::kDataRaftState, "state", newer);
+    tamper(*env, store_detail::kShardRaftState, "state", newer);
     CHECK_THAT(restore_reason(kData), ContainsSubstring("RaftHardState" + version));
   }
   SECTION("log entry") {
-    tamper(*env, store_detail::kDataLog, "log:00000000000000000001", newer);
+    tamper(*env, store_detail::kFirstShardLog, "log:00000000000000000001", newer);
     CHECK_THAT(reason(options_for("/data", env.get())),
                ContainsSubstring("VersionedLogEntry" + version));
   }
   SECTION("applied state") {
-    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey), newer);
+    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey), newer);
     CHECK_THAT(restore_reason(kData), ContainsSubstring("MachineState" + version));
   }
 }
@@ -227,7 +227,7 @@ TEST_CASE("entries that come together share a row, up to 64 KB", "[store]") {
   }
   std::vector<std::string> rows;
   with_database(*disk.env(), [&](rocksdb::DB& db, const auto& handles) {
-    const auto at = store_detail::log_row_iterator(db, *handles[store_detail::kDataLog]);
+    const auto at = store_detail::log_row_iterator(db, *handles[store_detail::kFirstShardLog]);
     for (at->SeekToFirst(); at->Valid(); at->Next()) rows.push_back(at->key().ToString());
   });
   CHECK(rows == std::vector<std::string>{"log:00000000000000000001", "log:00000000000000000501",
@@ -273,22 +273,22 @@ TEST_CASE("a log with a hole, or behind what was applied, is refused", "[store]"
   const char* expected = "";
   SECTION("hole") {
     codec::encode(entry(1, 4, "x"), bytes);
-    tamper(*env, store_detail::kDataLog, "log:00000000000000000004", bytes);
+    tamper(*env, store_detail::kFirstShardLog, "log:00000000000000000004", bytes);
     expected = "log entry 3 is missing";
   }
   SECTION("applied beyond the end") {
     bytes = codec::encode(MachineState{Index{3}, Term{1}});
-    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey), bytes);
+    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey), bytes);
     expected = "has applied entry 3, but the log ends at 2";
   }
   SECTION("applied another entry") {
     bytes = codec::encode(MachineState{Index{2}, Term{5}});
-    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey), bytes);
+    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey), bytes);
     expected = "applied another entry 2 than the log holds";
   }
   SECTION("a term above the saved one") {
     codec::encode(entry(99, 3, "x"), bytes);
-    tamper(*env, store_detail::kDataLog, "log:00000000000000000003", bytes);
+    tamper(*env, store_detail::kFirstShardLog, "log:00000000000000000003", bytes);
     expected = "the log has a term above the saved one";
   }
   const auto store = Store::open(options_for("/data", env.get()));
@@ -439,7 +439,7 @@ TEST_CASE("the tables of small data are merged before lookups have to ask many",
   const auto tables_of_level_0 = [&] {
     std::string count;
     with_database(*disk.env(), [&](rocksdb::DB& db, const auto& handles) {
-      db.GetProperty(handles[store_detail::kDataKv], "rocksdb.num-files-at-level0", &count);
+      db.GetProperty(handles[store_detail::kFirstShardData], "rocksdb.num-files-at-level0", &count);
     });
     return std::stoi(count);
   };
@@ -697,7 +697,7 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
           "[store]") {
   constexpr std::uint64_t kKeys = 100;
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = 1});
+  Node node(disk, {.write_behind_interval_ms = 1});
   std::mutex mutex;
   std::vector<std::shared_ptr<const OrderedMap>> frozen;
   const auto count = [&] {
@@ -770,7 +770,7 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
     REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
     CHECK(db->GetLatestSequenceNumber() == last);
     // Lives without writes, with deletes alone, with flushes and compactions, and with an empty WAL.
-    auto* family = handles[store_detail::kDataLog];
+    auto* family = handles[store_detail::kFirstShardLog];
     if (life % 2 == 0) CHECK(db->Put(rocksdb::WriteOptions(), family, "key", "value").ok());
     if (life % 4 < 2) CHECK(db->Delete(rocksdb::WriteOptions(), family, "key").ok());
     last = db->GetLatestSequenceNumber();

@@ -165,7 +165,7 @@ TEST_CASE("the memory of what was written serves what follows, until writes paus
 TEST_CASE("what is applied is read at once, and reaches the disk with the index it stands for",
           "[store][buffer]") {
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = kHourMs});
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
   node.append(kData, write(1, {set(1, "a", "1"), set(2, "a", "2"), set(3, "a", "3")}));
   node.apply(kData, {set(1, "a", "1"), set(2, "a", "2")});
   CHECK(value_of(node->nonblocking_view(kData), "a") == "2");
@@ -183,7 +183,7 @@ TEST_CASE("what is applied is read at once, and reaches the disk with the index 
 
 TEST_CASE("a key that changes again and again is written once", "[store][buffer]") {
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = kHourMs});
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
   std::vector<raft::Entry> log;
   for (std::uint64_t i = 1; i <= 500; ++i) log.push_back(set(i, "a", std::string(1000, 'v')));
   node.append(kData, write(1, log));
@@ -196,7 +196,7 @@ TEST_CASE("a key that changes again and again is written once", "[store][buffer]
 
 TEST_CASE("so much that is not written does not wait for its time", "[store][buffer]") {
   MemoryDisk disk;
-  Node node(disk, {.write_buffer_size_bytes = 64 << 10, .write_behind_ms = kHourMs});
+  Node node(disk, {.write_buffer_size_bytes = 64 << 10, .write_behind_interval_ms = kHourMs});
   std::vector<raft::Entry> log;
   for (std::uint64_t i = 1; i <= 200; ++i) {
     log.push_back(set(i, "key" + std::to_string(i), std::string(1000, 'v')));
@@ -208,7 +208,7 @@ TEST_CASE("so much that is not written does not wait for its time", "[store][buf
 
 TEST_CASE("what waits is written after its time, without a further write", "[store][buffer]") {
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = 20});
+  Node node(disk, {.write_behind_interval_ms = 20});
   node.append(kData, write(1, {set(1, "a", "1")}));
   node.apply(kData, {set(1, "a", "1")});
   CHECK(eventually([&] { return node->log_stats(kData).durable_applied_index == Index{1}; }));
@@ -227,7 +227,7 @@ TEST_CASE("entries whose keys are in memory are applied at once, others not at a
     node.append(kData, write(1, log));
     node.apply(kData, log);
   }
-  Node node(disk, {.write_behind_ms = kHourMs});
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
   const std::vector<raft::Entry> log = {set(101, "key77", "2"), set(102, "key77", "3")};
   node.append(kData, write(1, log));
   CHECK_FALSE(node->apply_now(kData, {log[0]}, {}));  // only the disk can tell whether it is there
@@ -269,7 +269,7 @@ TEST_CASE("the system group's entries, very many and large ones are left to the 
 
 TEST_CASE("a snapshot has all that was applied, written or not", "[store][buffer][snapshot]") {
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = kHourMs});
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
   node.append(kData, write(1, {set(1, "a", "1"), set(2, "b", "2")}));
   node.apply(kData, {set(1, "a", "1"), set(2, "b", "2")});
   const Result<SnapshotMetadata> metadata = write_out(node);
@@ -300,7 +300,7 @@ TEST_CASE(
 TEST_CASE("a store that stops writes what waits", "[store][buffer]") {
   MemoryDisk disk;
   {
-    Node node(disk, {.write_behind_ms = kHourMs});
+    Node node(disk, {.write_behind_interval_ms = kHourMs});
     node.append(kData, write(1, {set(1, "a", "1")}));
     node.apply(kData, {set(1, "a", "1")});
   }
@@ -309,7 +309,7 @@ TEST_CASE("a store that stops writes what waits", "[store][buffer]") {
 
 TEST_CASE("a disk that refuses what was applied ends the store", "[store][buffer]") {
   MemoryDisk disk;
-  Node node(disk, {.write_behind_ms = kHourMs});
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
   node.append(kData, write(1, {set(1, "a", "1")}));
   node.apply(kData, {set(1, "a", "1")});
   disk.set_hook([](DiskOperation operation, const std::string&) {

@@ -192,7 +192,7 @@ const kKinds = {
   progress: {
     title: e => `Node ${e.node} knows more about its followers`,
     paper: "5.3",
-    code: "advance_match lower_next_index",
+    code: "advance_match_index lower_next_index",
     why: () =>
       "For each follower, the leader remembers the next entry to send, and up to where the " +
       "log is known to match.",
@@ -226,7 +226,7 @@ const kKinds = {
         failed: `Node ${e.node}: the snapshot failed`,
       })[e.what] + (e.last ? ` ${upTo(e)}` : ""),
     paper: "7",
-    code: "request_snapshot installed",
+    code: "schedule_snapshot installed",
     why: () =>
       "A snapshot replaces the log up to its last entry. A follower needs it if the leader " +
       "has already deleted the entries that come next.",
@@ -349,19 +349,19 @@ const kMessages = {
       "AppendEntries without entries: the leader shows that it is alive, and says what is " +
       "committed.",
     paper: "5.2",
-    code: "heartbeat follow_leader",
+    code: "broadcast_heartbeat follow_leader",
   },
   AppendEntriesReply: {
     text:
       "The follower says up to where its log on disk matches the log of the leader, or " +
       "where it does not match.",
     paper: "5.3",
-    code: "acknowledge handle(AppendEntriesReply)",
+    code: "acknowledge_append handle(AppendEntriesReply)",
   },
   HeartbeatReply: {
     text: "The follower still follows this leader.",
     paper: "5.2",
-    code: "acknowledge count_heartbeat_acks",
+    code: "acknowledge_append count_heartbeat_acks",
   },
   TimeoutNow: {
     text: "The leader hands over: the receiver starts an election at once.",

@@ -141,7 +141,7 @@ class ContinuousImport {
     std::string current_fingerprint;
     for (const MasterConnection& master : *masters)
       current_fingerprint += master.keyspace_fingerprint;
-    if (std::exchange(slot_map_fingerprint_, current_fingerprint) != current_fingerprint &&
+    if (std::exchange(last_copy_fingerprint_, current_fingerprint) != current_fingerprint &&
         earliest_full_copy_at_ != Deadline{})
       (void)schedule_delayed_full_copy();
     if (SteadyClock::now() < earliest_full_copy_at_)
@@ -152,8 +152,8 @@ class ContinuousImport {
       const ReplicationPosition start_position{master.keyspace_fingerprint};
       replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), start_position));
     }
-    ImportProgress progress;
-    if (CommandOutcome received = wait_for_rdb_files(progress.positions);
+    ImportProgress import_progress;
+    if (CommandOutcome received = wait_for_rdb_files(import_progress.positions);
         received.exit_code != kDone)
       return received;
     backup::RecordStats record_stats;
@@ -165,7 +165,7 @@ class ContinuousImport {
     if (result && !are_all_shards_importing()) result = check_target_is_empty();
     if (!result) return make_refusal_outcome(result.error().text + "; nothing was written");
     const bool is_recopy = are_all_shards_importing();
-    result = target_.write_progress_records(progress);
+    result = target_.write_progress_records(import_progress);
     if (result && !is_recopy) result = target_.abort_if_shard_map_changed();
     if (result && is_recopy) result = run_function_command({"FUNCTION", "FLUSH"});
     if (result) result = write_to_target({"FLUSHALL"}, 0);
@@ -173,11 +173,11 @@ class ContinuousImport {
       result = for_each_rdb_record(
           "copying", [this](const backup::Record& record) { return write_to_target(record); });
     if (result) result = target_.flush();
-    progress.is_copy_complete = true;
-    progress.has_skipped_data = has_skipped_keys_;
-    if (result) result = target_.write_progress_records(progress);
+    import_progress.is_copy_complete = true;
+    import_progress.has_skipped_data = has_skipped_keys_;
+    if (result) result = target_.write_progress_records(import_progress);
     for (const auto& link : replica_links_) link->rdb_file() = {};
-    replication_positions_ = progress.positions;
+    replication_positions_ = import_progress.positions;
     master_offsets_.clear();
     if (result) report_progress("copied", format_with_commas(record_stats.key_count) + " keys");
     return to_outcome(result);
@@ -220,9 +220,10 @@ class ContinuousImport {
   }
 
   // Calls `visit` for each record in the masters' RDB files, skipping databases that are not
-  // imported. `state` labels the progress reports.
+  // imported. `state_label` labels the progress reports.
   [[nodiscard]] Result<void> for_each_rdb_record(
-      std::string_view state, const std::function<Result<void>(const backup::Record&)>& visit) {
+      std::string_view state_label,
+      const std::function<Result<void>(const backup::Record&)>& visit) {
     for (const auto& link : replica_links_) link->rdb_file().rewind();
     std::uint64_t key_count = 0;
     for (const auto& link : replica_links_) {
@@ -239,9 +240,9 @@ class ContinuousImport {
         if (!*has_record) break;
         if (record.type != backup::RecordType::kLibrary && !should_import_database(record.database))
           continue;
-        if (is_progress_report_due(state))
-          report_progress(state, (key_count == 0 ? "0%" : rdb_progress_text()) + ", " +
-                                     format_with_commas(key_count) + " keys");
+        if (is_progress_report_due(state_label))
+          report_progress(state_label, (key_count == 0 ? "0%" : rdb_progress_text()) + ", " +
+                                           format_with_commas(key_count) + " keys");
         if (Result<void> result = visit(record); !result) return result;
         key_count += record.is_first_record_of_key() ? 1 : 0;
       }
@@ -275,10 +276,10 @@ class ContinuousImport {
     return result;
   }
   [[nodiscard]] Result<void> write_to_target(const Words& words, std::uint32_t database) {
-    const Result<void> added =
+    const Result<void> queued =
         target_.queue_command(*kv::find(words), words, {.database = database});
-    if (!added) return Error{describe_write(words) + " can't be copied: " + added.error().text};
-    return target_.is_batch_full() ? target_.flush() : added;
+    if (!queued) return Error{describe_write(words) + " can't be copied: " + queued.error().text};
+    return target_.is_batch_full() ? target_.flush() : queued;
   }
   // Runs a FUNCTION command on the target. Ignores "not found" errors. In a Redis Cluster, every
   // master sends the same FUNCTION DELETE, and only the first of these finds the library.
@@ -381,23 +382,23 @@ class ContinuousImport {
     const ReplicaLink::Status status = replica_links_[master_index]->status();
     ReplicationPosition& position = replication_positions_[master_index];
     if (status.start_position) position.replication_id = status.start_position->replication_id;
-    bool is_drained = !status.start_position;
+    bool is_stream_drained = !status.start_position;
     for (const Deadline batch_deadline = deadline_after_ms(100);
-         !is_drained && !target_.is_batch_full() && SteadyClock::now() < batch_deadline;) {
+         !is_stream_drained && !target_.is_batch_full() && SteadyClock::now() < batch_deadline;) {
       std::uint64_t offset = position.offset;
       const Result<Args> args = replica_links_[master_index]->next_command(offset);
       if (!args) return make_refusal_outcome(args.error().text);
-      is_drained = args->empty();
+      is_stream_drained = args->empty();
       if (CommandOutcome replayed =
-              is_drained ? CommandOutcome{kDone}
-                         : replay_command(*args, {master_index, offset, position.database});
+              is_stream_drained ? CommandOutcome{kDone}
+                                : replay_command(*args, {master_index, offset, position.database});
           replayed.exit_code != kDone)
         return replayed;
       position.offset = offset;
     }
     if (Result<void> flushed = target_.flush(master_index, &position); !flushed)
       return to_outcome(flushed);
-    if (!is_drained || !status.end_reason) return {kDone};
+    if (!is_stream_drained || !status.end_reason) return {kDone};
     if (status.end_reason->exit_code != kNotReachable) return *status.end_reason;
     report_progress("waiting", status.end_reason->error_message);
     replica_links_[master_index].reset();
@@ -424,16 +425,16 @@ class ContinuousImport {
       return {kInProgress, "one master has deleted its keys"};
     const bool uses_two_databases =
         access_scope == AccessScope::kTwoDatabases ||
-        (access_scope == AccessScope::kDatabaseOption && key_scope::has_db_option(args));
-    if (uses_two_databases && options_.source.database)
+        (access_scope == AccessScope::kOptionalSecondDatabase && key_scope::has_db_option(args));
+    if (uses_two_databases && options_.source_url.database)
       return {kInProgress, describe_write(args) + " uses another database"};
     if (!should_import_database(origin.database) && access_scope != AccessScope::kEverything)
       return {kDone};
     if (action.kind == Kind::kWrite) {
-      const Result<void> added = target_.queue_command(*action.command, action.words, origin);
-      return added ? CommandOutcome{kDone}
-                   : make_refusal_outcome(describe_write(args) + " can't be applied: " +
-                                          added.error().text + std::string(kFailedWriteAdvice));
+      const Result<void> queued = target_.queue_command(*action.command, action.words, origin);
+      return queued ? CommandOutcome{kDone}
+                    : make_refusal_outcome(describe_write(args) + " can't be applied: " +
+                                           queued.error().text + std::string(kFailedWriteAdvice));
     }
     if (!options_.should_skip_unsupported) {
       return make_refusal_outcome(
@@ -447,7 +448,7 @@ class ContinuousImport {
   }
 
   [[nodiscard]] bool should_import_database(std::uint32_t database) const {
-    return !options_.source.database || *options_.source.database == database;
+    return !options_.source_url.database || *options_.source_url.database == database;
   }
 
   // ---- Output
@@ -455,14 +456,14 @@ class ContinuousImport {
   void warn_once(const std::string& text) {
     if (printed_warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
   }
-  [[nodiscard]] bool is_progress_report_due(std::string_view state) const {
-    return state != last_reported_state_ || SteadyClock::now() >= next_report_at_;
+  [[nodiscard]] bool is_progress_report_due(std::string_view state_label) const {
+    return state_label != last_reported_state_ || SteadyClock::now() >= next_report_at_;
   }
   // Prints a progress line if the state has changed, or if the last line is five seconds old.
-  void report_progress(std::string_view state, const std::string& text,
+  void report_progress(std::string_view state_label, const std::string& text,
                        std::optional<std::uint64_t> lag_bytes = {}) {
-    if (!is_progress_report_due(state)) return;
-    last_reported_state_ = state;
+    if (!is_progress_report_due(state_label)) return;
+    last_reported_state_ = state_label;
     next_report_at_ = deadline_after_ms(5000);
     const resp::Value null_value;
     out_ << (options_.prints_json
@@ -487,7 +488,7 @@ class ContinuousImport {
   Deadline next_master_check_at_;
   Deadline last_master_check_at_;
   // Fingerprint of the source's slot assignment when the last full copy was attempted.
-  std::string slot_map_fingerprint_;
+  std::string last_copy_fingerprint_;
   Deadline earliest_full_copy_at_;
   bool has_skipped_keys_ = false;  // whether the import skipped keys of unsupported types
   // Whether another process has changed the shards' import progress records.
@@ -578,10 +579,10 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
 }
 
 // Runs `seshat import --finish`: waits until the cluster has all writes, then ends the import. With
-// --verify, `verify` must succeed before the import is ended. On success, the reply text tells the
+// --verify, `run_verification` must succeed before the import is ended. On success, the reply text tells the
 // user whether any writes are missing.
 inline CommandOutcome finish_import(const Options& options, std::ostream& err,
-                                    const std::function<CommandOutcome()>& verify) {
+                                    const std::function<CommandOutcome()>& run_verification) {
   ImportTarget target(options, err);
   if (Result<void> opened = target.open(); !opened)
     return make_refusal_outcome(opened.error().text);
@@ -593,8 +594,8 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
   };
   if (Result<void> caught_up = wait_unless_forced(); !caught_up)
     return make_refusal_outcome(caught_up.error().text);
-  if (options.verify) {
-    if (CommandOutcome verify_outcome = verify(); verify_outcome.exit_code != kDone)
+  if (options.should_verify) {
+    if (CommandOutcome verify_outcome = run_verification(); verify_outcome.exit_code != kDone)
       return make_refusal_outcome(std::string(kNotFinishedErrorPrefix) +
                                   verify_outcome.error_message);
     if (Result<void> caught_up = wait_unless_forced(); !caught_up)

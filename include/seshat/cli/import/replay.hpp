@@ -42,10 +42,10 @@ struct ReplayAction {
 namespace detail {
 
 // Removes the option `name` and its `value_count` arguments from `words`, searching from index
-// `start_index`. The search skips the argument of each option in `skipped_options`, because that argument
+// `start_index`. The search skips the argument of each option in `options_with_value`, because that argument
 // could happen to equal `name`.
 inline void remove_option(Words& words, std::size_t start_index, std::string_view name,
-                          std::size_t value_count, const Words& skipped_options) {
+                          std::size_t value_count, const Words& options_with_value) {
   for (std::size_t i = start_index; i + value_count < words.size(); ++i) {
     const auto matches_option = [&](std::string_view option) {
       return equals_ignoring_case(words[i], option);
@@ -55,7 +55,7 @@ inline void remove_option(Words& words, std::size_t start_index, std::string_vie
       return (void)words.erase(option_begin,
                                option_begin + static_cast<std::ptrdiff_t>(value_count + 1));
     }
-    if (std::ranges::any_of(skipped_options, matches_option)) {
+    if (std::ranges::any_of(options_with_value, matches_option)) {
       i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
     } else if (!words[i].empty() && words[i].front() <= '9') {
       return;  // reached XADD's entry id, after which there are no more options
@@ -85,17 +85,18 @@ inline Words rewrite_xnack_as_xclaim(const Words& words) {
 // servers accept the arguments in any order, and Valkey accepts later times than Seshat.
 inline void normalize_hpexpireat(Words& words) {
   static const std::string kMaxExpiryText = std::to_string(collections::kLatestFieldExpiryTimeMs);
-  const auto fields_keyword =
+  const auto fields_keyword_it =
       std::find_if(words.begin() + 2, words.end() - 1,
                    [](std::string_view word) { return equals_ignoring_case(word, "fields"); });
-  const std::ptrdiff_t remaining_word_count = words.end() - fields_keyword - 2;
+  const std::ptrdiff_t remaining_word_count = words.end() - fields_keyword_it - 2;
   const std::ptrdiff_t field_count =
-      remaining_word_count > 0 ? parse_number<std::ptrdiff_t>(fields_keyword[1]).value_or(0) : 0;
+      remaining_word_count > 0 ? parse_number<std::ptrdiff_t>(fields_keyword_it[1]).value_or(0) : 0;
   if (field_count < 1 || field_count > remaining_word_count) return;
-  const auto end = std::rotate(fields_keyword, fields_keyword + 2 + field_count, words.end());
-  std::partition(words.begin() + 2, end,
+  const auto fields_begin =
+      std::rotate(fields_keyword_it, fields_keyword_it + 2 + field_count, words.end());
+  std::partition(words.begin() + 2, fields_begin,
                  [](std::string_view word) { return equals_ignoring_case(word, "xx"); });
-  std::stable_partition(words.begin() + 2, end, [](std::string_view word) {
+  std::stable_partition(words.begin() + 2, fields_begin, [](std::string_view word) {
     return resp::parse_integer(word).has_value();
   });
   if (parse_number<std::uint64_t>(words[2]) > collections::kLatestFieldExpiryTimeMs)

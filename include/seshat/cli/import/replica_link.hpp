@@ -83,14 +83,15 @@ class ReplicaLink {
       const std::lock_guard lock(mutex_);
       if (spool_files_.size() > 1 && spool_files_.front().unread_bytes() == 0)
         spool_files_.pop_front();
-      const std::size_t size =
+      const std::size_t read_size_bytes =
           spool_files_.empty()
               ? 0
               : std::min<std::uint64_t>(spool_files_.front().unread_bytes(), 1 << 20);
-      if (size == 0) return std::span<const std::string_view>();
-      command_parse_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(size, '\0');
+      if (read_size_bytes == 0) return std::span<const std::string_view>();
+      command_parse_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(read_size_bytes, '\0');
       if (const auto read_result = spool_files_.front().read(
-              &command_parse_buffer_[command_parse_buffer_.size() - size], size);
+              &command_parse_buffer_[command_parse_buffer_.size() - read_size_bytes],
+              read_size_bytes);
           !read_result)
         return read_result.error();
     }
@@ -145,18 +146,20 @@ class ReplicaLink {
   // "$EOF:<delimiter>". In the second form, the same 40-byte delimiter follows the file.
   [[nodiscard]] bool receive_rdb_file(const std::string& header_line) {
     const std::string eof_delimiter = header_line.starts_with("$EOF:") ? header_line.substr(5) : "";
-    const std::uint64_t size =
+    const std::uint64_t rdb_size_bytes =
         parse_number<std::uint64_t>(std::string_view(header_line).substr(1)).value_or(0);
     for (;;) {
       const std::size_t chunk_bytes =
           eof_delimiter.empty()
-              ? std::min<std::uint64_t>(receive_buffer_.size(), size - rdb_file_.size_bytes())
+              ? std::min<std::uint64_t>(receive_buffer_.size(),
+                                        rdb_size_bytes - rdb_file_.size_bytes())
               : receive_buffer_.size() - std::min(receive_buffer_.size(), eof_delimiter.size());
-      if (!check_and_record_error(
+      if (!is_ok_or_record_error(
               rdb_file_.append(std::string_view(receive_buffer_).substr(0, chunk_bytes)), kRefused))
         return false;
       receive_buffer_.erase(0, chunk_bytes);
-      if (eof_delimiter.empty() ? rdb_file_.size_bytes() == size : receive_buffer_ == eof_delimiter)
+      if (eof_delimiter.empty() ? rdb_file_.size_bytes() == rdb_size_bytes
+                                : receive_buffer_ == eof_delimiter)
         break;
       if (!receive_more_input()) return false;
       const std::lock_guard lock(mutex_);
@@ -171,8 +174,8 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     if (spool_files_.empty() || spool_files_.back().size_bytes() >= kMaxSpoolFileBytes)
       spool_files_.emplace_back();
-    return check_and_record_error(spool_files_.back().append(std::exchange(receive_buffer_, {})),
-                                  kRefused);
+    return is_ok_or_record_error(spool_files_.back().append(std::exchange(receive_buffer_, {})),
+                                 kRefused);
   }
 
   // Reads the next non-empty reply line. The master sends empty lines while it prepares the RDB
@@ -188,8 +191,8 @@ class ReplicaLink {
     receive_buffer_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
     const bool is_permanent = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
-    return check_and_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                                  is_permanent ? kRefused : kNotReachable);
+    return is_ok_or_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
+                                 is_permanent ? kRefused : kNotReachable);
   }
 
   // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false
@@ -197,12 +200,12 @@ class ReplicaLink {
   [[nodiscard]] bool receive_more_input() {
     const std::size_t previous_size_bytes = receive_buffer_.size();
     if (is_stopping_ ||
-        !check_and_record_error(master_.client->receive_raw_bytes(receive_buffer_, kAckIntervalMs)))
+        !is_ok_or_record_error(master_.client->receive_raw_bytes(receive_buffer_, kAckIntervalMs)))
       return false;
     if (receive_buffer_.size() > previous_size_bytes)
       idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
     return detail::SteadyClock::now() < idle_deadline_ ||
-           check_and_record_error(Error{"it has sent nothing for a minute"});
+           is_ok_or_record_error(Error{"it has sent nothing for a minute"});
   }
 
   [[nodiscard]] bool send_command(std::initializer_list<std::string_view> words) {
@@ -210,13 +213,13 @@ class ReplicaLink {
     resp::append_command(request, words);
     const auto sent =
         master_.client->send_pipeline(request, 0, detail::deadline_after_ms(kIdleTimeoutMs));
-    return sent || check_and_record_error(sent.error());
+    return sent || is_ok_or_record_error(sent.error());
   }
 
   // Returns whether `result` is a success. On failure, stores the error and `exit_code` in
   // `link_error_`.
-  [[nodiscard]] bool check_and_record_error(const Result<void>& result,
-                                            ExitCode exit_code = kNotReachable) {
+  [[nodiscard]] bool is_ok_or_record_error(const Result<void>& result,
+                                           ExitCode exit_code = kNotReachable) {
     if (!result)
       link_error_ = {exit_code, "the replication from " + master_.address_text() +
                                     " has ended: " + result.error().text};

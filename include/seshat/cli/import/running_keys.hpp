@@ -47,7 +47,7 @@ class ServerKeyScanner final : public backup::RecordSource {
     masters_ = *std::move(masters);
     for (std::size_t i = 0; i < masters_.size(); ++i) {
       current_database_index_ = source_databases_.size();
-      source_databases_.push_back({i, options_.source.database.value_or(0)});
+      source_databases_.push_back({i, options_.source_url.database.value_or(0)});
       if (Result<void> metadata_read = read_server_metadata(); !metadata_read) return metadata_read;
     }
     current_database_index_ = 0;
@@ -92,7 +92,7 @@ class ServerKeyScanner final : public backup::RecordSource {
     }
     has_scan_begun_ = false;
     current_database_index_ = 0;
-    if (const Result<bool> end_result = end_of_input_result(); !end_result)
+    if (const Result<bool> end_result = end_or_unsupported_types_error(); !end_result)
       return Error{end_result.error().text + "; nothing was written"};
     report_skipped_keys(err);
     unsupported_key_counts_ = {};
@@ -200,7 +200,7 @@ class ServerKeyScanner final : public backup::RecordSource {
     const Result<resp::Value> keyspace = call_current_master({"INFO", "keyspace"});
     if (!keyspace) return keyspace.error();
     for (const detail::DatabaseSize& database_size : detail::parse_keyspace_info(keyspace->text)) {
-      if (options_.source.database && database_size.database != current_database()) continue;
+      if (options_.source_url.database && database_size.database != current_database()) continue;
       if (database_size.database != current_database())
         source_databases_.push_back(
             {source_databases_[current_database_index_].master_index, database_size.database});
@@ -218,7 +218,7 @@ class ServerKeyScanner final : public backup::RecordSource {
     if (!current_masters) return current_masters.error();
     if (std::ranges::equal(*current_masters, masters_, {}, &MasterConnection::keyspace_fingerprint,
                            &MasterConnection::keyspace_fingerprint))
-      return end_of_input_result();
+      return end_or_unsupported_types_error();
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
@@ -253,16 +253,17 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
-    std::int64_t base_time_ms = 0;
+    std::int64_t ttl_base_time_ms = 0;
     if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
       replies = request_for_each_key(keys, "PTTL");
-      base_time_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
+      ttl_base_time_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
     }
     if (!replies) return replies.error();
     std::vector<std::int64_t> expiry_times_ms;
     for (const resp::Value& reply : *replies) {
       if (reply.kind == resp::Kind::kError) return make_read_error("PTTL: " + reply.text);
-      expiry_times_ms.push_back(reply.integer < 0 ? reply.integer : reply.integer + base_time_ms);
+      expiry_times_ms.push_back(reply.integer < 0 ? reply.integer
+                                                  : reply.integer + ttl_base_time_ms);
     }
     return expiry_times_ms;
   }
@@ -303,22 +304,25 @@ class ServerKeyScanner final : public backup::RecordSource {
     const auto expiry_times_ms = fetch_expiry_times(key_names);
     if (!expiry_times_ms) return expiry_times_ms.error();
     for (std::size_t i = 0; i < key_names.size(); ++i) {
-      const resp::Value& size = (*strlen_replies)[i];
+      const resp::Value& strlen_reply = (*strlen_replies)[i];
       const std::int64_t expires_at_ms = (*expiry_times_ms)[i];
-      const bool is_string = size.kind != resp::Kind::kError;
+      const bool is_string = strlen_reply.kind != resp::Kind::kError;
       if (!is_string) {
-        if (!size.text.starts_with("WRONGTYPE")) return make_read_error("STRLEN: " + size.text);
-        const resp::Value* type = &(*type_replies)[i];
-        if (type->kind == resp::Kind::kError) return make_read_error("TYPE: " + type->text);
+        if (!strlen_reply.text.starts_with("WRONGTYPE"))
+          return make_read_error("STRLEN: " + strlen_reply.text);
+        const resp::Value* type_reply = &(*type_replies)[i];
+        if (type_reply->kind == resp::Kind::kError)
+          return make_read_error("TYPE: " + type_reply->text);
         constexpr std::array<std::string_view, 5> kCollectionTypes = {"hash", "list", "set", "zset",
                                                                       "stream"};
-        if (std::ranges::find(kCollectionTypes, type->text) == kCollectionTypes.end()) {
-          if (type->text != "none") unsupported_key_counts_.add(type->text, key_names[i]);
+        if (std::ranges::find(kCollectionTypes, type_reply->text) == kCollectionTypes.end()) {
+          if (type_reply->text != "none")
+            unsupported_key_counts_.add(type_reply->text, key_names[i]);
           continue;
         }
       }
       if (expires_at_ms != kTtlOfMissingKey) {
-        const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
+        const auto size_bytes = is_string ? static_cast<std::size_t>(strlen_reply.integer) : 0;
         unfetched_keys_.push_back({std::move(key_names[i]), size_bytes, {}, !is_string, {}});
         if (expires_at_ms >= 0) {
           unfetched_keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
@@ -333,7 +337,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<void> fetch_value_batch() {
     std::vector<ScannedKey> keys;
     std::string requests;
-    for (std::size_t size_bytes = 0; !unfetched_keys_.empty() && size_bytes < kMaxFetchBytes;) {
+    for (std::size_t batch_bytes = 0; !unfetched_keys_.empty() && batch_bytes < kMaxFetchBytes;) {
       ScannedKey key = std::move(unfetched_keys_.back());
       unfetched_keys_.pop_back();
       // Fetch a collection in a batch of its own, because its size is not known in advance.
@@ -341,7 +345,7 @@ class ServerKeyScanner final : public backup::RecordSource {
         unfetched_keys_.push_back(std::move(key));
         break;
       }
-      size_bytes += key.is_collection ? kMaxFetchBytes : key.size_bytes;
+      batch_bytes += key.is_collection ? kMaxFetchBytes : key.size_bytes;
       resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
       keys.push_back(std::move(key));
     }

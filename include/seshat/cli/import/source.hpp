@@ -122,15 +122,15 @@ class ImportSource {
         request_timeout_ms_(options.should_follow_source
                                 ? 3000
                                 : std::max<std::uint64_t>(options.retry_timeout_ms, 1000)),
-        known_addresses_{options.source.address} {}
+        known_addresses_{options.source_url.address} {}
 
   [[nodiscard]] Result<MasterConnection, detail::CommandOutcome> connect(
       const HostPort& address) const {
-    const ServerUrl& url = options_.source;
+    const ServerUrl& url = options_.source_url;
     MasterConnection server{address, std::make_unique<Client>()};
     if (url.uses_tls) {
       const Result<void> tls_enabled = server.client->enable_tls(
-          options_.source_tls, detail::expected_certificate_host(address));
+          options_.source_tls_files, detail::expected_certificate_host(address));
       if (!tls_enabled) return detail::CommandOutcome{kBadUsage, tls_enabled.error().text};
     }
     const LoginOptions login{.password = url.password,
@@ -233,7 +233,7 @@ class ImportSource {
       return "; see --tls-ca-file and --tls-cert-file";
     if (problem.ends_with("in time") && options_.should_finish_import)
       return "; CLIENT PAUSE needs the word WRITE";
-    return problem.ends_with("reset by peer") && !options_.source.uses_tls
+    return problem.ends_with("reset by peer") && !options_.source_url.uses_tls
                ? "; for TLS, use rediss://"
                : "";
   }

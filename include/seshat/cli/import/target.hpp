@@ -99,7 +99,7 @@ class ImportTarget {
       : cluster_writer_(make_cluster_writer_options(options), err),
         target_database_(options.target_database) {}
 
-  [[nodiscard]] ClusterWriter& cluster_writer() { return cluster_writer_; }
+  [[nodiscard]] RunningClusterWriter& cluster_writer() { return cluster_writer_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
   // Returns the number of shards that store an import progress record.
@@ -120,15 +120,15 @@ class ImportTarget {
         return Error{"shard " + detail::field_as_text(shard, "shard") +
                      " has no slots, which --follow needs: import first, and reshard afterwards"};
       for (std::size_t i = 1; i < slots->elements.size(); i += 2)
-        shard_by_last_slot_[static_cast<std::uint64_t>(slots->elements[i].integer)] =
+        shard_index_by_last_slot_[static_cast<std::uint64_t>(slots->elements[i].integer)] =
             shards_.size();
       if (const resp::Value* databases = detail::find_field(shard, "databases")) {
         for (const resp::Value& database : databases->elements)
-          shard_by_database_[database.integer] = shards_.size();
+          shard_index_by_database_[database.integer] = shards_.size();
       }
       shards_.push_back({detail::field_as_text(shard, "first-slot")});
     }
-    if (!shard_by_last_slot_.contains(kSlotCount - 1))
+    if (!shard_index_by_last_slot_.contains(kSlotCount - 1))
       return Error{"the cluster does not know its shards yet; try again"};
     const Result<resp::Value> limits = cluster_writer_.call({"CONFIG", "GET", "limits.max_*"});
     if (!limits) return limits.error();
@@ -176,11 +176,12 @@ class ImportTarget {
   [[nodiscard]] Result<bool> reload_progress_records() {
     bool has_changed = false;
     for (Shard& shard : shards_) {
-      const Result<resp::Value> progress =
+      const Result<resp::Value> progress_reply =
           cluster_writer_.call({"SESHAT.IMPORT", "MARK", shard.routing_slot});
-      if (!progress) return progress.error();
+      if (!progress_reply) return progress_reply.error();
       has_changed =
-          std::exchange(shard.serialized_progress, progress->text) != progress->text || has_changed;
+          std::exchange(shard.serialized_progress, progress_reply->text) != progress_reply->text ||
+          has_changed;
       shard.progress = ImportProgress::parse(shard.serialized_progress);
     }
     return has_changed;
@@ -226,8 +227,8 @@ class ImportTarget {
       return queue_command(*kv::find(flushdb_words), flushdb_words, origin);
     }
     const std::uint32_t database = target_database_.value_or(origin.database);
-    const auto database_shard = shard_by_database_.find(database);
-    if (database != 0 && database_shard == shard_by_database_.end()) {
+    const auto database_shard_entry = shard_index_by_database_.find(database);
+    if (database != 0 && database_shard_entry == shard_index_by_database_.end()) {
       return Error{"the cluster has no database " + std::to_string(database) +
                    ": raise client.databases on every node"};
     }
@@ -240,7 +241,7 @@ class ImportTarget {
     const std::string_view problem =
         key_scope::find_cross_shard_error(command, args, database != 0);
     if (!problem.empty()) return Error{std::string(problem.substr(4))};
-    return database != 0 ? queue_for_shard(database_shard->second, args, origin)
+    return database != 0 ? queue_for_shard(database_shard_entry->second, args, origin)
                          : queue_for_owning_shards(command, args, origin);
   }
 
@@ -308,14 +309,16 @@ class ImportTarget {
   // belong to several shards.
   [[nodiscard]] Result<void> queue_for_owning_shards(const Command& command, Args args,
                                                      const WriteOrigin& origin) {
-    const bool has_numkeys_pairs = command.keys.key_step_after_numkeys() == 2;  // true for MSETEX
-    const bool is_splittable = command.access_scope == AccessScope::kEachKey || has_numkeys_pairs;
+    // True for MSETEX.
+    const bool has_counted_key_value_pairs = command.keys.key_step_after_numkeys() == 2;
+    const bool is_splittable =
+        command.access_scope == AccessScope::kIndependentKeys || has_counted_key_value_pairs;
     std::map<std::size_t, Words> words_by_shard;
     for_each_key_position(command, args, [&](std::size_t key_index) {
       Words& shard_words =
           words_by_shard
-              .try_emplace(shard_by_last_slot_.lower_bound(slot_of(args[key_index]))->second, 1,
-                           args[0])
+              .try_emplace(shard_index_by_last_slot_.lower_bound(slot_of(args[key_index]))->second,
+                           1, args[0])
               .first->second;
       if (!is_splittable) return;
       for (const std::string_view word :
@@ -330,7 +333,7 @@ class ImportTarget {
           "shard"};
     for (auto& [shard_index, shard_words] : words_by_shard) {
       const std::string key_count_text = std::to_string(shard_words.size() / 2);
-      if (has_numkeys_pairs) {
+      if (has_counted_key_value_pairs) {
         const Args options = args.subspan(movable_key_positions(command.keys, args).second);
         shard_words.insert(shard_words.begin() + 1, key_count_text);
         shard_words.insert(shard_words.end(), options.begin(), options.end());
@@ -354,10 +357,10 @@ class ImportTarget {
     out.bulk(std::to_string(target_database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
-    const std::size_t needed_bytes =
+    const std::size_t min_request_bytes =
         queued.encoded_arguments.size() + 3 * shard.serialized_progress.size();
-    if (needed_bytes > limits_.max_request_size_bytes)
-      return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
+    if (min_request_bytes > limits_.max_request_size_bytes)
+      return Error{"it needs limits.max_request_size_bytes = " + std::to_string(min_request_bytes) +
                    " or more"};
     if (queued.argument_count + kBatchHeaderArgumentCount >
         resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
@@ -453,7 +456,7 @@ class ImportTarget {
     for (std::size_t i = 0; i < batch.command_count; ++i) out.raw(shard.queue[i].encoded_arguments);
   }
 
-  ClusterWriter cluster_writer_;
+  RunningClusterWriter cluster_writer_;
   // The database into which all keys are imported. With nullopt, each key keeps its database
   // number.
   const std::optional<std::uint32_t> target_database_;
@@ -461,8 +464,8 @@ class ImportTarget {
   // The shards' slots and databases at the time of open(). Used to detect later changes.
   std::vector<std::int64_t> shard_map_at_open_;
   std::vector<Shard> shards_;
-  std::map<std::uint64_t, std::size_t> shard_by_last_slot_;
-  std::map<std::int64_t, std::size_t> shard_by_database_;
+  std::map<std::uint64_t, std::size_t> shard_index_by_last_slot_;
+  std::map<std::int64_t, std::size_t> shard_index_by_database_;
   std::size_t queued_command_count_ = 0;
   std::size_t queued_bytes_ = 0;
   // The id in the last batch's progress record. The ids start at a random number.

@@ -81,14 +81,14 @@ class KeyspaceComparison {
       bytes += write_buffer;
       std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>>
           digests_by_name;
-      for (backup::Unpacker in(bytes); !in.is_at_end() && !in.is_damaged();) {
-        auto& sides = digests_by_name[in.read_bytes(in.read_varint())];
-        auto& [expires_at_ms, digest] = sides.at(in.read_varint());
+      for (backup::ByteCursor in(bytes); !in.is_at_end() && !in.is_damaged();) {
+        auto& expiry_and_digest_by_side = digests_by_name[in.read_bytes(in.read_varint())];
+        auto& [expires_at_ms, digest] = expiry_and_digest_by_side.at(in.read_varint());
         expires_at_ms = in.read_varint();
         digest = in.read_varint();
       }
-      for (const auto& [name, sides] : digests_by_name) {
-        const auto& [source, target] = sides;
+      for (const auto& [name, expiry_and_digest_by_side] : digests_by_name) {
+        const auto& [source, target] = expiry_and_digest_by_side;
         if (source == target || std::max(source.first, target.first) <= now_ms ||
             ++differences.count > kMaxExamples)
           continue;
@@ -108,7 +108,7 @@ class KeyspaceComparison {
   // The digest and expiry time of one key. A hash field with its own expiry time gets a separate
   // KeyDigest.
   struct KeyDigest {
-    std::string name;
+    std::string display_name;
     std::uint64_t expires_at_ms = 0;
     std::uint64_t digest = 0;
   };
@@ -116,7 +116,7 @@ class KeyspaceComparison {
   [[nodiscard]] static KeyDigest make_empty_digest(const backup::Record& record) {
     KeyDigest key_digest{"database " + std::to_string(record.database) + ": ",
                          record.expires_at_ms.value_or(kNeverExpires)};
-    append_quoted_string(key_digest.name, record.key);
+    append_quoted_string(key_digest.display_name, record.key);
     return key_digest;
   }
 
@@ -124,26 +124,27 @@ class KeyspaceComparison {
   // not matter. Source and target may list the elements in different orders.
   void add_record_to_digest(const backup::Record& record) {
     const backup::RecordType type = is_hash(record.type) ? backup::RecordType::kHash : record.type;
-    const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
+    const auto add_to_digest = [&](std::string_view bytes, std::uint64_t element_index) {
       if (!current_digest_) current_digest_ = make_empty_digest(record);
-      std::uint64_t hash_state = fnv1a(bytes) ^ (position << 8 | static_cast<std::uint64_t>(type));
+      std::uint64_t hash_state =
+          fnv1a(bytes) ^ (element_index << 8 | static_cast<std::uint64_t>(type));
       current_digest_->digest += splitmix64(hash_state);
     };
     if (type == backup::RecordType::kString) {
       const bool is_hyperloglog = record.value.starts_with("HYLL") && record.value.size() > 16;
-      return add_bytes(record.value.substr(is_hyperloglog ? 16 : 0), 0);
+      return add_to_digest(record.value.substr(is_hyperloglog ? 16 : 0), 0);
     }
     backup::ElementReader elements(record);
-    std::uint64_t position = elements.first_element_index();
-    for (backup::Element element; elements.next(element); ++position) {
+    std::uint64_t element_index = elements.first_element_index();
+    for (backup::Element element; elements.next(element); ++element_index) {
       if (element.expires_at_ms != 0) {
         KeyDigest field_digest = make_empty_digest(record);
-        append_quoted_string(field_digest.name += " field ", element.name);
-        store_digest({field_digest.name,
+        append_quoted_string(field_digest.display_name += " field ", element.name);
+        store_digest({field_digest.display_name,
                       std::min(field_digest.expires_at_ms, element.expires_at_ms),
                       fnv1a(element.value) ^ field_digest.expires_at_ms ^ element.expires_at_ms});
       } else if (const std::string bytes = encode_for_comparison(type, element); !bytes.empty()) {
-        add_bytes(bytes, type == backup::RecordType::kList ? position : 0);
+        add_to_digest(bytes, type == backup::RecordType::kList ? element_index : 0);
       }
     }
   }
@@ -169,8 +170,8 @@ class KeyspaceComparison {
   // Appends a key's name, expiry time and digest to the bucket that the name's hash selects.
   void store_digest(const KeyDigest& key_digest) {
     auto& [temp_file, write_buffer] =
-        digest_buckets_[(fnv1a(key_digest.name) >> 32) % digest_buckets_.size()];
-    backup::append_length_prefixed(key_digest.name, write_buffer);
+        digest_buckets_[(fnv1a(key_digest.display_name) >> 32) % digest_buckets_.size()];
+    backup::append_length_prefixed(key_digest.display_name, write_buffer);
     for (const std::uint64_t number :
          {std::uint64_t{current_side_}, key_digest.expires_at_ms, key_digest.digest})
       backup::append_varint(number, write_buffer);

@@ -7,7 +7,7 @@
 // same size limit as with SET. A write function runs twice: first to check the arguments, and then
 // on every replica to apply the write (docs/adding-a-command.md).
 //
-// Threads: reads run on any thread that may use ReadCall::map; writes run on the apply thread.
+// Threads: reads run on any thread that may use ReadCall::rows; writes run on the apply thread.
 #ifndef SESHAT_KV_COMMANDS_BIT_HPP
 #define SESHAT_KV_COMMANDS_BIT_HPP
 
@@ -87,8 +87,9 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
   return std::nullopt;
 }
 
-// Calls visit(data, bits, base) for each chunk of `range`. Stops if `visit` returns false. `base_bit`
-// is the chunk's bit offset in the string, and `bits` is the range to examine within `data`.
+// Calls visit(data, bits, base_bit) for each chunk of `range`. Stops if `visit` returns false.
+// `base_bit` is the chunk's bit offset in the string, and `bits` is the range to examine
+// within `data`.
 template <class Visit>
 void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
@@ -105,18 +106,19 @@ void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
 
 // ---- Arguments
 
-// Parses a bit offset. If a field `width` is given, "#2" means 2 * width. On failure, writes an
+// Parses a bit offset. If a field `field_width_bits` is given, "#2" means 2 * width. On failure, writes an
 // error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp::Writer& reply,
-                                                     std::int64_t width = 0) {
-  const bool is_field_index = width > 0 && text.starts_with('#');
+                                                     std::int64_t field_width_bits = 0) {
+  const bool is_field_index = field_width_bits > 0 && text.starts_with('#');
   const auto number = resp::parse_integer(text.substr(is_field_index ? 1 : 0));
-  std::int64_t offset = 0;
+  std::int64_t bit_offset = 0;
   const bool is_malformed =
-      !number || __builtin_mul_overflow(*number, is_field_index ? width : 1, &offset);
+      !number ||
+      __builtin_mul_overflow(*number, is_field_index ? field_width_bits : 1, &bit_offset);
   constexpr auto kMaxStringBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
-  if (!is_malformed && offset >= 0 && offset / 8 < kMaxStringBytes) {
-    return static_cast<std::uint64_t>(offset);
+  if (!is_malformed && bit_offset >= 0 && bit_offset / 8 < kMaxStringBytes) {
+    return static_cast<std::uint64_t>(bit_offset);
   }
   reply.error("ERR bit offset is not an integer or out of range");
   return std::nullopt;
@@ -169,7 +171,7 @@ enum class OverflowPolicy : std::uint8_t { kWrap, kSaturate, kFail };
 struct BitfieldOperation {
   enum class Kind : std::uint8_t { kGet, kSet, kIncrement };
   Kind kind = Kind::kGet;
-  OverflowPolicy overflow = OverflowPolicy::kWrap;
+  OverflowPolicy overflow_policy = OverflowPolicy::kWrap;
   bool is_signed = false;
   unsigned width_bits = 0;  // 1 to 64 bits
   std::uint64_t offset_bits = 0;
@@ -223,12 +225,12 @@ inline std::optional<BitfieldOperation::Kind> parse_bitfield_subcommand(Args arg
 inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
     Args args, resp::Writer& reply) {
   std::vector<BitfieldOperation> operations;
-  OverflowPolicy overflow = OverflowPolicy::kWrap;
+  OverflowPolicy overflow_policy = OverflowPolicy::kWrap;
   while (!args.empty()) {
     if (equals_ignoring_case(args[0], "overflow") && args.size() > 1) {
       const auto parsed = parse_overflow_policy(args[1], reply);
       if (!parsed) return std::nullopt;
-      overflow = *parsed;
+      overflow_policy = *parsed;
       args = args.subspan(2);
       continue;
     }
@@ -237,7 +239,7 @@ inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
     }
-    BitfieldOperation operation{*kind, overflow};
+    BitfieldOperation operation{*kind, overflow_policy};
     if (!parse_bitfield_type(args[1], operation, reply)) return std::nullopt;
     const auto offset_bits = parse_bit_offset(args[2], reply, operation.width_bits);
     if (!offset_bits) return std::nullopt;
@@ -279,14 +281,15 @@ inline void write_bitfield(String& text, const BitfieldOperation& field, Int128 
 // Makes `value` fit in the field by wrapping or saturating it. With OVERFLOW FAIL, returns nullopt
 // if it does not fit.
 inline std::optional<Int128> apply_overflow_policy(const BitfieldOperation& field, Int128 value) {
-  const Int128 value_count = Int128{1} << field.width_bits;
-  const Int128 min_value = field.is_signed ? -value_count / 2 : 0;
-  const Int128 max_value = min_value + value_count - 1;
+  const Int128 modulus = Int128{1} << field.width_bits;
+  const Int128 min_value = field.is_signed ? -modulus / 2 : 0;
+  const Int128 max_value = min_value + modulus - 1;
   if (value >= min_value && value <= max_value) return value;
-  if (field.overflow == OverflowPolicy::kFail) return std::nullopt;
-  if (field.overflow == OverflowPolicy::kSaturate) return value < min_value ? min_value : max_value;
-  const Int128 wrapped = value & (value_count - 1);
-  return wrapped > max_value ? wrapped - value_count : wrapped;
+  if (field.overflow_policy == OverflowPolicy::kFail) return std::nullopt;
+  if (field.overflow_policy == OverflowPolicy::kSaturate)
+    return value < min_value ? min_value : max_value;
+  const Int128 wrapped = value & (modulus - 1);
+  return wrapped > max_value ? wrapped - modulus : wrapped;
 }
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
@@ -366,10 +369,11 @@ inline bool is_read_only_bitfield(Args args) {
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
-  const auto offset = parse_bit_offset(call.args[2], reply);
-  if (!offset) return Lookup::kFound;
+  const auto bit_offset = parse_bit_offset(call.args[2], reply);
+  if (!bit_offset) return Lookup::kFound;
   return answer_from_string(call, reply, [&](String* text) {
-    reply.integer(text != nullptr && bit_at(text->read(*offset / 8, 1), *offset % 8) ? 1 : 0);
+    reply.integer(text != nullptr && bit_at(text->read(*bit_offset / 8, 1), *bit_offset % 8) ? 1
+                                                                                             : 0);
   });
 }
 
@@ -379,10 +383,10 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   const auto range =
       call.args.size() == 3 ? std::nullopt : parse_range_arguments(call.args.subspan(2), reply);
   if (!range) return Lookup::kFound;
-  const bool is_backwards =
+  const bool is_start_after_end =
       range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
   return answer_from_string(call, reply, [&](String* text) {
-    if (text == nullptr || is_backwards) return reply.integer(0);
+    if (text == nullptr || is_start_after_end) return reply.integer(0);
     std::int64_t count = 0;
     for_each_bit_chunk(*text, range->to_bit_range(*text),
                        [&](std::string_view data, BitRange bits, std::uint64_t) {
@@ -446,11 +450,11 @@ inline void setbit(WriteCall& call) {
   WritableString text(call);
   if (text.failed_to_open()) return;
   const BitfieldOperation field{.width_bits = 1, .offset_bits = *bit_offset};
-  const std::uint64_t size_bytes = *bit_offset / 8 + 1;
+  const std::uint64_t required_bytes = *bit_offset / 8 + 1;
   const bool old_bit = read_bitfield(*text, field) != 0;
-  if (text->size() < size_bytes || old_bit != new_bit) {
-    if (!check_value_size_or_reply(call, size_bytes)) return;
-    text->zero_pad_to(size_bytes);
+  if (text->size() < required_bytes || old_bit != new_bit) {
+    if (!check_value_size_or_reply(call, required_bytes)) return;
+    text->zero_pad_to(required_bytes);
     write_bitfield(*text, field, new_bit ? 1 : 0);
     text.save();
   }
@@ -464,13 +468,13 @@ inline void bitfield(WriteCall& call) {
   if (!operations || call.is_validation_only()) return;
   WritableString text(call);
   if (text.failed_to_open()) return;
-  std::uint64_t size_bytes = 0;
+  std::uint64_t required_bytes = 0;
   for (const BitfieldOperation& operation : *operations) {
     if (operation.kind == BitfieldOperation::Kind::kGet) continue;
-    size_bytes = std::max(size_bytes, (operation.end_bit() + 7) / 8);
+    required_bytes = std::max(required_bytes, (operation.end_bit() + 7) / 8);
   }
-  if (size_bytes > text->size() && !check_value_size_or_reply(call, size_bytes)) return;
-  text->zero_pad_to(size_bytes);
+  if (required_bytes > text->size() && !check_value_size_or_reply(call, required_bytes)) return;
+  text->zero_pad_to(required_bytes);
   call.reply.array(operations->size());
   for (const BitfieldOperation& operation : *operations) {
     const auto result = run_bitfield_operation(operation, *text);
@@ -522,38 +526,38 @@ inline constexpr auto kTable = with_default_docs_group("bitmap", std::to_array<C
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the range",
      .summary = "Counts the bits that are 1",
-     .arguments = "key [index: start end [index_unit@7.0.0: BYTE | BIT]]"},
+     .syntax = "key [index: start end [index_unit@7.0.0: BYTE | BIT]]"},
     {.name = "bitfield", .write = &bitfield, .arity = -2, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW access update variable_flags"}, .since = "3.2.0",
      .complexity = "O(1) for each integer",
      .summary = "Gets and changes integers of any width within a string",
-     .arguments = "key [(operation: (GET encoding_offset: encoding offset) | (write: [OVERFLOW "
+     .syntax = "key [(operation: (GET encoding_offset: encoding offset) | (write: [OVERFLOW "
          "wrap_sat_fail: WRAP | SAT | FAIL] (write_operation: (SET encoding_offset_value: encoding "
          "offset value=integer) | (INCRBY encoding_offset_increment: encoding offset increment)))) "
          "...]", .is_read_only_request = &is_read_only_bitfield},
     {.name = "bitfield_ro", .read = &bitfield_ro, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO access"}, .since = "6.0.0", .complexity = "O(1) for each integer",
      .summary = "Gets integers of any width within a string",
-     .arguments = "key [(GET encoding_offset: encoding offset) ...]"},
+     .syntax = "key [(GET encoding_offset: encoding offset) ...]"},
     {.name = "bitop", .write = &bitop, .arity = -4, .flags = kWrite | kDenyOom,
      .keys = {2, -1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(N) where N is the length of all values",
      .summary = "Combines the bits of strings, and stores the result",
-     .arguments = "(operation: AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | "
+     .syntax = "(operation: AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | "
          "ONE@8.2.0) destkey=key key ..."},
     {.name = "bitpos", .read = &bitpos, .arity = -3, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.7",
      .complexity = "O(N) where N is the length of the range",
      .summary = "Finds the first bit that is 0 or 1",
-     .arguments = "key bit=integer [index: start [end_index: end [index_unit@7.0.0: BYTE | BIT]]]"},
+     .syntax = "key bit=integer [index: start [end_index: end [index_unit@7.0.0: BYTE | BIT]]]"},
     {.name = "getbit", .read = &getbit, .arity = 3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0", .complexity = "O(1)",
-     .summary = "Gets one bit of a string", .arguments = "key offset"},
+     .summary = "Gets one bit of a string", .syntax = "key offset"},
     {.name = "setbit", .write = &setbit, .arity = 4, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW access update"}, .since = "2.2.0",
      .complexity = "O(1)",
      .summary = "Sets one bit of a string and returns the old one",
-     .arguments = "key offset value=integer"},
+     .syntax = "key offset value=integer"},
 }));
 // clang-format on
 

@@ -14,7 +14,7 @@
 //
 // Guarantees: a command sees one consistent state of all keys that it reads. If one of these keys
 //             changes during the read, the read is repeated.
-// Threads:    reads run on any thread that may use ReadCall::map; writes run on the apply thread.
+// Threads:    reads run on any thread that may use ReadCall::rows; writes run on the apply thread.
 #ifndef SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 #define SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 
@@ -71,7 +71,7 @@ inline bool should_keep_key(const collections::Stream& /*contents*/) { return tr
 }  // namespace collection_calls_detail
 
 template <ValueType kType>
-using Contents = std::conditional_t<
+using CollectionOf = std::conditional_t<
     kType == ValueType::kSortedSet, SortedSet,
     std::conditional_t<kType == ValueType::kStream, collections::Stream,
                        std::conditional_t<kType == ValueType::kHash, Hash, Collection>>>;
@@ -90,7 +90,7 @@ class CollectionReader {
   // Opens the collection at `key`. The result lives as long as the reader. Returns null if the key
   // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
   template <ValueType kType>
-  [[nodiscard]] Contents<kType>* open(std::string_view key);
+  [[nodiscard]] CollectionOf<kType>* open(std::string_view key);
   [[nodiscard]] ClusterVersion cluster_version() const { return call_.cluster_version; }
   // Returns the type of `key`, or nullopt if the key is absent or unreadable.
   [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
@@ -156,7 +156,7 @@ class CollectionReader {
  private:
   // Charges `work_units` to the request's work budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool charge_work(std::uint64_t work_units) {
-    const bool may_continue = call_.map.try_charge_work(work_units);
+    const bool may_continue = call_.rows.try_charge_work(work_units);
     if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }
@@ -164,23 +164,23 @@ class CollectionReader {
   struct OpenedKey {
     std::string key;
     Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
-    std::shared_ptr<void> contents;
+    std::shared_ptr<void> collection_owner;
     Collection* collection;
   };
   // Adds a key to those that finish_and_validate() checks. A command often asks for a key's type
   // and then opens the key. If both lookups saw the same state, one check is enough.
   void remember_key(OpenedKey opened) {
     if (cluster_version() >= ClusterVersion::k1_1 && !opened_keys_.empty()) {
-      const OpenedKey& previous_key = opened_keys_.back();
-      if (previous_key.contents == nullptr && previous_key.key == opened.key &&
-          previous_key.mod_index == opened.mod_index)
+      const OpenedKey& last_opened = opened_keys_.back();
+      if (last_opened.collection_owner == nullptr && last_opened.key == opened.key &&
+          last_opened.mod_index == opened.mod_index)
         opened_keys_.pop_back();
     }
     opened_keys_.push_back(std::move(opened));
   }
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
-  Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
+  CollectionOf<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
   // Opens a hash whose fields can expire. A write may change the hash after the key was read but
   // before the clock is read. finish_and_validate() would miss that write, because it does not
   // recheck a read of a single row. This function therefore adds a second item to `opened_keys_`,
@@ -195,8 +195,8 @@ class CollectionReader {
         expiry_check_times.leader_time_ms == 0 && expiry_check_times.applied_time_ms == 0
             ? 0
             : std::max(expiry_check_times.applied_time_ms, value.written_at_ms);
-    auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
-    if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_jumping_to_live_fields();
+    auto hash = std::make_shared<Hash>(call_.rows, value.data, now_ms);
+    if (call_.cluster_version >= ClusterVersion::k1_1) hash->enable_live_field_search();
     const bool may_have_expired_fields =
         !expiry_check_times.is_applied_time_fresh &&
         field_expiry_times(value).first_expiry_ms <= expiry_check_times.leader_time_ms;
@@ -228,11 +228,11 @@ class CollectionReader {
   bool found_wrong_type_key_ = false;
 };
 
-// Calls answer(CollectionReader&) to write the reply, and retries if a key changed during the read.
+// Calls write_reply(CollectionReader&), and retries if a key changed during the read.
 // After three attempts, returns kNotInMemory, so that the caller retries on a snapshot.
-template <class Answer>
+template <class WriteReply>
 [[nodiscard]] Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply,
-                                             Answer answer);
+                                             WriteReply write_reply);
 
 // Replies with the size of a collection, for LLEN, HLEN, SCARD and ZCARD.
 template <ValueType kType>
@@ -282,8 +282,8 @@ class WritableCollection {
   [[nodiscard]] bool failed_to_open() const { return contents_ == nullptr; }
   // Returns whether the key existed when it was opened.
   [[nodiscard]] bool key_existed() const { return key_existed_; }
-  [[nodiscard]] Contents<kType>& operator*() { return *contents_; }
-  [[nodiscard]] Contents<kType>* operator->() { return contents_.get(); }
+  [[nodiscard]] CollectionOf<kType>& operator*() { return *contents_; }
+  [[nodiscard]] CollectionOf<kType>* operator->() { return contents_.get(); }
   // Sets the key's expiry time; nullopt means that the key never expires. Without this call, the
   // key keeps its expiry time.
   void set_expiry_time_ms(std::optional<std::uint64_t> expires_at_ms) {
@@ -315,7 +315,7 @@ class WritableCollection {
     Batch& rows = call_.keyspace->rows();
     auto allocate_id = [this] { return call_.keyspace->new_collection_id(key_); };
     if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
-      contents_ = std::make_unique<Contents<kType>>(rows, data, allocate_id);
+      contents_ = std::make_unique<CollectionOf<kType>>(rows, data, allocate_id);
     } else if constexpr (kType == ValueType::kHash) {
       contents_ =
           std::make_unique<Hash>(rows, data, call_.keyspace->expiry_cutoff_ms(), allocate_id);
@@ -341,7 +341,7 @@ class WritableCollection {
   const std::string key_;
   bool key_existed_ = false;
   std::optional<std::uint64_t> expires_at_ms_;
-  std::unique_ptr<Contents<kType>> contents_;
+  std::unique_ptr<CollectionOf<kType>> contents_;
 };
 
 // Removes the named elements from a collection, for HDEL and SREM.
@@ -403,8 +403,8 @@ struct RandomElementsRequest {
 
 // ---- Scans --------------------------------------------------------------------------------------
 
-// Answers HSCAN, SSCAN or ZSCAN. Calls next(contents, scan, found), which appends to `found` and
-// returns the next cursor.
+// Answers HSCAN, SSCAN or ZSCAN. Calls scan_step(contents, scan, matches), which appends to
+// `matches` and returns the next cursor.
 template <ValueType kType, class ScanStep>
 [[nodiscard]] Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply,
                                            ScanStep scan_step);
@@ -414,17 +414,17 @@ template <ValueType kType, class ScanStep>
 // =================================================================================================
 
 template <ValueType kType>
-Contents<kType>* CollectionReader::open_stored_collection(std::string_view key,
-                                                          const StoredValue& value) {
-  std::shared_ptr<Contents<kType>> contents;
+CollectionOf<kType>* CollectionReader::open_stored_collection(std::string_view key,
+                                                              const StoredValue& value) {
+  std::shared_ptr<CollectionOf<kType>> contents;
   if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
-    contents = std::make_shared<Contents<kType>>(call_.map, value.data);
+    contents = std::make_shared<CollectionOf<kType>>(call_.rows, value.data);
   } else if constexpr (kType == ValueType::kHash) {
     contents = has_field_expiry_times(value) ? open_hash_with_expiring_fields(key, value)
-                                             : std::make_shared<Hash>(call_.map, value.data, 0);
+                                             : std::make_shared<Hash>(call_.rows, value.data, 0);
   } else {
     contents =
-        std::make_shared<Collection>(call_.map, value.data, collections::element_order_of(kType));
+        std::make_shared<Collection>(call_.rows, value.data, collections::element_order_of(kType));
   }
   Collection* collection = &collection_calls_detail::underlying_collection(*contents);
   remember_key({std::string(key), value.mod_index, contents, collection});
@@ -437,7 +437,7 @@ Contents<kType>* CollectionReader::open_stored_collection(std::string_view key,
 }
 
 template <ValueType kType>
-Contents<kType>* CollectionReader::open(std::string_view key) {
+CollectionOf<kType>* CollectionReader::open(std::string_view key) {
   if (read_status_ != Lookup::kFound) return nullptr;
   StoredValue value;
   const Lookup lookup = call_.get(key, value);
@@ -465,21 +465,21 @@ inline Lookup CollectionReader::finish_and_validate() {
   // needs no check.
   if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
   if (!has_pages && opened_keys_.size() < 2) return read_status_;
-  const std::uint64_t hits = call_.scratch.hits;
-  const std::uint64_t misses = call_.scratch.misses;
+  const std::uint64_t saved_hits = call_.scratch.hits;
+  const std::uint64_t saved_misses = call_.scratch.misses;
   const Lookup lookup = check_keys_unchanged();
-  call_.scratch.hits = hits;
-  call_.scratch.misses = misses;
+  call_.scratch.hits = saved_hits;
+  call_.scratch.misses = saved_misses;
   return lookup == Lookup::kFound ? read_status_ : lookup;
 }
 
-template <class Answer>
-Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, Answer answer) {
+template <class WriteReply>
+Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, WriteReply write_reply) {
   constexpr int kMaxReadAttempts = 3;
   const std::size_t reply_start_offset = reply.size();
   for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
     CollectionReader in(call, reply);
-    answer(in);
+    write_reply(in);
     const Lookup lookup = in.finish_and_validate();
     if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.found_wrong_type_key())
       return lookup;
@@ -567,12 +567,15 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   if (contents == nullptr || contents->empty()) return count ? reply.array(0) : reply.null();
   RandomGenerator random(call);
   const std::uint64_t size = contents->size();
-  const auto reply_rank_range = [&](std::uint64_t first, std::uint64_t element_count = 1) {
-    return contents->visit(first, element_count, Direction::kForward, [&](const Element& element) {
-      if (with_values && reply.protocol() == resp::Protocol::kResp3) reply.array(2);
-      visit(element);
-      return in.is_within_memory_limit();
-    }) && in.is_within_memory_limit();
+  const auto reply_rank_range = [&](std::uint64_t first_rank, std::uint64_t element_count = 1) {
+    return contents->visit(first_rank, element_count, Direction::kForward,
+                           [&](const Element& element) {
+                             if (with_values && reply.protocol() == resp::Protocol::kResp3)
+                               reply.array(2);
+                             visit(element);
+                             return in.is_within_memory_limit();
+                           }) &&
+           in.is_within_memory_limit();
   };
   if (!count) {
     (void)reply_rank_range(random.next_below(size));
@@ -580,21 +583,21 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   }
   const bool allows_duplicates = *count < 0;
   const auto requested_count = static_cast<std::uint64_t>(allows_duplicates ? -*count : *count);
-  const std::uint64_t reply_count =
+  const std::uint64_t result_count =
       allows_duplicates ? requested_count : std::min(requested_count, size);
-  const bool returns_all = !allows_duplicates && reply_count == size;
+  const bool returns_all = !allows_duplicates && result_count == size;
   if (!allows_duplicates && !returns_all &&
-      !in.charge_buffered_element(reply_count * kElementOverheadBytes))
+      !in.charge_buffered_element(result_count * kElementOverheadBytes))
     return;
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
-  reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
+  reply.array(static_cast<std::size_t>(is_flat ? 2 * result_count : result_count));
   if (allows_duplicates) {
-    for (std::uint64_t i = 0; i < reply_count && reply_rank_range(random.next_below(size)); ++i) {
+    for (std::uint64_t i = 0; i < result_count && reply_rank_range(random.next_below(size)); ++i) {
     }
     return;
   }
   if (returns_all) return (void)reply_rank_range(0, size);
-  for (const std::uint64_t rank : random.sample_distinct(reply_count, size)) {
+  for (const std::uint64_t rank : random.sample_distinct(result_count, size)) {
     if (!reply_rank_range(rank)) return;
   }
 }

@@ -39,7 +39,7 @@ namespace seshat::function_commands {
 
 // The parsed first line of a library: "#!lua name=mylib".
 struct LibraryHeader {
-  std::string_view source;  // the library's code after the first line, including the line break
+  std::string_view body;  // the library's code after the first line, including the line break
   std::string_view name;
   // Why the line is invalid; empty if it is valid.
   std::string error_text = {};
@@ -123,7 +123,7 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
   lua.set_cluster_version(call.keyspace->cluster_version());
   const script::Interpreter::LoadedLibrary* const loaded_library =
-      lua.load_library(sha1, header.source, call.reply);
+      lua.load_library(sha1, header.body, call.reply);
   (void)call.keyspace->rows().try_charge_work(code.size() * script_commands::kWorkPerHashedByte +
                                               lua.last_compile_result().steps *
                                                   kWorkPerLuaInstruction);
@@ -148,18 +148,19 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 // ---- Changes ------------------------------------------------------------------------------------
 
 // Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
-// and returns false. `quote` is the quotation mark for library names in errors. In a sharded
+// and returns false. `quotation_mark` is the quotation mark for library names in errors. In a sharded
 // cluster, adding identical code again is not an error, because Redis Cluster clients send each
 // library to every master.
 inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
                                        std::vector<CompiledLibrary> libraries, bool allows_replace,
-                                       std::string_view quote) {
+                                       std::string_view quotation_mark) {
   for (const CompiledLibrary& compiled : libraries) {
     const std::string& name = compiled.library.name;
     const bool is_identical_reload = call.command_to_apply->scope.kind != KeyScope::Kind::kAll &&
                                      store.has_library_with_sha1(compiled.library.sha1);
     if (store.erase_library(name) && !allows_replace && !is_identical_reload) {
-      const std::string quoted_name = std::string(quote) + name + std::string(quote);
+      const std::string quoted_name =
+          std::string(quotation_mark) + name + std::string(quotation_mark);
       call.reply.error("ERR Library " + quoted_name + " already exists");
       return false;
     }
@@ -192,11 +193,11 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
   dump_payloads::PayloadReader input(*records, kMaxPayloadBytes);
   input->set_work_limit(max_work_units);
   bool has_only_libraries = true;
-  for (std::size_t size_bytes = 0; !input->reached_end() && size_bytes <= kMaxPayloadBytes;) {
+  for (std::size_t decoded_bytes = 0; !input->reached_end() && decoded_bytes <= kMaxPayloadBytes;) {
     has_only_libraries = input->read_byte() == backup::kRdbLibraryOpcode;
     if (!has_only_libraries) break;
     input->read_string(library_codes.emplace_back());
-    size_bytes +=
+    decoded_bytes +=
         sizeof(std::string) + library_codes.back().size();  // even empty strings take memory
   }
   (void)call.try_charge_work_since_version(ClusterVersion::k1_1, input->used_work_units());
@@ -282,7 +283,7 @@ inline void restore(WriteCall& call) {
 
 // Reads the list of all libraries. Returns kFound even if there are none.
 inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
-  const Lookup lookup = read_libraries(call.map, libraries);
+  const Lookup lookup = read_libraries(call.rows, libraries);
   return ReadCall::treat_absent_as_found(lookup);
 }
 
@@ -293,7 +294,7 @@ Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLib
                              Visit visit) {
   std::string code;
   for (const FunctionLibrary& library : libraries) {
-    const Lookup lookup = read_library_code(call.map, library.sha1, code);
+    const Lookup lookup = read_library_code(call.rows, library.sha1, code);
     if (lookup == Lookup::kAbsent) return Lookup::kNotInMemory;
     if (lookup != Lookup::kFound) return lookup;
     if (!visit(std::string_view(code))) break;
@@ -361,21 +362,21 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     std::erase_if(libraries, [&](const FunctionLibrary& library) {
       return !glob.matches(*options->pattern, library.name, CaseSensitivity::kInsensitive);
     });
-    if (!call.map.try_charge_work(glob.steps_used())) return Lookup::kNotInMemory;
+    if (!call.rows.try_charge_work(glob.steps_used())) return Lookup::kNotInMemory;
     if (glob.is_over_step_limit())
       return script_commands::reply_with_error(reply, kPatternTooSlowError);
   }
   std::vector<std::string> library_codes;
-  std::size_t size_bytes = 0;
+  std::size_t total_code_bytes = 0;
   if (options->with_code) {
     lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
       library_codes.emplace_back(code);
-      size_bytes += code.size();
-      return size_bytes <= call.budget.max_memory_bytes;
+      total_code_bytes += code.size();
+      return total_code_bytes <= call.budget.max_memory_bytes;
     });
     if (lookup != Lookup::kFound) return lookup;
   }
-  if (size_bytes > call.budget.max_memory_bytes) {
+  if (total_code_bytes > call.budget.max_memory_bytes) {
     reply_too_large_error(call, reply);
     return Lookup::kFound;
   }
@@ -399,8 +400,8 @@ inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   std::vector<FunctionLibrary> libraries;
   const Lookup lookup = read_all_libraries(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
-  std::size_t functions = 0;
-  for (const FunctionLibrary& library : libraries) functions += library.functions.size();
+  std::size_t function_count = 0;
+  for (const FunctionLibrary& library : libraries) function_count += library.functions.size();
   reply.map(2);
   reply.bulk("running_script");
   reply.null();  // no running script is reported: a function ends before the next command runs
@@ -409,7 +410,7 @@ inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   reply.bulk("LUA");
   reply.map(2);
   reply.field("libraries_count", static_cast<std::int64_t>(libraries.size()));
-  reply.field("functions_count", static_cast<std::int64_t>(functions));
+  reply.field("functions_count", static_cast<std::int64_t>(function_count));
   return Lookup::kFound;
 }
 
@@ -456,10 +457,10 @@ inline std::string_view fcall_ro_write_error(std::string_view command_name,
 
 // Builds the ScriptCall for the FCALL request `args`. `code` is the source of the function's
 // library.
-inline script::ScriptCall make_fcall_script(Args args, const FoundFunction& function,
-                                            std::string_view code) {
-  script::ScriptCall script =
-      script_commands::make_script_call(args, function.sha1, parse_library_header(code).source);
+inline script::ScriptCall make_fcall_script_call(Args args, const FoundFunction& function,
+                                                 std::string_view code) {
+  script::ScriptCall script = script_commands::make_script_call(args, function.library_sha1,
+                                                                parse_library_header(code).body);
   script.function_name = function.name;
   return script;
 }
@@ -471,14 +472,15 @@ inline void apply_fcall(WriteCall& call) {
   const Lookup lookup = find_function(rows, call.args[1], function);
   if (lookup == Lookup::kAbsent) return call.reply.error(kFunctionNotFoundError);
   std::string code;
-  if (lookup != Lookup::kFound || read_library_code(rows, function.sha1, code) != Lookup::kFound) {
+  if (lookup != Lookup::kFound ||
+      read_library_code(rows, function.library_sha1, code) != Lookup::kFound) {
     return call.keyspace->mark_read_failed();
   }
   std::string_view error_text = fcall_numkeys_error(call.args);
   if (error_text.empty()) error_text = fcall_ro_write_error(call.name, function);
   if (!error_text.empty()) return call.reply.error(error_text);
   script_commands::run_script_for_log_entry(
-      *call.command_to_apply, make_fcall_script(call.args, function, code), function.flags);
+      *call.command_to_apply, make_fcall_script_call(call.args, function, code), function.flags);
 }
 
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
@@ -495,12 +497,12 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   std::string code;
   // Read the library's code. If it is missing, the library was replaced after the lookup above.
   // Returning kNotInMemory then makes the command run again.
-  if (const Lookup code_lookup = read_library_code(call.map, function.sha1, code);
+  if (const Lookup code_lookup = read_library_code(call.rows, function.library_sha1, code);
       code_lookup != Lookup::kFound) {
     return code_lookup == Lookup::kAbsent ? Lookup::kNotInMemory : code_lookup;
   }
   return script_commands::run_script_as_read(
-      call, map, make_fcall_script(call.args, function, code), function.is_read_only(), reply);
+      call, map, make_fcall_script_call(call.args, function, code), function.is_read_only(), reply);
 }
 
 #else
@@ -529,7 +531,7 @@ inline void fcall(WriteCall& call) {
 inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "function|delete", .write = &delete_library, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
-     .summary = "Deletes a library with its functions", .arguments = "library-name",
+     .summary = "Deletes a library with its functions", .syntax = "library-name",
      .access_scope = AccessScope::kEverything,
      .reply_merge_policy = ReplyMergePolicy::kOneSucceeded},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
@@ -538,7 +540,7 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
     {.name = "function|flush", .write = &flush, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions deleted",
-     .summary = "Deletes all libraries", .arguments = "[async: ASYNC | SYNC]",
+     .summary = "Deletes all libraries", .syntax = "[async: ASYNC | SYNC]",
      .access_scope = AccessScope::kEverything},
     {.name = "function|kill", .read = &script_commands::script_kill, .arity = 2,
      .flags = kNoScript | kNoMulti | kAllowBusy, .since = "7.0.0", .complexity = "O(1)",
@@ -546,17 +548,17 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
     {.name = "function|list", .read = &list, .arity = -2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Lists libraries and their functions",
-     .arguments = "[LIBRARYNAME library-name-pattern] [WITHCODE]"},
+     .syntax = "[LIBRARYNAME library-name-pattern] [WITHCODE]"},
     {.name = "function|load", .write = &load, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the length of the code",
-     .summary = "Stores a library of functions", .arguments = "[REPLACE] function-code",
+     .summary = "Stores a library of functions", .syntax = "[REPLACE] function-code",
      .access_scope = AccessScope::kEverything},
     {.name = "function|restore", .write = &restore, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions on the payload",
      .summary = "Stores the libraries that FUNCTION DUMP has returned",
-     .arguments = "serialized-value [policy: FLUSH | APPEND | REPLACE]",
+     .syntax = "serialized-value [policy: FLUSH | APPEND | REPLACE]",
      .access_scope = AccessScope::kEverything},
     {.name = "function|stats", .read = &stats, .arity = 2, .flags = kNoScript | kAllowBusy,
      .since = "7.0.0", .complexity = "O(1)", .summary = "Counts libraries and functions"},
@@ -566,12 +568,12 @@ inline constexpr auto kTable = with_default_docs_group("scripting", std::to_arra
     {.name = "fcall", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "7.0.0", .complexity = "Depends on the function.", .summary = "Calls a function",
-     .arguments = "function numkeys [key ...] [arg ...]"},
+     .syntax = "function numkeys [key ...] [arg ...]"},
     {.name = "fcall_ro", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the function.",
      .summary = "Calls a function that does not write",
-     .arguments = "function numkeys [key ...] [arg ...]"},
+     .syntax = "function numkeys [key ...] [arg ...]"},
     {.name = "function", .arity = -2, .since = "7.0.0", .complexity = "Depends on subcommand.",
      .summary = "A container for commands about functions", .subcommands = kFunctionSubcommands},
 }));

@@ -56,8 +56,8 @@ struct GeoQuery {
   std::optional<std::string_view> center_member = {};  // if set, `area` is centered on this member
   double meters_per_unit = 1;  // size of the query's distance unit, such as 1000 for km
   DistanceOrder order = DistanceOrder::kNone;
-  std::uint64_t count = 0;         // maximum number of results; 0: no limit
-  bool accepts_any_match = false;  // ANY: return the first matches found, not the nearest
+  std::uint64_t max_results = 0;        // maximum number of results; 0: no limit
+  bool stops_at_first_matches = false;  // ANY: return the first matches found, not the nearest
   bool with_distance = false;
   bool with_hash = false;  // WITHHASH: also return each member's geohash score
   bool with_coordinates = false;
@@ -182,14 +182,14 @@ inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQ
   const auto is_option = [&](std::string_view name) {
     return equals_ignoring_case(options[0], name);
   };
-  const auto set_flag = [](bool& option) -> std::size_t {
-    option = true;
+  const auto set_flag = [](bool& flag) -> std::size_t {
+    flag = true;
     return 1;
   };
   if (is_option("withdist")) return set_flag(query.with_distance);
   if (is_option("withhash")) return set_flag(query.with_hash);
   if (is_option("withcoord")) return set_flag(query.with_coordinates);
-  if (is_option("any")) return set_flag(query.accepts_any_match);
+  if (is_option("any")) return set_flag(query.stops_at_first_matches);
   if (is_option("asc") || is_option("desc")) {
     query.order = is_option("asc") ? DistanceOrder::kNearestFirst : DistanceOrder::kFarthestFirst;
     return 1;
@@ -201,7 +201,7 @@ inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQ
     const auto count = arguments::parse_integer_or_reply(reply, options[1]);
     if (count && *count <= 0) reply.error("ERR COUNT must be > 0");
     if (!count || *count <= 0) return 0;
-    query.count = static_cast<std::uint64_t>(*count);
+    query.max_results = static_cast<std::uint64_t>(*count);
     return 2;
   }
   if (variant == SearchVariant::kRadius && (is_option("store") || is_option("storedist"))) {
@@ -229,7 +229,7 @@ inline std::string option_combination_error(const GeoQuery& query, SearchVariant
   if (is_geosearch && !seen_options.has_box && !seen_options.has_radius) {
     return "ERR exactly one of BYRADIUS and BYBOX" + message_suffix;
   }
-  return query.accepts_any_match && query.count == 0
+  return query.stops_at_first_matches && query.max_results == 0
              ? "ERR the ANY argument requires COUNT argument"
              : "";
 }
@@ -256,7 +256,8 @@ inline bool parse_search_options(Args options, SearchVariant variant, std::strin
       option_combination_error(query, variant, seen_options, command_name);
   if (!error_text.empty()) reply.error(error_text);
   // COUNT without ANY returns the nearest matches, so they must be sorted.
-  if (query.count > 0 && !query.accepts_any_match && query.order == DistanceOrder::kNone) {
+  if (query.max_results > 0 && !query.stops_at_first_matches &&
+      query.order == DistanceOrder::kNone) {
     query.order = DistanceOrder::kNearestFirst;
   }
   return error_text.empty();
@@ -297,7 +298,8 @@ inline void sort_and_limit_matches(std::vector<GeoMatch>& matches, const GeoQuer
       return is_nearest_first ? a.distance_m < b.distance_m : b.distance_m < a.distance_m;
     });
   }
-  if (query.count > 0 && matches.size() > query.count) matches.resize(query.count);
+  if (query.max_results > 0 && matches.size() > query.max_results)
+    matches.resize(query.max_results);
 }
 
 // Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
@@ -316,27 +318,30 @@ inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSe
   std::vector<GeoMatch> matches;
   std::size_t peak_match_count = 0;
   std::uint64_t candidate_count = 0;
-  const std::uint64_t max_matches = query.accepts_any_match ? query.count : arguments::kMaxInteger;
+  const std::uint64_t max_matches =
+      query.stops_at_first_matches ? query.max_results : arguments::kMaxInteger;
   for (const geohash::ScoreRange& score_range : geohash::covering_score_ranges(query.area)) {
     if (matches.size() >= max_matches) break;
-    const std::uint64_t first = set.count_scores_below(score_range.first);
-    const std::uint64_t end = set.count_scores_below(score_range.end);
-    if (end <= first) continue;
-    candidate_count += end - first;
-    if (!in.charge_read_bytes((end - first) * kWorkPerCandidate)) break;
+    const std::uint64_t first_rank = set.count_scores_below(score_range.first);
+    const std::uint64_t end_rank = set.count_scores_below(score_range.end);
+    if (end_rank <= first_rank) continue;
+    candidate_count += end_rank - first_rank;
+    if (!in.charge_read_bytes((end_rank - first_rank) * kWorkPerCandidate)) break;
     if (candidate_count > kMaxCandidatesOnEventLoop && !in.try_begin_long_work()) break;
-    set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
-      const GeoPoint point = geohash::score_to_point(score);
-      const std::optional<double> distance_m = query.area.distance_if_inside(point);
-      if (!distance_m) return true;
-      matches.push_back({std::string(member), score, point, *distance_m});
-      if (query.count > 0 && matches.size() / 2 > query.count + kMaxSurplusMatches)
-        sort_and_limit_matches(matches, query);
-      const bool is_new_peak = matches.size() > peak_match_count;
-      peak_match_count = std::max(peak_match_count, matches.size());
-      return (!is_new_peak || in.charge_buffered_element(member.size() + sizeof(GeoMatch))) &&
-             matches.size() < max_matches;
-    });
+    set.visit(
+        first_rank, end_rank - first_rank, Direction::kForward,
+        [&](std::string_view member, double score) {
+          const GeoPoint point = geohash::score_to_point(score);
+          const std::optional<double> distance_m = query.area.distance_if_inside(point);
+          if (!distance_m) return true;
+          matches.push_back({std::string(member), score, point, *distance_m});
+          if (query.max_results > 0 && matches.size() / 2 > query.max_results + kMaxSurplusMatches)
+            sort_and_limit_matches(matches, query);
+          const bool is_new_peak = matches.size() > peak_match_count;
+          peak_match_count = std::max(peak_match_count, matches.size());
+          return (!is_new_peak || in.charge_buffered_element(member.size() + sizeof(GeoMatch))) &&
+                 matches.size() < max_matches;
+        });
   }
   return matches;
 }
@@ -450,10 +455,10 @@ inline bool parse_geosearch(Args args, SearchVariant variant, GeoQuery& query,
   return parse_search_options(args.subspan(stores_result ? 3 : 2), variant, args[0], query, reply);
 }
 
-// Replies with an array that has one element for each requested member. visit(place) writes the
+// Replies with an array that has one element for each requested member. visit(point) writes the
 // element; `point` is null if the member does not exist.
 template <class Visit>
-Lookup reply_member_positions(const ReadCall& call, resp::Writer& reply, Visit visit) {
+Lookup reply_member_locations(const ReadCall& call, resp::Writer& reply, Visit visit) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     reply.array(call.args.size() - 2);
@@ -487,13 +492,13 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup geohash(const ReadCall& call, resp::Writer& reply) {
-  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* point) {
+  return reply_member_locations(call, reply, [&](const geohash::GeoPoint* point) {
     point != nullptr ? reply.bulk(geohash::geohash_string(*point)) : reply.null();
   });
 }
 
 inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
-  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* point) {
+  return reply_member_locations(call, reply, [&](const geohash::GeoPoint* point) {
     point != nullptr ? reply_geo_point(reply, *point) : reply.null_array();
   });
 }
@@ -529,22 +534,22 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
      .summary = "Adds members with their longitude and latitude, or moves them",
-     .arguments = "key [condition@6.2.0: NX | XX] [change='CH'@6.2.0] (longitude_latitude_member: "
+     .syntax = "key [condition@6.2.0: NX | XX] [change='CH'@6.2.0] (longitude_latitude_member: "
          "longitude=double latitude=double member) ..."},
     {.name = "geodist", .read = &geodist, .arity = -4, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the distance between two members",
-     .arguments = "key member1 member2 [unit: M | KM | FT | MI]"},
+     .syntax = "key member1 member2 [unit: M | KM | FT | MI]"},
     {.name = "geohash", .read = &geohash, .arity = -2, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
      .summary = "Returns the positions of members as geohashes, which other programs use, too",
-     .arguments = "key [member ...]"},
+     .syntax = "key [member ...]"},
     {.name = "geopos", .read = &geopos, .arity = -2, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
-     .summary = "Returns the longitude and latitude of members", .arguments = "key [member ...]",
+     .summary = "Returns the longitude and latitude of members", .syntax = "key [member ...]",
      .resp2_conversion = Resp2Conversion::kNullArrays},
     {.name = "georadius",
      .write = &bound_write_handler<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
@@ -552,7 +557,7 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds or stores the members within a distance from a point",
-     .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
+     .syntax = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
     {.name = "georadius_ro",
@@ -561,7 +566,7 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from a point",
-     .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
+     .syntax = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
     {.name = "georadiusbymember",
      .write = &bound_write_handler<run_search_as_write, SearchVariant::kRadius,
@@ -569,7 +574,7 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds or stores the members within a distance from another member",
-     .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
+     .syntax = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
     {.name = "georadiusbymember_ro",
@@ -578,7 +583,7 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from another member",
-     .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
+     .syntax = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
     {.name = "geosearch",
      .read = &bound_read_handler<run_search_as_read, SearchVariant::kSearch, parse_geosearch>,
@@ -586,7 +591,7 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a circle or a box",
-     .arguments = "key (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: longitude=double "
+     .syntax = "key (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: longitude=double "
          "latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | FT | MI)) | (box: "
          "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
@@ -596,7 +601,7 @@ inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Comm
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Stores the members within a circle or a box",
-     .arguments = "destination source (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: "
+     .syntax = "destination source (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: "
          "longitude=double latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | "
          "FT | MI)) | (box: BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: "
          "ASC | DESC] [count: COUNT count [ANY]] [STOREDIST]"},

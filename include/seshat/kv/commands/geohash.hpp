@@ -123,8 +123,8 @@ struct Cell {
   // -max_degrees to max_degrees.
   [[nodiscard]] DegreeRange degree_range(std::uint32_t cell_index, double max_degrees) const {
     const auto cells_per_axis = static_cast<double>(1U << precision);
-    const auto degrees_at = [&](double edge) {
-      return -max_degrees + edge / cells_per_axis * (max_degrees + max_degrees);
+    const auto degrees_at = [&](double edge_index) {
+      return -max_degrees + edge_index / cells_per_axis * (max_degrees + max_degrees);
     };
     return {degrees_at(cell_index), degrees_at(cell_index + 1.0)};
   }
@@ -179,14 +179,14 @@ struct BoundingBox {
 };
 
 inline BoundingBox bounding_box_of(const SearchArea& area) {
-  const double height_m = area.radius_m.value_or(area.height_m / 2);
-  const double width_m = area.radius_m.value_or(area.width_m / 2);
+  const double half_height_m = area.radius_m.value_or(area.height_m / 2);
+  const double half_width_m = area.radius_m.value_or(area.width_m / 2);
   const GeoPoint& center = area.center;
-  const double latitude_delta = height_m / kEarthRadiusMeters / kRadiansPerDegree;
+  const double latitude_delta = half_height_m / kEarthRadiusMeters / kRadiansPerDegree;
   // The area spans the most degrees of longitude at the edge that is nearer to the pole.
   const double poleward_latitude =
       center.latitude < 0 ? center.latitude - latitude_delta : center.latitude + latitude_delta;
-  const double longitude_delta = width_m / kEarthRadiusMeters /
+  const double longitude_delta = half_width_m / kEarthRadiusMeters /
                                  script::elementary::cos(poleward_latitude * kRadiansPerDegree) /
                                  kRadiansPerDegree;
   return {{center.longitude - longitude_delta, center.longitude + longitude_delta},
@@ -232,15 +232,15 @@ inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds
   using script::elementary::asin;
   using script::elementary::cos;
   using script::elementary::sin;
-  const double sin_half_longitude =
+  const double sin_half_longitude_delta =
       sin((to.longitude * kRadiansPerDegree - from.longitude * kRadiansPerDegree) / 2);
-  if (sin_half_longitude == 0) return latitude_distance_m(from.latitude, to.latitude);
+  if (sin_half_longitude_delta == 0) return latitude_distance_m(from.latitude, to.latitude);
   const double from_latitude_radians = from.latitude * kRadiansPerDegree;
   const double to_latitude_radians = to.latitude * kRadiansPerDegree;
-  const double sin_half_latitude = sin((to_latitude_radians - from_latitude_radians) / 2);
-  const double haversine = sin_half_latitude * sin_half_latitude +
+  const double sin_half_latitude_delta = sin((to_latitude_radians - from_latitude_radians) / 2);
+  const double haversine = sin_half_latitude_delta * sin_half_latitude_delta +
                            cos(from_latitude_radians) * cos(to_latitude_radians) *
-                               sin_half_longitude * sin_half_longitude;
+                               sin_half_longitude_delta * sin_half_longitude_delta;
   return 2.0 * kEarthRadiusMeters * asin(std::sqrt(haversine));
 }
 
@@ -254,8 +254,8 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
   }
   // Reject distant points early: the north-south distance is a cheap lower bound.
   const double min_distance_m = latitude_distance_m(center.latitude, point.latitude);
-  constexpr double kRoundingMargin = 1.000001;
-  if (min_distance_m > *radius_m * kRoundingMargin) return std::nullopt;
+  constexpr double kRoundingToleranceFactor = 1.000001;
+  if (min_distance_m > *radius_m * kRoundingToleranceFactor) return std::nullopt;
   const double distance = distance_m(center, point);
   return distance <= *radius_m ? std::optional(distance) : std::nullopt;
 }
@@ -266,15 +266,16 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
   const BoundingBox bounds = bounding_box_of(area);
   const double radius_m = area.radius_m.value_or(
       std::sqrt(area.width_m / 2 * (area.width_m / 2) + area.height_m / 2 * (area.height_m / 2)));
-  Cell center = cell_containing(area.center, precision_for_radius(radius_m, area.center.latitude));
-  if (center.precision > 1 && !cell_and_neighbors_cover(center, bounds)) {
-    center = cell_containing(area.center, center.precision - 1);
+  Cell center_cell =
+      cell_containing(area.center, precision_for_radius(radius_m, area.center.latitude));
+  if (center_cell.precision > 1 && !cell_and_neighbors_cover(center_cell, bounds)) {
+    center_cell = cell_containing(area.center, center_cell.precision - 1);
   }
   // Returns whether the search area reaches into the neighboring cell at the given offset.
   const auto area_reaches_neighbor = [&](int east, int north) {
-    if (center.precision < 2) return true;
-    const DegreeRange longitudes = center.longitude_range();
-    const DegreeRange latitudes = center.latitude_range();
+    if (center_cell.precision < 2) return true;
+    const DegreeRange longitudes = center_cell.longitude_range();
+    const DegreeRange latitudes = center_cell.latitude_range();
     return !(north < 0 && latitudes.min < bounds.latitudes.min) &&
            !(north > 0 && latitudes.max > bounds.latitudes.max) &&
            !(east < 0 && longitudes.min < bounds.longitudes.min) &&
@@ -290,7 +291,7 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
   // The previous cell, to skip duplicates: in a coarse grid, two neighbors can be the same cell.
   std::optional<Cell> previous_cell;
   for (const auto [east, north] : kCellSearchOrder) {
-    const Cell cell = center.neighbor(east, north);
+    const Cell cell = center_cell.neighbor(east, north);
     if (!area_reaches_neighbor(east, north) || cell == previous_cell) continue;
     const int shift = 2 * (kMaxBitsPerCoordinate - cell.precision);
     ranges.push_back({static_cast<double>(cell.geohash_bits() << shift),

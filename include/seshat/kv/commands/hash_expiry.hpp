@@ -40,11 +40,11 @@ inline constexpr std::string_view kMissingFieldsKeywordError =
 // On failure, writes an error reply and returns an empty span.
 inline Args parse_fields_clause(
     Args args, resp::Writer& reply,
-    std::string_view count_error = "ERR Number of fields must be a positive integer") {
+    std::string_view invalid_count_error = "ERR Number of fields must be a positive integer") {
   if (!equals_ignoring_case(args[0], "fields")) {
     reply.error(kMissingFieldsKeywordError);
   } else if (const auto field_count =
-                 arguments::parse_integer_at_least(reply, args[1], 1, count_error)) {
+                 arguments::parse_integer_at_least(reply, args[1], 1, invalid_count_error)) {
     if (static_cast<std::size_t>(*field_count) == args.size() - 2) return args.subspan(2);
     reply.error("ERR The `numfields` parameter must match the number of arguments");
   }
@@ -54,10 +54,10 @@ inline Args parse_fields_clause(
 // Converts a field's expiry argument to milliseconds since 1970. On failure, writes an error reply
 // and returns nullopt.
 inline std::optional<std::uint64_t> parse_field_expiry_ms(const WriteCall& call,
-                                                          const ExpireTimeArgument& time) {
-  if (resp::parse_integer(time.text).value_or(0) < 0) {
+                                                          const ExpireTimeArgument& expire_time) {
+  if (resp::parse_integer(expire_time.text).value_or(0) < 0) {
     call.reply.error("ERR invalid expire time, must be >= 0");
-  } else if (const auto expires_at_ms = parse_signed_expiry_ms(call, time)) {
+  } else if (const auto expires_at_ms = parse_signed_expiry_ms(call, expire_time)) {
     if (static_cast<std::uint64_t>(*expires_at_ms) <= collections::kLatestFieldExpiryTimeMs)
       return static_cast<std::uint64_t>(*expires_at_ms);
     reply_invalid_expire_time(call);
@@ -67,19 +67,19 @@ inline std::optional<std::uint64_t> parse_field_expiry_ms(const WriteCall& call,
 
 // The options of HGETEX and HSETEX.
 struct FieldExpiryOptions {
-  Args fields;  // field names; for HSETEX, field-value pairs
+  Args field_args;  // field names; for HSETEX, field-value pairs
   std::optional<std::uint64_t> expires_at_ms;
   bool has_persist_or_keepttl = false;  // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
   // The condition of HSETEX: true for FXX (all fields must exist), false for FNX (none may exist).
   std::optional<bool> fields_must_exist;
 };
 
-// Parses the options of HSETEX or HGETEX. `has_values` is true for HSETEX.
+// Parses the options of HSETEX or HGETEX.
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteCall& call,
-                                                                    bool has_values) {
-  const std::string keepttl_or_persist = has_values ? "KEEPTTL" : "PERSIST";
-  const std::size_t args_per_field = has_values ? 2 : 1;
+                                                                    bool is_hsetex) {
+  const std::string keepttl_or_persist = is_hsetex ? "KEEPTTL" : "PERSIST";
+  const std::size_t args_per_field = is_hsetex ? 2 : 1;
   const auto reply_error = [&](std::string_view error) {
     call.reply.error(error);
     return std::nullopt;
@@ -89,14 +89,14 @@ inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteC
     const std::string option_name = to_upper(call.args[i].substr(0, 128));
     const bool has_next_argument = i + 1 < call.args.size();
     const auto expiry_kind = has_next_argument ? parse_expire_option(option_name) : std::nullopt;
-    if (option_name == "FIELDS" && has_next_argument && options.fields.empty()) {
+    if (option_name == "FIELDS" && has_next_argument && options.field_args.empty()) {
       const auto field_count = arguments::parse_integer_at_least(call.reply, call.args[++i], 1,
                                                                  "ERR invalid number of fields");
       if (!field_count) return std::nullopt;
       const std::size_t field_arg_count = static_cast<std::size_t>(*field_count) * args_per_field;
       if (field_arg_count >= call.args.size() - i)
         return reply_error("ERR wrong number of arguments");
-      options.fields = call.args.subspan(i + 1, field_arg_count);
+      options.field_args = call.args.subspan(i + 1, field_arg_count);
       i += field_arg_count;
     } else if (expiry_kind || option_name == keepttl_or_persist) {
       if (options.expires_at_ms || options.has_persist_or_keepttl)
@@ -106,7 +106,7 @@ inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteC
       if (expiry_kind)
         options.expires_at_ms = parse_field_expiry_ms(call, {*expiry_kind, call.args[++i]});
       if (expiry_kind && !options.expires_at_ms) return std::nullopt;
-    } else if (has_values && (option_name == "FNX" || option_name == "FXX")) {
+    } else if (is_hsetex && (option_name == "FNX" || option_name == "FXX")) {
       if (options.fields_must_exist)
         return reply_error("ERR Only one of FXX or FNX arguments can be specified");
       options.fields_must_exist = option_name == "FXX";
@@ -114,7 +114,7 @@ inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteC
       return reply_error("ERR unknown argument: " + std::string(call.args[i].substr(0, 128)));
     }
   }
-  if (options.fields.empty()) return reply_error(kMissingFieldsKeywordError);
+  if (options.field_args.empty()) return reply_error(kMissingFieldsKeywordError);
   return options;
 }
 
@@ -182,18 +182,18 @@ class FieldExpiryUpdate {
   bool has_hash_changed_ = false;
 };
 
-// Sets the expiry time of each hash field in `fields`, if `flags` allow the change. Passing nullopt
+// Sets the expiry time of each hash field in `fields`, if `conditions` allow the change. Passing nullopt
 // removes the expiry time. Replies with one result code per field.
 inline void update_expiries_and_reply(WriteCall& call, WritableHash& hash, Args fields,
                                       std::optional<std::uint64_t> expires_at_ms,
-                                      const key_commands::ExpireFlags& flags = {}) {
+                                      const key_commands::ExpireConditions& conditions = {}) {
   if (fields.empty()) return;
   FieldExpiryUpdate expiry_update(call, hash, expires_at_ms);
   call.reply.array(fields.size());
   for (const std::string_view field : fields) {
-    const bool is_allowed =
-        !expires_at_ms || flags_allow_expiry_change(flags, hash->field_expires_at_ms(field),
-                                                    static_cast<std::int64_t>(*expires_at_ms));
+    const bool is_allowed = !expires_at_ms || conditions_allow_expiry_change(
+                                                  conditions, hash->field_expires_at_ms(field),
+                                                  static_cast<std::int64_t>(*expires_at_ms));
     call.reply.integer(!hash->find(field).found ? kNoSuchFieldCode
                        : is_allowed             ? expiry_update.apply_to_field(field)
                                                 : 0);
@@ -216,15 +216,15 @@ inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
     if (is_next_option) remaining_args = remaining_args.subspan(1);
     return is_next_option;
   };
-  key_commands::ExpireFlags flags{consume_option("nx")};
+  key_commands::ExpireConditions conditions{consume_option("nx")};
   // As in Valkey, XX may be combined with GT or LT.
-  if (!flags.nx) flags = {false, consume_option("xx"), consume_option("gt")};
-  flags.lt = !flags.nx && !flags.gt && consume_option("lt");
+  if (!conditions.nx) conditions = {false, consume_option("xx"), consume_option("gt")};
+  conditions.lt = !conditions.nx && !conditions.gt && consume_option("lt");
   update_expiries_and_reply(
       call, hash,
       parse_fields_clause(remaining_args, call.reply,
                           "ERR Parameter `numFields` should be greater than 0"),
-      expires_at_ms, flags);
+      expires_at_ms, conditions);
 }
 
 inline void hpersist(WriteCall& call) {
@@ -238,13 +238,13 @@ inline void hpersist(WriteCall& call) {
 // Implements HGETEX and HGETDEL: replies with the fields' values and changes their expiry times.
 // The reply size is limited, because a short request can name a large field many times.
 inline void get_fields_and_set_expiry(WriteCall& call, const FieldExpiryOptions& options) {
-  if (call.is_validation_only() || options.fields.empty()) return;
+  if (call.is_validation_only() || options.field_args.empty()) return;
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
   FieldExpiryUpdate expiry_update(call, hash, options.expires_at_ms);
   const std::size_t reply_start_offset = call.reply.size();
-  call.reply.array(options.fields.size());
-  for (const std::string_view field : options.fields) {
+  call.reply.array(options.field_args.size());
+  for (const std::string_view field : options.field_args) {
     const bool is_found = hash->find(field).found;
     is_found ? call.reply.bulk(hash->last_found_value()) : call.reply.null();
     if (call.reply.size() - reply_start_offset >
@@ -263,7 +263,7 @@ inline void hgetex(WriteCall& call) {
 
 inline void hgetdel(WriteCall& call) {
   FieldExpiryOptions options;
-  options.fields = parse_fields_clause(call.args.subspan(2), call.reply);
+  options.field_args = parse_fields_clause(call.args.subspan(2), call.reply);
   options.expires_at_ms = 0;
   get_fields_and_set_expiry(call, options);
 }
@@ -273,7 +273,7 @@ inline void hsetex(WriteCall& call) {
   if (!options || call.is_validation_only()) return;
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
-  const Args field_value_pairs = options->fields;
+  const Args field_value_pairs = options->field_args;
   for (std::size_t i = 0; options->fields_must_exist && i < field_value_pairs.size(); i += 2) {
     if (hash->find(field_value_pairs[i]).found != *options->fields_must_exist)
       return call.reply.integer(0);
@@ -299,43 +299,43 @@ inline constexpr auto kExpiryTable = with_default_docs_group("hash", std::to_arr
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds from now",
-     .arguments = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
+     .syntax = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
          "...)"},
     {.name = "hexpireat",
      .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtSeconds>, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds since 1970",
-     .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
+     .syntax = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
     {.name = "hexpiretime",
      .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
-     .arguments = "key (FIELDS fields: numfields field ...)"},
+     .syntax = "key (FIELDS fields: numfields field ...)"},
     {.name = "hgetdel", .write = &hgetdel, .arity = -5, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "8.0.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Gets the values of fields and deletes them",
-     .arguments = "key (FIELDS fields: numfields field ...)"},
+     .syntax = "key (FIELDS fields: numfields field ...)"},
     {.name = "hgetex", .write = &hgetex, .arity = -5, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access update"}, .since = "8.0.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Gets the values of fields and sets when they expire",
-     .arguments = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | "
+     .syntax = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | "
          "PXAT unix-time-milliseconds | PERSIST] (FIELDS fields: numfields field ...)"},
     {.name = "hpersist", .write = &hpersist, .arity = -5, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Removes the time to live of fields",
-     .arguments = "key (FIELDS fields: numfields field ...)"},
+     .syntax = "key (FIELDS fields: numfields field ...)"},
     {.name = "hpexpire",
      .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kMilliseconds>, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds from now",
-     .arguments = "key milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields "
+     .syntax = "key milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields "
          "field ...)"},
     {.name = "hpexpireat",
      .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
@@ -343,24 +343,24 @@ inline constexpr auto kExpiryTable = with_default_docs_group("hash", std::to_arr
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds since 1970",
-     .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
+     .syntax = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
     {.name = "hpexpiretime",
      .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>, .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in milliseconds since 1970",
-     .arguments = "key (FIELDS fields: numfields field ...)"},
+     .syntax = "key (FIELDS fields: numfields field ...)"},
     {.name = "hpttl",
      .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
-     .arguments = "key (FIELDS fields: numfields field ...)"},
+     .syntax = "key (FIELDS fields: numfields field ...)"},
     {.name = "hsetex", .write = &hsetex, .arity = -6, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "8.0.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets the values of fields and when they expire",
-     .arguments = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
+     .syntax = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
          "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
          "numfields (data: field value) ...)"},
     {.name = "httl",
@@ -368,7 +368,7 @@ inline constexpr auto kExpiryTable = with_default_docs_group("hash", std::to_arr
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in seconds",
-     .arguments = "key (FIELDS fields: numfields field ...)"},
+     .syntax = "key (FIELDS fields: numfields field ...)"},
 }));
 // clang-format on
 

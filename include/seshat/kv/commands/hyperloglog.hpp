@@ -177,9 +177,9 @@ class HyperLogLogView {
         read_little_endian(bytes_.substr(HyperLogLog::kCachedCountOffset, 8));
     return count >> 63 == 0 ? std::optional(count) : std::nullopt;
   }
-  // Merges this HyperLogLog into `maxima` by taking the maximum of each register.
+  // Merges this HyperLogLog into `max_registers` by taking the maximum of each register.
   // Returns false if this HyperLogLog is damaged.
-  [[nodiscard]] bool merge_into(Registers& maxima) const;
+  [[nodiscard]] bool merge_into(Registers& max_registers) const;
   // Calls visit(value, length) for each run of equal registers in the sparse encoding.
   // Returns false if the encoding is damaged.
   template <class Visit>
@@ -233,12 +233,12 @@ inline RegisterUpdate register_update_for(std::string_view element) {
           static_cast<std::uint8_t>(std::countr_zero(remaining_bits) + 1)};
 }
 
-inline std::uint8_t read_dense_register(std::string_view registers, std::size_t index) {
+inline std::uint8_t read_dense_register(std::string_view packed_registers, std::size_t index) {
   const std::size_t bit_offset = index * 6;
   const std::size_t byte_offset = bit_offset / 8;
-  unsigned two_bytes = static_cast<unsigned char>(registers[byte_offset]);
-  if (byte_offset + 1 < registers.size())
-    two_bytes |= static_cast<unsigned char>(registers[byte_offset + 1]) * 256U;
+  unsigned two_bytes = static_cast<unsigned char>(packed_registers[byte_offset]);
+  if (byte_offset + 1 < packed_registers.size())
+    two_bytes |= static_cast<unsigned char>(packed_registers[byte_offset + 1]) * 256U;
   return static_cast<std::uint8_t>(two_bytes >> bit_offset % 8 & 63U);
 }
 
@@ -288,28 +288,31 @@ inline double tau_correction(double x) {
     sum = (sum + histogram[static_cast<std::size_t>(value)]) / 2;
   }
   sum += kRegisterCount * hyperloglog_detail::sigma_correction(histogram[0] / kRegisterCount);
-  const double count = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
+  const double estimate = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
   // Report an estimate of 2^63 or more as 0. Only damaged registers produce such an estimate.
   constexpr double kTwoToThe63 = 9223372036854775808.0;
-  return count < kTwoToThe63 ? static_cast<std::uint64_t>(count) : 0;
+  return estimate < kTwoToThe63 ? static_cast<std::uint64_t>(estimate) : 0;
 }
 
 // ---- Reading
 
-inline bool HyperLogLogView::merge_into(Registers& maxima) const {
-  std::size_t index = 0;
+inline bool HyperLogLogView::merge_into(Registers& max_registers) const {
+  std::size_t register_index = 0;
   if (is_sparse()) {
     return for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
-      const std::size_t end = index + length;
-      for (; value != 0 && index < end; ++index) maxima[index] = std::max(maxima[index], value);
-      index = end;
+      const std::size_t end = register_index + length;
+      for (; value != 0 && register_index < end; ++register_index)
+        max_registers[register_index] = std::max(max_registers[register_index], value);
+      register_index = end;
     });
   }
   // The dense encoding packs four 6-bit registers into three bytes.
   for (std::size_t offset = HyperLogLog::kHeaderBytes; offset + 2 < bytes_.size(); offset += 3) {
     std::uint64_t bits = read_little_endian({bytes_.data() + offset, 3});
-    for (const std::size_t end = index + 4; index < end; ++index, bits >>= 6) {
-      maxima[index] = std::max(maxima[index], static_cast<std::uint8_t>(bits & 63U));
+    for (const std::size_t end = register_index + 4; register_index < end;
+         ++register_index, bits >>= 6) {
+      max_registers[register_index] =
+          std::max(max_registers[register_index], static_cast<std::uint8_t>(bits & 63U));
     }
   }
   return true;
@@ -320,13 +323,13 @@ inline bool HyperLogLogView::merge_into(Registers& maxima) const {
 inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std::string& out) {
   constexpr std::size_t kMaxOneByteZeroRun = 64;
   if (length == 0) return;
-  const std::size_t stored_length = length - 1;
+  const std::size_t length_minus_one = length - 1;
   if (value > 0) {
-    out += static_cast<char>(0x80U | (value - 1U) << 2 | stored_length);
+    out += static_cast<char>(0x80U | (value - 1U) << 2 | length_minus_one);
   } else if (length <= kMaxOneByteZeroRun) {
-    out += static_cast<char>(stored_length);
+    out += static_cast<char>(length_minus_one);
   } else {
-    append_big_endian(out, 0x4000U | stored_length, 2);
+    append_big_endian(out, 0x4000U | length_minus_one, 2);
   }
 }
 
@@ -337,14 +340,14 @@ inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::strin
   // With at least this many elements, it is faster to decode all registers into an array first.
   constexpr std::size_t kMinElementsForRegisterCopy = 100;
   const bool uses_register_copy = elements.size() >= kMinElementsForRegisterCopy;
-  const auto registers = uses_register_copy ? std::make_unique<Registers>() : nullptr;
-  if (uses_register_copy && !HyperLogLogView(bytes_).merge_into(*registers))
+  const auto register_copy = uses_register_copy ? std::make_unique<Registers>() : nullptr;
+  if (uses_register_copy && !HyperLogLogView(bytes_).merge_into(*register_copy))
     return UpdateResult::kDamaged;
   UpdateResult overall_result = UpdateResult::kUnchanged;
   for (const std::string_view element : elements) {
     const auto [index, value] = hyperloglog_detail::register_update_for(element);
-    if (uses_register_copy && (*registers)[index] >= value) continue;
-    if (uses_register_copy) (*registers)[index] = value;
+    if (uses_register_copy && (*register_copy)[index] >= value) continue;
+    if (uses_register_copy) (*register_copy)[index] = value;
     SparseRunCursor search_start;
     const UpdateResult result = raise_register(index, value, search_start);
     if (result == UpdateResult::kDamaged) return result;
@@ -369,8 +372,8 @@ inline bool HyperLogLog::make_dense() {
 
 inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t index,
                                                                    std::uint8_t value) {
-  const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
-  if (hyperloglog_detail::read_dense_register(registers, index) >= value)
+  const std::string_view packed_registers = std::string_view(bytes_).substr(kHeaderBytes);
+  if (hyperloglog_detail::read_dense_register(packed_registers, index) >= value)
     return UpdateResult::kUnchanged;
   const std::size_t bit_offset = index * kRegisterBits;
   const std::size_t byte_offset = kHeaderBytes + bit_offset / 8;
@@ -405,10 +408,10 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
   append_run(run->value, index - cursor.first_register, replacement_runs);
   if (value <= kMaxSparseRegisterValue) append_run(value, 1, replacement_runs);
   append_run(run->value, cursor.first_register + run->length - 1 - index, replacement_runs);
-  const bool is_too_long =
+  const bool exceeds_sparse_limit =
       replacement_runs.size() > run->encoded_bytes &&
       bytes_.size() + replacement_runs.size() - run->encoded_bytes > kMaxSparseBytes;
-  if (value > kMaxSparseRegisterValue || is_too_long) {
+  if (value > kMaxSparseRegisterValue || exceeds_sparse_limit) {
     return make_dense() ? raise_dense_register(index, value) : UpdateResult::kDamaged;
   }
   bytes_.replace(cursor.offset, run->encoded_bytes, replacement_runs);
@@ -518,7 +521,7 @@ inline void pfadd(WriteCall& call) {
 inline void pfmerge(WriteCall& call) {
   if (call.is_validation_only()) return;
   const auto registers = std::make_unique<HyperLogLog::Registers>();
-  bool is_dense = false;
+  bool has_dense_source = false;
   HyperLogLog merged;
   std::optional<std::uint64_t> expires_at_ms;
   for (const std::string_view key : arguments::distinct_keys(call.args.subspan(1))) {
@@ -527,13 +530,14 @@ inline void pfmerge(WriteCall& call) {
     if (reply_error_if_not_hll(*value, call.reply)) return;
     if (!call.keyspace->rows().try_charge_work(kWorkPerLookup + value->data.size())) return;
     const HyperLogLogView hll(value->data);
-    is_dense = is_dense || !hll.is_sparse();
+    has_dense_source = has_dense_source || !hll.is_sparse();
     if (!hll.merge_into(*registers)) return call.reply.error(kCorruptHllError);
     if (key != call.args[1]) continue;
     merged = HyperLogLog(value->data);
     expires_at_ms = value->expires_at_ms;
   }
-  if (!merged.merge_registers(*registers, is_dense)) return call.reply.error(kCorruptHllError);
+  if (!merged.merge_registers(*registers, has_dense_source))
+    return call.reply.error(kCorruptHllError);
   if (!arguments::check_value_size_or_reply(call, merged.bytes().size())) return;
   store_hll(call, call.args[1], merged, expires_at_ms);
   call.reply.simple_string("OK");
@@ -578,21 +582,21 @@ inline constexpr auto kTable = with_default_docs_group("hyperloglog", std::to_ar
     {.name = "pfadd", .write = &pfadd, .arity = -2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.8.9", .complexity = "O(1) for each element",
      .summary = "Adds elements to a HyperLogLog, which estimates how many different ones there are",
-     .arguments = "key [element ...]"},
+     .syntax = "key [element ...]"},
     {.name = "pfcount", .read = &pfcount, .arity = -2, .flags = kReadOnly,
      .keys = {1, -1, 1, "RW access"}, .since = "2.8.9",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Estimates how many different elements were added to HyperLogLogs",
-     .arguments = "key ..."},
+     .syntax = "key ..."},
     {.name = "pfdebug", .write = &pfdebug, .arity = 3, .flags = kWrite | kDenyOom | kAdmin,
      .keys = {2, 2, 1, "RW access"}, .since = "2.8.9", .complexity = "O(1)",
      .summary = "Shows the registers of a HyperLogLog (GETREG, DECODE) or its encoding (ENCODING), "
-         "or makes it dense (TODENSE)", .arguments = "subcommand key"},
+         "or makes it dense (TODENSE)", .syntax = "subcommand key"},
     {.name = "pfmerge", .write = &pfmerge, .arity = -2, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 1, "RW access insert"}, .since = "2.8.9",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Adds to a HyperLogLog everything that was added to others",
-     .arguments = "destkey=key [sourcekey=key ...]"},
+     .syntax = "destkey=key [sourcekey=key ...]"},
 }));
 // clang-format on
 

@@ -32,7 +32,7 @@ namespace seshat::import_commands {
 // Implements `SESHAT.IMPORT MARK slot`. Replies with the shard's progress mark, a string that
 // records how far the import has come. The reply is empty if no import is in progress.
 inline Lookup reply_import_progress(const ReadCall& call, resp::Writer& reply) {
-  const Lookup lookup = call.map.get(kImportProgressRowKey, call.scratch.encoded_row);
+  const Lookup lookup = call.rows.get(kImportProgressRowKey, call.scratch.encoded_row);
   if (lookup == Lookup::kFound) reply.bulk(call.scratch.encoded_row);
   if (lookup == Lookup::kAbsent) reply.bulk("");
   return call.treat_absent_as_found(lookup);
@@ -52,9 +52,9 @@ inline std::string validate_or_run_batch(WriteCall& call,
     if (command != nullptr && !call.is_validation_only() &&
         command->min_cluster_version > call.keyspace->cluster_version())
       command = nullptr;
-    const bool is_plain_write =
+    const bool is_non_script_write =
         command != nullptr && command->has_flag(kWrite) && !command->has_flag(kScripting);
-    if (!is_plain_write || !has_valid_arity(*command, args.size()))
+    if (!is_non_script_write || !has_valid_arity(*command, args.size()))
       return "a batch may contain only writes";
     if (only_database && database != *only_database)
       return "a batch may change only its own database";
@@ -138,18 +138,18 @@ inline constexpr auto kImportSubcommands = with_default_docs_group("server", std
      .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
-     .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
+     .syntax = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .access_scope = AccessScope::kSlot},
     {.name = "seshat.import|applydb", .write = &apply_single_database_batch, .arity = -6,
      .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
-     .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
+     .syntax = "slot expected-mark next-mark database [(command: db count word ...) ...]",
      .access_scope = AccessScope::kSlot, .min_cluster_version = ClusterVersion::k1_1},
     {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3,
      .flags = kImportCommandFlags, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
-     .arguments = "slot", .access_scope = AccessScope::kSlot},
+     .syntax = "slot", .access_scope = AccessScope::kSlot},
 }));
 inline constexpr auto kTable = with_default_docs_group("server", std::to_array<Command>({
     {.name = "seshat.import", .arity = -2, .since = "1.0.0",

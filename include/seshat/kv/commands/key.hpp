@@ -53,7 +53,7 @@ inline Lookup reply_ttl_or_expiry_time(const ReadCall& call, resp::Writer& reply
 }
 
 // The conditions NX, XX, GT and LT of EXPIRE and HEXPIRE.
-struct ExpireFlags {
+struct ExpireConditions {
   bool nx = false;
   bool xx = false;
   bool gt = false;
@@ -62,52 +62,55 @@ struct ExpireFlags {
 
 // Parses the NX, XX, GT and LT options of EXPIRE.
 // On failure, writes an error reply and returns false.
-inline bool parse_expire_flags(const WriteCall& call, ExpireFlags& flags) {
+inline bool parse_expire_conditions(const WriteCall& call, ExpireConditions& conditions) {
   for (const std::string_view name : call.args.subspan(3)) {
     if (equals_ignoring_case(name, "nx")) {
-      flags.nx = true;
+      conditions.nx = true;
     } else if (equals_ignoring_case(name, "xx")) {
-      flags.xx = true;
+      conditions.xx = true;
     } else if (equals_ignoring_case(name, "gt")) {
-      flags.gt = true;
+      conditions.gt = true;
     } else if (equals_ignoring_case(name, "lt")) {
-      flags.lt = true;
+      conditions.lt = true;
     } else {
       call.reply.error("ERR Unsupported option " + std::string(name.substr(0, 128)));
       return false;
     }
   }
-  if (flags.nx && (flags.xx || flags.gt || flags.lt)) {
+  if (conditions.nx && (conditions.xx || conditions.gt || conditions.lt)) {
     call.reply.error("ERR NX and XX, GT or LT options at the same time are not compatible");
     return false;
   }
-  if (flags.gt && flags.lt) {
+  if (conditions.gt && conditions.lt) {
     call.reply.error("ERR GT and LT options at the same time are not compatible");
     return false;
   }
   return true;
 }
 
-// Returns whether `flags` allow changing an expiry time from `old_expiry_ms` to `new_expiry_ms`.
+// Returns whether `conditions` allow changing an expiry time from `old_expiry_ms` to `new_expiry_ms`.
 // For GT and LT, a missing expiry time counts as infinitely late.
-inline bool flags_allow_expiry_change(const ExpireFlags& flags,
-                                      const std::optional<std::uint64_t>& old_expiry_ms,
-                                      std::int64_t new_expiry_ms) {
-  if (flags.nx && old_expiry_ms) return false;
-  if (flags.xx && !old_expiry_ms) return false;
-  if (flags.gt && (!old_expiry_ms || new_expiry_ms <= static_cast<std::int64_t>(*old_expiry_ms)))
+inline bool conditions_allow_expiry_change(const ExpireConditions& conditions,
+                                           const std::optional<std::uint64_t>& old_expiry_ms,
+                                           std::int64_t new_expiry_ms) {
+  if (conditions.nx && old_expiry_ms) return false;
+  if (conditions.xx && !old_expiry_ms) return false;
+  if (conditions.gt &&
+      (!old_expiry_ms || new_expiry_ms <= static_cast<std::int64_t>(*old_expiry_ms)))
     return false;
-  return !(flags.lt && old_expiry_ms && new_expiry_ms >= static_cast<std::int64_t>(*old_expiry_ms));
+  return !(conditions.lt && old_expiry_ms &&
+           new_expiry_ms >= static_cast<std::int64_t>(*old_expiry_ms));
 }
 
 // Implements EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
 inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
-  ExpireFlags flags;
-  if (!parse_expire_flags(call, flags)) return;
+  ExpireConditions conditions;
+  if (!parse_expire_conditions(call, conditions)) return;
   const auto new_expiry_ms = parse_signed_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
   if (!new_expiry_ms || call.is_validation_only()) return;
   const StoredValue* value = call.keyspace->get(call.args[1]);
-  if (value == nullptr || !flags_allow_expiry_change(flags, value->expires_at_ms, *new_expiry_ms)) {
+  if (value == nullptr ||
+      !conditions_allow_expiry_change(conditions, value->expires_at_ms, *new_expiry_ms)) {
     return call.reply.integer(0);
   }
   call.reply.integer(1);
@@ -189,7 +192,7 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
     count = *call.key_count;
   } else {
     MachineState state;
-    const Lookup lookup = read_machine_state(call.map, call.scratch.encoded_row, state);
+    const Lookup lookup = read_machine_state(call.rows, call.scratch.encoded_row, state);
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
     count = database_state_of(state, call.database).key_count;
   }
@@ -220,7 +223,7 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
     reply.bulk(value.type == ValueType::kPagedString ? "raw" : encoding_of_string(value.data));
     return lookup;
   }
-  Collection collection(call.map, value.data, collections::element_order_of(value.type));
+  Collection collection(call.rows, value.data, collections::element_order_of(value.type));
   const std::string_view encoding = encoding_of_collection(value.type, collection);
   if (collection.failed()) {
     return classify_read_failure(collection, call, call.args[2], value.mod_index);
@@ -229,12 +232,13 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// Calls `answer` if the key of an OBJECT subcommand exists. Otherwise, replies with null.
-inline Lookup answer_if_key_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
+// Calls `write_reply` if the key of an OBJECT subcommand exists. Otherwise, replies with null.
+inline Lookup answer_if_key_exists(const ReadCall& call, resp::Writer& reply,
+                                   const auto& write_reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
-  if (lookup == Lookup::kFound) answer();
+  if (lookup == Lookup::kFound) write_reply();
   return call.treat_absent_as_found(lookup);
 }
 
@@ -272,24 +276,25 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
 inline std::uint64_t estimate_collection_size_bytes(Collection& collection,
                                                     std::uint64_t sample_count) {
   constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page
-  const std::uint64_t size = collection.size();
-  if (sample_count == 0 || sample_count > size) sample_count = size;
+  const std::uint64_t element_count = collection.size();
+  if (sample_count == 0 || sample_count > element_count) sample_count = element_count;
   std::uint64_t sampled_bytes = 0;
   const auto measure_element = [&](const Element& element) {
     sampled_bytes += element.key.size() + element.value.size() + kElementHeaderBytes;
     return true;
   };
-  if (sample_count == size) {
-    (void)collection.visit(0, size, Direction::kForward, measure_element);
+  if (sample_count == element_count) {
+    (void)collection.visit(0, element_count, Direction::kForward, measure_element);
   } else {
     for (std::uint64_t i = 0; i < sample_count; ++i) {
-      (void)collection.visit(i * size / sample_count, 1, Direction::kForward, measure_element);
+      (void)collection.visit(i * element_count / sample_count, 1, Direction::kForward,
+                             measure_element);
     }
   }
   // Extrapolate from the sampled elements to the whole collection. B-tree pages are three quarters
   // full on average, and a sorted set stores its members in two trees.
   const std::uint64_t tree_count = collection.member_to_score_tree() != nullptr ? 2 : 1;
-  return sampled_bytes * size / sample_count * tree_count * 4 / 3;
+  return sampled_bytes * element_count / sample_count * tree_count * 4 / 3;
 }
 
 // Implements MEMORY USAGE: replies with the uncompressed size of the key's rows in storage.
@@ -297,10 +302,11 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   constexpr std::int64_t kDefaultSampleCount = 5;
   std::optional<std::int64_t> sample_count = kDefaultSampleCount;
   if (call.args.size() != 3) {
-    const bool has_samples = call.args.size() == 5 && equals_ignoring_case(call.args[3], "samples");
-    sample_count = has_samples ? resp::parse_integer(call.args[4]) : std::nullopt;
+    const bool has_samples_option =
+        call.args.size() == 5 && equals_ignoring_case(call.args[3], "samples");
+    sample_count = has_samples_option ? resp::parse_integer(call.args[4]) : std::nullopt;
     if (!sample_count || *sample_count < 0) {
-      reply.error(has_samples && !sample_count ? kNotAnIntegerError : kSyntaxError);
+      reply.error(has_samples_option && !sample_count ? kNotAnIntegerError : kSyntaxError);
       return Lookup::kFound;
     }
   }
@@ -316,7 +322,7 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
     if (value.type == ValueType::kPagedString) {
       total_bytes += collections::decode_element_count(value.data);
     } else if (value.type != ValueType::kString && collections::decode_tree_header(value.data)) {
-      Collection collection(call.map, value.data, collections::element_order_of(value.type));
+      Collection collection(call.rows, value.data, collections::element_order_of(value.type));
       total_bytes +=
           estimate_collection_size_bytes(collection, static_cast<std::uint64_t>(*sample_count));
       if (collection.failed()) {
@@ -332,19 +338,19 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
 // WatchToken. EXEC later uses the token to detect whether the key has changed.
 inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
   const ExpiryCheckTimes expiry_check_times = call.expiry_check_times();
-  const std::size_t begin = reply.size();
+  const std::size_t reply_start_offset = reply.size();
   reply.array(4 * (call.args.size() - 1));
   for (const std::string_view key : call.args.subspan(1)) {
     WatchToken token;
     const Lookup lookup =
-        read_watch_token(call.map, key, expiry_check_times, token, call.database_storage_number);
+        read_watch_token(call.rows, key, expiry_check_times, token, call.database_storage_number);
     if (lookup != Lookup::kFound) {
-      reply.cut_back(begin);
+      reply.cut_back(reply_start_offset);
       return lookup;
     }
     reply.integer(static_cast<std::int64_t>(token.mod_index.value));
-    reply.integer(token.is_present ? 1 : 0);
-    reply.integer(static_cast<std::int64_t>(token.watch_index.value));
+    reply.integer(token.key_existed ? 1 : 0);
+    reply.integer(static_cast<std::int64_t>(token.applied_index_at_watch.value));
     reply.integer(token.storage_number);
   }
   return Lookup::kFound;
@@ -387,7 +393,7 @@ inline void renamenx(WriteCall& call) {
 
 struct CopyOptions {
   bool allows_replace = false;
-  std::optional<std::uint32_t> database;
+  std::optional<std::uint32_t> target_database;
 };
 
 // Parses the DB and REPLACE options of COPY. On failure, writes an error reply and returns false.
@@ -403,7 +409,7 @@ inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
       const auto database = arguments::parse_database_index(call.args[++i]);
       if (!database) return reply_error(arguments::format_database_index_error(call.args[i]));
       if (!database_exists(call, *database)) return reply_error("ERR DB index is out of range");
-      options.database = static_cast<std::uint32_t>(*database);
+      options.target_database = static_cast<std::uint32_t>(*database);
     } else {
       return reply_error(kSyntaxError);
     }
@@ -414,7 +420,7 @@ inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
 inline void copy(WriteCall& call) {
   CopyOptions options;
   if (!parse_copy_options(call, options)) return;
-  const std::uint32_t target_database = options.database.value_or(call.database);
+  const std::uint32_t target_database = options.target_database.value_or(call.database);
   if (call.args[1] == call.args[2] && target_database == call.database) {
     return call.reply.error(kSourceIsDestinationError);
   }
@@ -501,25 +507,25 @@ inline constexpr auto kMemorySubcommands = std::to_array<Command>({
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .group = "server",
      .since = "4.0.0", .complexity = "O(1)",
      .summary = "Returns the size of a key with its value, in bytes",
-     .arguments = "key [SAMPLES count]"},
+     .syntax = "key [SAMPLES count]"},
 });
 
 inline constexpr auto kObjectSubcommands = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "object|encoding", .read = &object_encoding, .arity = 3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
-     .complexity = "O(1)", .summary = "Returns how Redis would store a value", .arguments = "key"},
+     .complexity = "O(1)", .summary = "Returns how Redis would store a value", .syntax = "key"},
     {.name = "object|freq", .read = &object_freq, .arity = 3, .flags = kReadOnly | kNoTouch,
      .keys = {2, 2, 1, "RO"}, .since = "4.0.0", .complexity = "O(1)",
      .summary = "Always an error: uses are not counted, because nothing is evicted",
-     .arguments = "key"},
+     .syntax = "key"},
     {.name = "object|idletime", .read = &object_idletime, .arity = 3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
      .complexity = "O(1)",
      .summary = "Returns how long a key has not been used on this node, in seconds",
-     .arguments = "key"},
+     .syntax = "key"},
     {.name = "object|refcount", .read = &object_refcount, .arity = 3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
-     .complexity = "O(1)", .summary = "Always returns 1", .arguments = "key"},
+     .complexity = "O(1)", .summary = "Always returns 1", .syntax = "key"},
 }));
 
 // The commands that work on keys of any type.
@@ -528,108 +534,108 @@ inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<
      .keys = {1, 2, 1, "RW access"}, .since = "6.2.0",
      .complexity = "O(N) where N is the size of the value",
      .summary = "Copies a value to another key, also of another database",
-     .arguments = "source destination [DB destination-db] [REPLACE]",
-     .access_scope = AccessScope::kDatabaseOption},
+     .syntax = "source destination [DB destination-db] [REPLACE]",
+     .access_scope = AccessScope::kOptionalSecondDatabase},
     {.name = "dbsize", .read = &dbsize, .arity = 1,
      .flags = kAllowedOnFollowers | kReadOnly | kFast, .group = "server", .since = "1.0.0",
      .complexity = "O(1)", .summary = "Counts the keys of the selected database",
      .access_scope = AccessScope::kDatabase, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Deletes keys and returns how many existed", .arguments = "key ...",
-     .plain_operation = OperationType::kDelete, .access_scope = AccessScope::kEachKey,
+     .summary = "Deletes keys and returns how many existed", .syntax = "key ...",
+     .compact_log_type = OperationType::kDelete, .access_scope = AccessScope::kIndependentKeys,
      .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Counts the keys that exist", .arguments = "key ...",
-     .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
+     .summary = "Counts the keys that exist", .syntax = "key ...",
+     .access_scope = AccessScope::kIndependentKeys, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "expire",
      .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds from now",
-     .arguments = "key seconds [condition@7.0.0: NX | XX | GT | LT]"},
+     .syntax = "key seconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "expireat",
      .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kAtSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds since 1970",
-     .arguments = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
+     .syntax = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "expiretime",
      .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
-     .summary = "Returns when a key expires, in seconds since 1970", .arguments = "key"},
+     .summary = "Returns when a key expires, in seconds since 1970", .syntax = "key"},
     {.name = "flushall", .write = &flushall, .arity = -1, .flags = kWrite | kDangerous,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Deletes all keys of all databases",
-     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .access_scope = AccessScope::kEverything},
+     .syntax = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .access_scope = AccessScope::kEverything},
     {.name = "flushdb", .write = &flushdb, .arity = -1, .flags = kWrite | kDangerous,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Deletes all keys of the selected database",
-     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .access_scope = AccessScope::kDatabase},
+     .syntax = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .access_scope = AccessScope::kDatabase},
     {.name = "memory", .arity = -2, .group = "server", .since = "4.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about memory",
      .subcommands = kMemorySubcommands},
     {.name = "move", .write = &move, .arity = 3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW access delete"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Moves a key to another database, unless it exists there", .arguments = "key db",
+     .summary = "Moves a key to another database, unless it exists there", .syntax = "key db",
      .access_scope = AccessScope::kTwoDatabases},
     {.name = "object", .arity = -2, .since = "2.2.3", .complexity = "Depends on subcommand.",
      .summary = "A container for commands about what keys hold", .subcommands = kObjectSubcommands},
     {.name = "persist", .write = &persist, .arity = 2, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "2.2.0", .complexity = "O(1)",
-     .summary = "Removes the time to live of a key", .arguments = "key"},
+     .summary = "Removes the time to live of a key", .syntax = "key"},
     {.name = "pexpire",
      .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds from now",
-     .arguments = "key milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
+     .syntax = "key milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "pexpireat",
      .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kAtMilliseconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds since 1970",
-     .arguments = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
+     .syntax = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "pexpiretime",
      .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
-     .summary = "Returns when a key expires, in milliseconds since 1970", .arguments = "key"},
+     .summary = "Returns when a key expires, in milliseconds since 1970", .syntax = "key"},
     {.name = "pttl",
      .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "2.6.0", .complexity = "O(1)",
-     .summary = "Returns the time to live of a key in milliseconds", .arguments = "key"},
+     .summary = "Returns the time to live of a key in milliseconds", .syntax = "key"},
     {.name = "rename", .write = &rename, .arity = 3, .flags = kWrite,
      .keys = {1, 2, 1, "RW access"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Renames a key", .arguments = "key newkey"},
+     .summary = "Renames a key", .syntax = "key newkey"},
     {.name = "renamenx", .write = &renamenx, .arity = 3, .flags = kWrite | kFast,
      .keys = {1, 2, 1, "RW access"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Renames a key if the new name is not in use", .arguments = "key newkey"},
+     .summary = "Renames a key if the new name is not in use", .syntax = "key newkey"},
     {.name = "swapdb", .write = &swapdb, .arity = 3, .flags = kWrite | kFast | kDangerous,
      .group = "server", .since = "4.0.0", .complexity = "O(1)",
-     .summary = "Exchanges the keys of two databases", .arguments = "index1 index2",
+     .summary = "Exchanges the keys of two databases", .syntax = "index1 index2",
      .access_scope = AccessScope::kTwoDatabases},
     {.name = "touch", .read = &exists, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "3.2.1", .complexity = "O(N) where N is the number of keys",
-     .summary = "Counts the keys that exist", .arguments = "key ...",
-     .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
+     .summary = "Counts the keys that exist", .syntax = "key ...",
+     .access_scope = AccessScope::kIndependentKeys, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "ttl",
      .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kNow, TimeUnit::kSeconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Returns the time to live of a key in seconds", .arguments = "key"},
+     .summary = "Returns the time to live of a key in seconds", .syntax = "key"},
     {.name = "type", .read = &type, .arity = 2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Returns the type of a value", .arguments = "key"},
+     .summary = "Returns the type of a value", .syntax = "key"},
     {.name = "unlink", .write = &del, .arity = -2, .flags = kWrite | kFast,
      .keys = {1, -1, 1, "RM delete"}, .since = "4.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
-     .arguments = "key ...", .plain_operation = OperationType::kDelete,
-     .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
+     .syntax = "key ...", .compact_log_type = OperationType::kDelete,
+     .access_scope = AccessScope::kIndependentKeys, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "watch", .read = &watch, .arity = -2,
      .flags = kReadOnly | kNoTouch | kNoScript | kLoading | kStale | kFast | kAllowBusy |
         kNotQueuedInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",
      .complexity = "O(N) where N is the number of keys",
-     .summary = "Makes EXEC do nothing if one of these keys changes", .arguments = "key ...",
+     .summary = "Makes EXEC do nothing if one of these keys changes", .syntax = "key ...",
      .kind = CommandKind::kWatch},
 }));
 // clang-format on

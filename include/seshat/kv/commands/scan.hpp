@@ -69,18 +69,18 @@ inline constexpr std::uint64_t kMaxUnsplitBucketKeys = 256;
 
 // A decoded SCAN cursor: the point at which the scan continues.
 struct DecodedCursor {
-  std::uint64_t position = 0;  // position in the scan order: a key's slot and hash
+  std::uint64_t scan_position = 0;  // position in the scan order: a key's slot and hash
   // The next part to read if the bucket is too large for one reply; otherwise 0.
-  std::uint64_t part = 0;
+  std::uint64_t part_index = 0;
 
-  [[nodiscard]] std::uint64_t bucket_index() const { return position / kPositionsPerBucket; }
+  [[nodiscard]] std::uint64_t bucket_index() const { return scan_position / kPositionsPerBucket; }
 };
 
 // Builds the SCAN cursor from a bucket index and a part of that bucket. If the index is past the
 // last bucket, returns 0 to end the scan.
-inline std::uint64_t encode_cursor(std::uint64_t bucket_index, std::uint64_t part) {
+inline std::uint64_t encode_cursor(std::uint64_t bucket_index, std::uint64_t part_index) {
   if (bucket_index >= kScanBucketCount) return 0;
-  return ((bucket_index << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
+  return ((bucket_index << kBucketPartBits | part_index) << kCursorMagicBits) | kCursorMagic;
 }
 
 // Returns the cursor that starts a scan at `slot`.
@@ -191,13 +191,13 @@ class ScanWorkMeter {
 
   [[nodiscard]] bool charge_row(std::uint64_t position, std::string_view key,
                                 std::string_view row_value) {
-    return charge_work_and_passed_slots(
+    return charge_work_up_to_position(
         position, kWorkPerRow + kWorkPerKeyByte * key.size() + row_value.size());
   }
   // Counts the remaining cost of a scan that has ended at `position`. Returns false if the work
   // limit is exceeded.
   [[nodiscard]] bool charge_finished_scan(std::uint64_t position) {
-    return charge_work_and_passed_slots(position, kWorkPerScan);
+    return charge_work_up_to_position(position, kWorkPerScan);
   }
 
  private:
@@ -212,23 +212,23 @@ class ScanWorkMeter {
   // Counts the scan's work against the work limit of its transaction or script, if it has one. The
   // cost is `work_units`, plus kWorkPerSlot for each hash slot passed on the way to `position`.
   // Returns false if the limit is exceeded.
-  [[nodiscard]] bool charge_work_and_passed_slots(std::uint64_t position,
-                                                  std::uint64_t work_units) {
+  [[nodiscard]] bool charge_work_up_to_position(std::uint64_t position, std::uint64_t work_units) {
     const std::uint64_t previous_slot =
         std::exchange(current_slot_, std::max(current_slot_, position >> kKeyHashBits));
     return !call_.is_in_transaction_or_script ||
-           call_.map.try_charge_work(work_units + kWorkPerSlot * (current_slot_ - previous_slot));
+           call_.rows.try_charge_work(work_units + kWorkPerSlot * (current_slot_ - previous_slot));
   }
 
   const ReadCall& call_;
   std::uint64_t current_slot_;
 };
 
-// Calls visit(position, key, exists) for the keys of the selected database, until `visit` returns
-// false. Only keys whose position (slot and hash) is in [first_position, end_position) are visited. `exists` is false
-// if the key has expired or does not match `type`. Skipping many deleted rows can take long. During
-// such a stretch, `visit` may be called with an empty key and `exists` false, so that the caller
-// can stop the scan. Returns kFailed if a row is damaged.
+// Calls visit(position, key, key_exists) for the keys of the selected database, until it returns
+// false. Only keys whose position (slot and hash) is in [first_position, end_position) are visited.
+// `key_exists` is false if the key has expired or does not match `type`. Skipping many deleted rows
+// can take long. During such a stretch, `visit` may be called with an empty key and `key_exists`
+// false, so that the caller can stop the scan.
+// Returns kFailed if a row is damaged.
 template <class Visit>
 Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
                              std::uint64_t end_position, Visit visit,
@@ -245,7 +245,7 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
       call.is_in_transaction_or_script
           ? row_filter.begin_scan_with_storage_number(call.database_storage_number)
           : std::string(kMachineStateRowKey);
-  const Lookup lookup = call.map.scan_with_tombstone_limit(
+  const Lookup lookup = call.rows.scan_with_tombstone_limit(
       first_row_key, std::string(1, kDatabaseValueRowPrefix + 1),
       [&](std::string_view row_key, std::string_view row_value, std::string& next_row_key) {
         const DatabaseRowFilter::RowKind kind =
@@ -317,12 +317,12 @@ inline constexpr std::size_t kMaxScanReplyBytes = 8 << 20;
 struct ScanOptions {
   std::uint64_t cursor = 0;
   std::uint64_t count = 10;
-  KeyPatternFilter filter{"*"};
+  KeyPatternFilter pattern_filter{"*"};
   std::optional<ValueType> type = {};
   bool has_unknown_type = false;  // TYPE names a type that Seshat does not have
 
   [[nodiscard]] bool matches_key(std::string_view key) {
-    return !has_unknown_type && filter.matches(key);
+    return !has_unknown_type && pattern_filter.matches(key);
   }
 };
 
@@ -341,7 +341,7 @@ inline bool parse_scan_arguments(const ReadCall& call, resp::Writer& reply, Scan
       }
       options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCount);
     } else if (has_option_value && equals_ignoring_case(call.args[i], "match")) {
-      options.filter = KeyPatternFilter(call.args[i + 1]);
+      options.pattern_filter = KeyPatternFilter(call.args[i + 1]);
     } else if (has_option_value && equals_ignoring_case(call.args[i], "type")) {
       options.type = parse_value_type(call.args[i + 1]);
       options.has_unknown_type = !options.type;
@@ -368,25 +368,25 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
                                  bool& must_split_bucket) {
   std::uint64_t bucket_index = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
   std::uint64_t bucket_key_count = 0;             // number of keys examined in the current bucket
-  std::uint64_t earlier_examined_count = 0;
-  std::size_t earlier_match_count = 0;
+  std::uint64_t earlier_buckets_key_count = 0;
+  std::size_t earlier_buckets_match_count = 0;
   std::size_t reply_bytes = 0;
-  const std::uint64_t start_position = decode_cursor(std::exchange(page.cursor, 0)).position;
+  const std::uint64_t start_position = decode_cursor(std::exchange(page.cursor, 0)).scan_position;
   return for_each_key_in_range(
       call, start_position, kEndScanPosition,
       [&](std::uint64_t position, std::string_view key, bool key_exists) {
         if (const std::uint64_t key_bucket_index = position / kPositionsPerBucket;
             key_bucket_index != bucket_index) {
           bucket_index = key_bucket_index;
-          earlier_examined_count += std::exchange(bucket_key_count, 0);
-          earlier_match_count = page.keys.size();
+          earlier_buckets_key_count += std::exchange(bucket_key_count, 0);
+          earlier_buckets_match_count = page.keys.size();
         }
-        const bool is_oversized = ++bucket_key_count > kMaxUnsplitBucketKeys;
-        if (is_oversized || earlier_examined_count >= options.count ||
+        const bool is_bucket_too_large = ++bucket_key_count > kMaxUnsplitBucketKeys;
+        if (is_bucket_too_large || earlier_buckets_key_count >= options.count ||
             (bucket_key_count == 1 && reply_bytes > kMaxScanReplyBytes)) {
-          page.keys.resize(earlier_match_count);
+          page.keys.resize(earlier_buckets_match_count);
           page.cursor = encode_cursor(bucket_index, 0);
-          must_split_bucket = is_oversized && earlier_examined_count == 0;
+          must_split_bucket = is_bucket_too_large && earlier_buckets_key_count == 0;
           return false;
         }
         if (key_exists && options.matches_key(key))
@@ -401,13 +401,13 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
 inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor decoded_cursor = decode_cursor(page.cursor);
   const std::uint64_t bucket_index = decoded_cursor.bucket_index();
-  const bool is_last_part = decoded_cursor.part + 1 == kPartsPerBucket;
+  const bool is_last_part = decoded_cursor.part_index + 1 == kPartsPerBucket;
   page.cursor = is_last_part ? encode_cursor(bucket_index + 1, 0)
-                             : encode_cursor(bucket_index, decoded_cursor.part + 1);
+                             : encode_cursor(bucket_index, decoded_cursor.part_index + 1);
   return for_each_key_in_range(
       call, bucket_index * kPositionsPerBucket, (bucket_index + 1) * kPositionsPerBucket,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
-        if (key_exists && bucket_part_of_key(key) == decoded_cursor.part &&
+        if (key_exists && bucket_part_of_key(key) == decoded_cursor.part_index &&
             options.matches_key(key)) {
           page.keys.emplace_back(key);
         }
@@ -428,16 +428,17 @@ inline std::optional<std::uint64_t> parse_slot(std::string_view text, resp::Writ
 inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> matching_keys;
   std::size_t buffered_bytes = 0;
-  KeyPatternFilter filter(call.args[1]);
+  KeyPatternFilter pattern_filter(call.args[1]);
   const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
-    if (!key_exists || !filter.matches(key)) return !filter.has_exceeded_work_limit();
+    if (!key_exists || !pattern_filter.matches(key))
+      return !pattern_filter.has_exceeded_work_limit();
     matching_keys.emplace_back(key);
     buffered_bytes += key.size() + sizeof(std::string);
     return buffered_bytes <= call.budget.max_memory_bytes;
   };
   const Lookup lookup = for_each_key_in_range(call, 0, kEndScanPosition, collect_key);
   if (lookup != Lookup::kFound) return lookup;
-  if (filter.has_exceeded_work_limit()) {
+  if (pattern_filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
   } else if (buffered_bytes > call.budget.max_memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
@@ -453,12 +454,12 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan_arguments(call, reply, options)) return Lookup::kFound;
   ScanPage page{options.cursor, {}};
-  bool must_split_bucket = decode_cursor(options.cursor).part > 0;
+  bool must_split_bucket = decode_cursor(options.cursor).part_index > 0;
   Lookup lookup = Lookup::kFound;
   if (!must_split_bucket) lookup = scan_whole_buckets(call, options, page, must_split_bucket);
   if (must_split_bucket && lookup == Lookup::kFound) lookup = scan_bucket_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
-  if (options.filter.has_exceeded_work_limit()) {
+  if (options.pattern_filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
     return lookup;
   }
@@ -471,17 +472,19 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
 // Implements RANDOMKEY: picks a random position in the scan order and replies with the next key.
 // The search wraps around at the end of the database.
 inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
-  thread_local std::mt19937_64 random{std::random_device{}()};
-  const std::uint64_t start_position = (call.random_seed != 0 ? call.random_seed : random()) %
-                                       (std::uint64_t{kSlotCount} << kKeyHashBits);
+  thread_local std::mt19937_64 random_generator{std::random_device{}()};
+  const std::uint64_t start_position =
+      (call.random_seed != 0 ? call.random_seed : random_generator()) %
+      (std::uint64_t{kSlotCount} << kKeyHashBits);
   std::optional<std::string> random_key;
-  const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
+  const auto take_first_existing_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
     if (key_exists) random_key = std::string(key);
     return !key_exists;
   };
-  Lookup lookup = for_each_key_in_range(call, start_position, kEndScanPosition, collect_key);
+  Lookup lookup =
+      for_each_key_in_range(call, start_position, kEndScanPosition, take_first_existing_key);
   if (lookup == Lookup::kFound && !random_key) {
-    lookup = for_each_key_in_range(call, 0, start_position, collect_key);
+    lookup = for_each_key_in_range(call, 0, start_position, take_first_existing_key);
   }
   if (lookup != Lookup::kFound) return lookup;
   if (random_key) {
@@ -532,7 +535,7 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 inline constexpr auto kScanTable = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Lists the keys that match a pattern", .arguments = "pattern",
+     .summary = "Lists the keys that match a pattern", .syntax = "pattern",
      .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
      .reply_merge_policy = ReplyMergePolicy::kConcatenate},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly,
@@ -541,7 +544,7 @@ inline constexpr auto kScanTable = with_default_docs_group("generic", std::to_ar
      .reply_merge_policy = ReplyMergePolicy::kRandom},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
-     .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
+     .syntax = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
      .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
      .reply_merge_policy = ReplyMergePolicy::kCursor},
 }));

@@ -95,8 +95,8 @@ inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   }
   ScriptStore script_store(call.keyspace->rows());
   sha1 = to_lower(call.args[1]);
-  const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
-  if (raw_sha1 && script_store.find(*raw_sha1, body) == Lookup::kFound) return true;
+  const std::optional<std::string> binary_sha1 = sha1_from_hex(sha1);
+  if (binary_sha1 && script_store.find(*binary_sha1, body) == Lookup::kFound) return true;
   script_store.failed() ? call.keyspace->mark_read_failed() : call.reply.error(kUnknownScriptError);
   return false;
 }
@@ -110,7 +110,7 @@ inline void apply_eval(WriteCall& call) {
   const std::string_view numkeys_error = validate_numkeys(call.args);
   if (!numkeys_error.empty()) return call.reply.error(numkeys_error);
   const bool is_compiled = run_script_for_log_entry(
-      *call.command_to_apply, make_script_call(call.args, sha1, shebang.source),
+      *call.command_to_apply, make_script_call(call.args, sha1, shebang.source_after_shebang),
       shebang.flags | (is_read_only_variant(call.name) ? script::kNoWritesFlag : 0));
   if (!is_compiled || is_evalsha(call.name)) return;
   ScriptStore script_store(call.keyspace->rows());
@@ -133,7 +133,7 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
   }
   sha1 = sha1_hex(body);
   const bool is_compiled = thread_local_interpreter(call.keyspace->cluster_version())
-                               .compile({sha1, shebang.source}, call.reply);
+                               .compile({sha1, shebang.source_after_shebang}, call.reply);
   const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
       thread_local_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
@@ -144,16 +144,18 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
 // through the log. Examples are a script that writes, and a new script that EVAL has to store.
 inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   const bool is_read_only = is_read_only_variant(call.args[0]);
-  const bool has_sha1 = is_evalsha(call.args[0]);
+  const bool is_called_by_sha1 = is_evalsha(call.args[0]);
   if (call.args[1].size() > kMaxScriptBytes) return reply_with_error(reply, kScriptTooLargeError);
   std::string body;
-  std::string sha1 = has_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
-  const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
-  const Lookup stored_lookup = raw_sha1 ? read_script(call.map, *raw_sha1, body) : Lookup::kAbsent;
-  if (stored_lookup != Lookup::kFound && stored_lookup != Lookup::kAbsent) return stored_lookup;
-  if (stored_lookup == Lookup::kAbsent) {
-    if (!is_read_only) return stored_lookup;
-    if (!has_sha1) {
+  std::string sha1 = is_called_by_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
+  const std::optional<std::string> binary_sha1 = sha1_from_hex(sha1);
+  const Lookup stored_script_lookup =
+      binary_sha1 ? read_script(call.rows, *binary_sha1, body) : Lookup::kAbsent;
+  if (stored_script_lookup != Lookup::kFound && stored_script_lookup != Lookup::kAbsent)
+    return stored_script_lookup;
+  if (stored_script_lookup == Lookup::kAbsent) {
+    if (!is_read_only) return stored_script_lookup;
+    if (!is_called_by_sha1) {
       body = call.args[1];
     } else if (!read_only_script_cache().find(sha1, body)) {
       return reply_with_error(reply, kUnknownScriptError);
@@ -163,10 +165,11 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   if (!shebang.error.empty()) return reply_with_error(reply, shebang.error);
   const std::string_view numkeys_error = validate_numkeys(call.args);
   if (!numkeys_error.empty()) return reply_with_error(reply, numkeys_error);
-  const Lookup lookup = run_script_as_read(
-      call, RepeatableReadMap(call), make_script_call(call.args, sha1, shebang.source),
-      (shebang.flags & script::kNoWritesFlag) != 0 || is_read_only, reply);
-  const bool is_new_script = stored_lookup == Lookup::kAbsent && !has_sha1;
+  const Lookup lookup =
+      run_script_as_read(call, RepeatableReadMap(call),
+                         make_script_call(call.args, sha1, shebang.source_after_shebang),
+                         (shebang.flags & script::kNoWritesFlag) != 0 || is_read_only, reply);
+  const bool is_new_script = stored_script_lookup == Lookup::kAbsent && !is_called_by_sha1;
   if (is_new_script && thread_local_interpreter().is_script_cached(sha1))
     read_only_script_cache().add(sha1, body);
   return lookup;
@@ -235,8 +238,9 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   reply.array(call.args.size() - 2);
   std::string body;
   for (const std::string_view sha1 : call.args.subspan(2)) {
-    const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
-    const Lookup lookup = raw_sha1 ? read_script(call.map, *raw_sha1, body) : Lookup::kAbsent;
+    const std::optional<std::string> binary_sha1 = sha1_from_hex(sha1);
+    const Lookup lookup =
+        binary_sha1 ? read_script(call.rows, *binary_sha1, body) : Lookup::kAbsent;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
       reply.cut_back(reply_start_offset);
       return lookup;
@@ -259,20 +263,20 @@ inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
 inline constexpr auto kScriptSubcommands = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "script|exists", .read = &script_exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
-     .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
+     .summary = "Tells which scripts EVALSHA would find", .syntax = "sha1 ...",
      .access_scope = AccessScope::kStoredScripts,
      .reply_merge_policy = ReplyMergePolicy::kLogicalAnd},
     {.name = "script|flush", .write = &script_flush, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the number of scripts", .summary = "Removes all scripts",
-     .arguments = "[async@6.2.0: ASYNC | SYNC]", .access_scope = AccessScope::kEverything},
+     .syntax = "[async@6.2.0: ASYNC | SYNC]", .access_scope = AccessScope::kEverything},
     {.name = "script|kill", .read = &script_kill, .arity = 2,
      .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Always an error: scripts end by themselves"},
     {.name = "script|load", .write = &script_load, .arity = 3,
      .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the script",
-     .summary = "Stores a script for EVALSHA", .arguments = "script",
+     .summary = "Stores a script for EVALSHA", .syntax = "script",
      .access_scope = AccessScope::kStoredScripts},
 }));
 
@@ -280,21 +284,21 @@ inline constexpr auto kTable = with_default_docs_group("scripting", std::to_arra
     {.name = "eval", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a script",
-     .arguments = "script numkeys [key ...] [arg ...]"},
+     .syntax = "script numkeys [key ...] [arg ...]"},
     {.name = "eval_ro", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the script.",
      .summary = "Runs a script that may not write",
-     .arguments = "script numkeys [key ...] [arg ...]"},
+     .syntax = "script numkeys [key ...] [arg ...]"},
     {.name = "evalsha", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a stored script",
-     .arguments = "sha1 numkeys [key ...] [arg ...]"},
+     .syntax = "sha1 numkeys [key ...] [arg ...]"},
     {.name = "evalsha_ro", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the script.",
      .summary = "Runs a stored script that may not write",
-     .arguments = "sha1 numkeys [key ...] [arg ...]"},
+     .syntax = "sha1 numkeys [key ...] [arg ...]"},
     {.name = "script", .arity = -2, .since = "2.6.0", .complexity = "Depends on subcommand.",
      .summary = "A container for commands about scripts", .subcommands = kScriptSubcommands},
 }));

@@ -43,7 +43,7 @@ struct SortQuery {
 };
 
 // Parses the options of SORT into `query`. On failure, writes an error reply and returns false.
-inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
+inline bool parse_sort_options(Args options, bool allows_store_option, SortQuery& query,
                                resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     const std::string_view option_name = options[i];
@@ -62,7 +62,7 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
       query.offset = *offset;
       query.limit = *limit;
       i += 2;
-    } else if (may_store && equals_ignoring_case(option_name, "store") &&
+    } else if (allows_store_option && equals_ignoring_case(option_name, "store") &&
                remaining_arg_count >= 1) {
       query.destination_key = options[++i];
     } else if (equals_ignoring_case(option_name, "by") && remaining_arg_count >= 1) {
@@ -137,13 +137,14 @@ inline std::vector<std::string> read_elements_to_sort(CollectionReader& reader,
 // An element with its sort key.
 struct SortItem {
   std::string element;
-  double numeric_key = 0;
-  std::optional<std::string> alphabetic_key = {};  // nullopt if BY finds no value
+  double numeric_sort_key = 0;
+  std::optional<std::string> text_sort_key = {};  // nullopt if BY finds no value
 };
 
 inline bool sorts_before(const SortQuery& query, const SortItem& a, const SortItem& b) {
-  if (query.is_alphabetic) return a.alphabetic_key < b.alphabetic_key;  // nullopt sorts first
-  return a.numeric_key != b.numeric_key ? a.numeric_key < b.numeric_key : a.element < b.element;
+  if (query.is_alphabetic) return a.text_sort_key < b.text_sort_key;  // nullopt sorts first
+  return a.numeric_sort_key != b.numeric_sort_key ? a.numeric_sort_key < b.numeric_sort_key
+                                                  : a.element < b.element;
 }
 
 // Sorts `elements` as `query` specifies. Returns false if a numeric sort meets a non-numeric value.
@@ -154,15 +155,15 @@ inline bool sort_elements(CollectionReader& reader, const SortQuery& query,
   for (std::string& element : elements) {
     if (!reader.is_within_memory_limit()) return true;  // the result will be discarded
     SortItem item{std::move(element)};
-    item.alphabetic_key = query.by_pattern
-                              ? lookup_by_pattern(reader, *query.by_pattern, item.element)
-                              : std::optional(item.element);
-    if (item.alphabetic_key && !reader.charge_buffered_element(item.alphabetic_key->size()))
+    item.text_sort_key = query.by_pattern
+                             ? lookup_by_pattern(reader, *query.by_pattern, item.element)
+                             : std::optional(item.element);
+    if (item.text_sort_key && !reader.charge_buffered_element(item.text_sort_key->size()))
       return true;
-    if (!query.is_alphabetic && item.alphabetic_key) {
-      const auto number = sorted_set_commands::parse_lenient_double(*item.alphabetic_key);
+    if (!query.is_alphabetic && item.text_sort_key) {
+      const auto number = sorted_set_commands::parse_lenient_double(*item.text_sort_key);
       if (!number) return false;
-      item.numeric_key = *number;
+      item.numeric_sort_key = *number;
     }
     items.push_back(std::move(item));
   }
@@ -190,12 +191,13 @@ inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(
     reply.error("ERR One or more scores can't be converted into double");
     return std::nullopt;
   }
-  const auto size = static_cast<std::int64_t>(elements.size());
-  const std::int64_t first_index = std::clamp<std::int64_t>(query.offset, 0, size);
-  const std::int64_t count =
-      query.limit < 0 ? size - first_index : std::min(query.limit, size - first_index);
+  const auto element_count = static_cast<std::int64_t>(elements.size());
+  const std::int64_t first_index = std::clamp<std::int64_t>(query.offset, 0, element_count);
+  const std::int64_t selected_count = query.limit < 0
+                                          ? element_count - first_index
+                                          : std::min(query.limit, element_count - first_index);
   std::vector<std::optional<std::string>> sorted_values;
-  for (std::int64_t i = first_index; i < first_index + count; ++i) {
+  for (std::int64_t i = first_index; i < first_index + selected_count; ++i) {
     std::string& element = elements[static_cast<std::size_t>(i)];
     for (const std::string_view pattern : query.get_patterns) {
       sorted_values.push_back(lookup_by_pattern(reader, pattern, element));
@@ -251,14 +253,14 @@ inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<
      .keys = {1, 1, 1, "RO access", 0, 0, 2}, .since = "1.0.0",
      .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",
-     .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
-         "ASC | DESC] [sorting='ALPHA'] [STORE destination]", .access_scope = AccessScope::kPatterns},
+     .syntax = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
+         "ASC | DESC] [sorting='ALPHA'] [STORE destination]", .access_scope = AccessScope::kKeysAndSortPatterns},
     {.name = "sort_ro", .read = &sort_ro, .arity = -2,
      .flags = kReadOnly | kDangerous | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",
-     .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
-         "ASC | DESC] [sorting='ALPHA']", .access_scope = AccessScope::kPatterns},
+     .syntax = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
+         "ASC | DESC] [sorting='ALPHA']", .access_scope = AccessScope::kKeysAndSortPatterns},
 }));
 // clang-format on
 

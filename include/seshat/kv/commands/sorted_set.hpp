@@ -98,14 +98,14 @@ inline bool parse_lex_bound(std::string_view text, RangeBound& bound) {
   return true;
 }
 
-// Parses the range bounds `min` and `max` into `query`.
+// Parses the range bounds `min_text` and `max_text` into `query`.
 // On failure, writes an error reply and returns false.
-inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery& query,
+inline bool parse_bounds(std::string_view min_text, std::string_view max_text, RangeQuery& query,
                          resp::Writer& reply) {
   if (query.range_kind == RangeKind::kRank) {
-    const auto start_index = arguments::parse_integer_or_reply(reply, min);
+    const auto start_index = arguments::parse_integer_or_reply(reply, min_text);
     const auto stop_index =
-        start_index ? arguments::parse_integer_or_reply(reply, max) : std::nullopt;
+        start_index ? arguments::parse_integer_or_reply(reply, max_text) : std::nullopt;
     if (!stop_index) return false;
     query.start_index = *start_index;
     query.stop_index = *stop_index;
@@ -113,7 +113,7 @@ inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery&
   }
   const bool by_score = query.range_kind == RangeKind::kScore;
   const auto parse_bound = by_score ? parse_score_bound : parse_lex_bound;
-  if (parse_bound(min, query.min) && parse_bound(max, query.max)) return true;
+  if (parse_bound(min_text, query.min) && parse_bound(max_text, query.max)) return true;
   reply.error(by_score ? "ERR min or max is not a float"
                        : "ERR min or max not valid string range item");
   return false;
@@ -323,8 +323,8 @@ struct ZaddOptions {
   bool xx = false;
   bool gt = false;
   bool lt = false;
-  bool counts_changed_members = false;  // CH: the reply also counts updated members
-  bool increments_score = false;        // INCR: add to the score instead of replacing it
+  bool reply_counts_updates = false;  // CH: the reply also counts updated members
+  bool increments_score = false;      // INCR: add to the score instead of replacing it
 };
 
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
@@ -337,7 +337,7 @@ inline std::size_t parse_zadd_options(Args args, ZaddOptions& options, bool is_g
     } else if (equals_ignoring_case(args[arg_index], "xx")) {
       options.xx = true;
     } else if (equals_ignoring_case(args[arg_index], "ch")) {
-      options.counts_changed_members = true;
+      options.reply_counts_updates = true;
     } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "incr")) {
       options.increments_score = true;
     } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "gt")) {
@@ -368,9 +368,10 @@ inline std::string_view zadd_options_error(const ZaddOptions& options, std::size
 // The outcome of ZADD for one member.
 struct ZaddOutcome {
   bool is_new = false;
-  bool is_changed = false;
-  std::optional<double> score = {};  // resulting score; nullopt if the update was rejected
-  bool is_nan = false;               // true if INCR produced a score that is not a number
+  bool has_score_changed = false;
+  // Resulting score; nullopt if the update was rejected.
+  std::optional<double> resulting_score = {};
+  bool is_nan = false;  // true if INCR produced a score that is not a number
 };
 
 // Adds or updates one member as `options` allow. If `new_members` is not null, a new member goes
@@ -385,48 +386,49 @@ inline ZaddOutcome add_or_update_member(SortedSet& set, std::string_view member,
   if (std::isnan(score)) return {false, false, {}, true};
   if (old_score && ((options.lt && score >= *old_score) || (options.gt && score <= *old_score)))
     return {};
-  const bool is_changed = old_score && score != *old_score;
+  const bool has_score_changed = old_score && score != *old_score;
   if (!old_score && new_members != nullptr) {
     new_members->push_back({member, score});
-  } else if (!old_score || is_changed) {
+  } else if (!old_score || has_score_changed) {
     set.put(member, score, old_score);
   }
-  return {!old_score, is_changed, score};
+  return {!old_score, has_score_changed, score};
 }
 
-// Returns whether to insert the score-member `pairs` in bulk with SortedSet::add_all().
+// Returns whether to insert `score_member_pairs` in bulk with SortedSet::add_all().
 // Bulk insertion is faster only for many members, and requires distinct members.
-inline bool should_add_in_bulk(Args pairs) {
+inline bool should_add_in_bulk(Args score_member_pairs) {
   constexpr std::size_t kMinMembersForBulkAdd = 32;
-  if (pairs.size() < 2 * kMinMembersForBulkAdd) return false;
+  if (score_member_pairs.size() < 2 * kMinMembersForBulkAdd) return false;
   std::vector<std::string_view> members;
-  for (std::size_t i = 1; i < pairs.size(); i += 2) members.push_back(pairs[i]);
+  for (std::size_t i = 1; i < score_member_pairs.size(); i += 2)
+    members.push_back(score_member_pairs[i]);
   std::ranges::sort(members);
   return std::ranges::adjacent_find(members) == members.end();
 }
 
-inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector<double>& scores,
-                                  const ZaddOptions& options) {
+inline void add_members_and_reply(WriteCall& call, Args score_member_pairs,
+                                  const std::vector<double>& scores, const ZaddOptions& options) {
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
   std::int64_t added_count = 0;
   std::int64_t changed_count = 0;
   ZaddOutcome last_outcome;
   std::vector<SortedSet::ScoredMember> new_members;
-  const bool adds_in_bulk = should_add_in_bulk(pairs);
+  const bool adds_in_bulk = should_add_in_bulk(score_member_pairs);
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    last_outcome = add_or_update_member(*set, pairs[2 * i + 1], scores[i], options,
+    last_outcome = add_or_update_member(*set, score_member_pairs[2 * i + 1], scores[i], options,
                                         adds_in_bulk ? &new_members : nullptr);
     if (last_outcome.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
     added_count += last_outcome.is_new ? 1 : 0;
-    changed_count += last_outcome.is_changed ? 1 : 0;
+    changed_count += last_outcome.has_score_changed ? 1 : 0;
   }
   set->add_all(new_members);
   if (added_count + changed_count > 0) set.save();
   if (!options.increments_score) {
-    call.reply.integer(options.counts_changed_members ? added_count + changed_count : added_count);
-  } else if (last_outcome.score) {
-    call.reply.double_number(*last_outcome.score);
+    call.reply.integer(options.reply_counts_updates ? added_count + changed_count : added_count);
+  } else if (last_outcome.resulting_score) {
+    call.reply.double_number(*last_outcome.resulting_score);
   } else {
     call.reply.null();
   }
@@ -470,12 +472,12 @@ inline void pop_members_and_reply(WriteCall& call, bool pops_lowest) {
   } else {
     call.reply.array(2 * popped_members.size());
   }
-  for (const ScoredMember& item : popped_members) {
+  for (const ScoredMember& scored_member : popped_members) {
     if (has_count) {
-      reply_member(call.reply, item.member, item.score, true);
+      reply_member(call.reply, scored_member.member, scored_member.score, true);
     } else {
-      call.reply.bulk(item.member);
-      call.reply.double_number(item.score);
+      call.reply.bulk(scored_member.member);
+      call.reply.double_number(scored_member.score);
     }
   }
 }
@@ -486,7 +488,8 @@ inline void store_members_and_reply(WriteCall& call, std::string_view key,
   WritableSortedSet set(call, key, WritableSortedSet::DiscardOldValueTag{});
   std::vector<SortedSet::ScoredMember> member_views;
   member_views.reserve(members.size());
-  for (const ScoredMember& item : members) member_views.push_back({item.member, item.score});
+  for (const ScoredMember& scored_member : members)
+    member_views.push_back({scored_member.member, scored_member.score});
   set->add_all(member_views);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
@@ -507,10 +510,10 @@ inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
     call.reply.array(2);
     call.reply.bulk(key);
     call.reply.array(popped_members.size());
-    for (const ScoredMember& item : popped_members) {
+    for (const ScoredMember& scored_member : popped_members) {
       call.reply.array(2);
-      call.reply.bulk(item.member);
-      call.reply.double_number(item.score);
+      call.reply.bulk(scored_member.member);
+      call.reply.double_number(scored_member.score);
     }
     return;
   }
@@ -571,17 +574,18 @@ inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
 
 inline void zadd(WriteCall& call) {
   ZaddOptions options;
-  const Args pairs = call.args.subspan(parse_zadd_options(call.args, options));
-  if (pairs.empty() || pairs.size() % 2 != 0) return call.reply.error(arguments::kSyntaxError);
-  const std::string_view options_error = zadd_options_error(options, pairs.size() / 2);
+  const Args score_member_pairs = call.args.subspan(parse_zadd_options(call.args, options));
+  if (score_member_pairs.empty() || score_member_pairs.size() % 2 != 0)
+    return call.reply.error(arguments::kSyntaxError);
+  const std::string_view options_error = zadd_options_error(options, score_member_pairs.size() / 2);
   if (!options_error.empty()) return call.reply.error(options_error);
   std::vector<double> scores;
-  for (std::size_t i = 0; i < pairs.size(); i += 2) {
-    const auto score = arguments::parse_double(pairs[i]);
+  for (std::size_t i = 0; i < score_member_pairs.size(); i += 2) {
+    const auto score = arguments::parse_double(score_member_pairs[i]);
     if (!score) return call.reply.error(arguments::kNotAFloatError);
     scores.push_back(*score);
   }
-  if (!call.is_validation_only()) add_members_and_reply(call, pairs, scores, options);
+  if (!call.is_validation_only()) add_members_and_reply(call, score_member_pairs, scores, options);
 }
 
 inline void zincrby(WriteCall& call) {
@@ -636,55 +640,55 @@ inline constexpr auto kTable = with_default_docs_group("sorted-set", std::to_arr
      .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
      .summary = "Adds members to a sorted set or changes their scores",
-     .arguments = "key [condition@3.0.2: NX | XX] [comparison@6.2.0: GT | LT] [change='CH'@3.0.2] "
+     .syntax = "key [condition@3.0.2: NX | XX] [comparison@6.2.0: GT | LT] [change='CH'@3.0.2] "
          "[increment='INCR'@3.0.2] (score_member: score=double member) ..."},
     {.name = "zcard", .read = &reply_collection_size<ValueType::kSortedSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.2.0", .complexity = "O(1)",
-     .summary = "Counts the members of a sorted set", .arguments = "key"},
+     .summary = "Counts the members of a sorted set", .syntax = "key"},
     {.name = "zcount", .read = &bound_read_handler<reply_range_count, RangeKind::kScore>,
      .arity = 4, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members with scores in a range",
-     .arguments = "key min=double max=double"},
+     .syntax = "key min=double max=double"},
     {.name = "zincrby", .write = &zincrby, .arity = 4, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
-     .summary = "Adds to the score of a member", .arguments = "key increment member"},
+     .summary = "Adds to the score of a member", .syntax = "key increment member"},
     {.name = "zlexcount", .read = &bound_read_handler<reply_range_count, RangeKind::kLex>,
      .arity = 4, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N) where N is the size of the set",
-     .summary = "Counts the members in a range of names", .arguments = "key min max"},
+     .summary = "Counts the members in a range of names", .syntax = "key min max"},
     {.name = "zmpop", .write = &zmpop, .arity = -4, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the lowest or highest scores from the first sorted set "
          "that has any, and returns them",
-     .arguments = "numkeys key ... (where: MIN | MAX) [COUNT count]"},
+     .syntax = "numkeys key ... (where: MIN | MAX) [COUNT count]"},
     {.name = "zmscore", .read = &zmscore, .arity = -3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N) where N is the number of members",
-     .summary = "Returns the scores of members", .arguments = "key member ..."},
+     .summary = "Returns the scores of members", .syntax = "key member ..."},
     {.name = "zpopmax", .write = &zpopmax, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the highest scores and returns them",
-     .arguments = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
+     .syntax = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zpopmin", .write = &zpopmin, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the lowest scores and returns them",
-     .arguments = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
+     .syntax = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrandmember", .read = &zrandmember, .arity = -2, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N log M) where N is the number of members returned and M the size of the set",
      .summary = "Returns random members of a sorted set",
-     .arguments = "key [options: count [WITHSCORES]]",
+     .syntax = "key [options: count [WITHSCORES]]",
      .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrange", .read = &zrange, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, scores or names",
-     .arguments = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
+     .syntax = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
          "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrangebylex",
      .read = &bound_read_handler<reply_zrange_variant, RangeKind::kLex, Direction::kForward>,
@@ -692,75 +696,75 @@ inline constexpr auto kTable = with_default_docs_group("sorted-set", std::to_arr
      .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names",
-     .arguments = "key min max [LIMIT offset_count: offset count]"},
+     .syntax = "key min max [LIMIT offset_count: offset count]"},
     {.name = "zrangebyscore", .read = &bound_read_handler<reply_zrange_variant, RangeKind::kScore,
      Direction::kForward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.5",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members with scores in a range",
-     .arguments = "key min=double max=double [WITHSCORES@2.0.0] [LIMIT offset_count: offset count]",
+     .syntax = "key min=double max=double [WITHSCORES@2.0.0] [LIMIT offset_count: offset count]",
      .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrangestore", .write = &zrangestore, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Stores members in a range of ranks, scores or names",
-     .arguments = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
+     .syntax = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
          "offset count]"},
     {.name = "zrank", .read = &bound_read_handler<reply_rank, Direction::kForward>, .arity = -3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the lowest score",
-     .arguments = "key member [WITHSCORE]"},
+     .syntax = "key member [WITHSCORE]"},
     {.name = "zrem", .write = &zrem, .arity = -3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
-     .summary = "Removes members from a sorted set", .arguments = "key member ..."},
+     .summary = "Removes members from a sorted set", .syntax = "key member ..."},
     {.name = "zremrangebylex", .write = &bound_write_handler<remove_range, RangeKind::kLex>,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
-     .summary = "Removes members in a range of names", .arguments = "key min max"},
+     .summary = "Removes members in a range of names", .syntax = "key min max"},
     {.name = "zremrangebyrank", .write = &bound_write_handler<remove_range, RangeKind::kRank>,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
-     .summary = "Removes members in a range of ranks", .arguments = "key start stop"},
+     .summary = "Removes members in a range of ranks", .syntax = "key start stop"},
     {.name = "zremrangebyscore", .write = &bound_write_handler<remove_range, RangeKind::kScore>,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
-     .summary = "Removes members with scores in a range", .arguments = "key min=double max=double"},
+     .summary = "Removes members with scores in a range", .syntax = "key min=double max=double"},
     {.name = "zrevrange",
      .read = &bound_read_handler<reply_zrange_variant, RangeKind::kRank, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, from the highest score",
-     .arguments = "key start stop [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
+     .syntax = "key start stop [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrevrangebylex", .read = &bound_read_handler<reply_zrange_variant, RangeKind::kLex,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names, in reverse order",
-     .arguments = "key max min [LIMIT offset_count: offset count]"},
+     .syntax = "key max min [LIMIT offset_count: offset count]"},
     {.name = "zrevrangebyscore",
      .read = &bound_read_handler<reply_zrange_variant, RangeKind::kScore,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members with scores in a range, from the highest score",
-     .arguments = "key max=double min=double [WITHSCORES] [LIMIT offset_count: offset count]",
+     .syntax = "key max=double min=double [WITHSCORES] [LIMIT offset_count: offset count]",
      .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrevrank", .read = &bound_read_handler<reply_rank, Direction::kBackward>,
      .arity = -3, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the highest score",
-     .arguments = "key member [WITHSCORE]"},
+     .syntax = "key member [WITHSCORE]"},
     {.name = "zscan", .read = &zscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a sorted set in several steps",
-     .arguments = "key cursor [MATCH pattern] [COUNT count]"},
+     .syntax = "key cursor [MATCH pattern] [COUNT count]"},
     {.name = "zscore", .read = &zscore, .arity = 3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
-     .summary = "Returns the score of a member", .arguments = "key member"},
+     .summary = "Returns the score of a member", .syntax = "key member"},
 }));
 // clang-format on
 

@@ -37,12 +37,12 @@ struct SetOperationQuery {
   SetOperation operation = SetOperation::kUnion;
   Args keys;
   std::vector<double> weights;  // one weight for each key
-  AggregateFunction aggregate = AggregateFunction::kSum;
+  AggregateFunction aggregate_function = AggregateFunction::kSum;
   bool with_scores = false;
   std::size_t max_members = arguments::kMaxInteger;
 };
 
-inline std::optional<AggregateFunction> parse_aggregate(std::string_view name) {
+inline std::optional<AggregateFunction> parse_aggregate_function(std::string_view name) {
   if (equals_ignoring_case(name, "sum")) return AggregateFunction::kSum;
   if (equals_ignoring_case(name, "min")) return AggregateFunction::kMin;
   if (equals_ignoring_case(name, "max")) return AggregateFunction::kMax;
@@ -67,17 +67,18 @@ inline bool parse_weights(Args weight_args, SetOperationQuery& query, resp::Writ
 inline bool parse_set_operation_options(Args options, bool stores_result, SetOperationQuery& query,
                                         resp::Writer& reply) {
   const bool allows_weights = query.operation != SetOperation::kDifference;
-  const std::size_t keys = query.keys.size();
+  const std::size_t key_count = query.keys.size();
   while (!options.empty()) {
     std::size_t consumed_arg_count = 0;
-    if (allows_weights && options.size() > keys && equals_ignoring_case(options[0], "weights")) {
-      if (!parse_weights(options.subspan(1, keys), query, reply)) return false;
-      consumed_arg_count = 1 + keys;
+    if (allows_weights && options.size() > key_count &&
+        equals_ignoring_case(options[0], "weights")) {
+      if (!parse_weights(options.subspan(1, key_count), query, reply)) return false;
+      consumed_arg_count = 1 + key_count;
     } else if (allows_weights && options.size() > 1 &&
                equals_ignoring_case(options[0], "aggregate")) {
-      const auto aggregate = parse_aggregate(options[1]);
-      query.aggregate = aggregate.value_or(AggregateFunction::kSum);
-      consumed_arg_count = aggregate ? 2 : 0;
+      const auto aggregate_function = parse_aggregate_function(options[1]);
+      query.aggregate_function = aggregate_function.value_or(AggregateFunction::kSum);
+      consumed_arg_count = aggregate_function ? 2 : 0;
     } else if (!stores_result && equals_ignoring_case(options[0], "withscores")) {
       query.with_scores = true;
       consumed_arg_count = 1;
@@ -116,26 +117,29 @@ inline bool parse_input_keys(Args args, std::string_view command_name, SetOperat
 // One input of ZUNION, ZINTER or ZDIFF: a set or a sorted set.
 // Both pointers are null if the key does not exist.
 struct InputSet {
-  Collection* set = nullptr;
+  Collection* plain_set = nullptr;
   SortedSet* sorted_set = nullptr;
   double weight = 1;
 
   [[nodiscard]] std::uint64_t size() const {
-    return set != nullptr ? set->size() : sorted_set != nullptr ? sorted_set->size() : 0;
+    return plain_set != nullptr    ? plain_set->size()
+           : sorted_set != nullptr ? sorted_set->size()
+                                   : 0;
   }
   // Returns the score of `member`, or nullopt if it is absent. Members of a plain set have score 1.
   [[nodiscard]] std::optional<double> score(std::string_view member) const {
     if (sorted_set != nullptr) return sorted_set->score(member);
-    return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
+    return plain_set != nullptr && plain_set->find(member).found ? std::optional(1.0)
+                                                                 : std::nullopt;
   }
   // Calls visit(member, score) for each member. A large set is visited in hash order. The other
   // large inputs are stored in the same order, so looking up the members in them is fast.
   template <class Visit>
   void visit_members(Visit visit) const {
     if (sorted_set != nullptr) sorted_set->visit_unordered(visit);
-    if (set == nullptr) return;
-    set->visit(0, set->size(), Direction::kForward,
-               [&](const Element& element) { return visit(element.key, 1.0); });
+    if (plain_set == nullptr) return;
+    plain_set->visit(0, plain_set->size(), Direction::kForward,
+                     [&](const Element& element) { return visit(element.key, 1.0); });
   }
   // Returns `score` times the weight. As in Redis, infinity * 0 is 0.
   [[nodiscard]] double weighted_score(double score) const {
@@ -144,10 +148,11 @@ struct InputSet {
   }
 };
 
-inline double aggregate_scores(AggregateFunction aggregate, double total, double score) {
-  if (aggregate == AggregateFunction::kMin) return std::min(total, score);
-  if (aggregate == AggregateFunction::kMax) return std::max(total, score);
-  const double sum = total + score;
+inline double aggregate_scores(AggregateFunction aggregate_function, double aggregated_score,
+                               double score) {
+  if (aggregate_function == AggregateFunction::kMin) return std::min(aggregated_score, score);
+  if (aggregate_function == AggregateFunction::kMax) return std::max(aggregated_score, score);
+  const double sum = aggregated_score + score;
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
 
@@ -155,48 +160,49 @@ inline double aggregate_scores(AggregateFunction aggregate, double total, double
 // order affects the rounding of summed scores. Skips a repeated key if it cannot change the result.
 inline std::vector<InputSet> open_input_sets(CollectionReader& reader,
                                              const SetOperationQuery& query) {
-  std::vector<InputSet> sources;
+  std::vector<InputSet> input_sets;
   const bool is_difference = query.operation == SetOperation::kDifference;
-  const bool sums_scores = !is_difference && query.aggregate == AggregateFunction::kSum;
+  const bool sums_scores = !is_difference && query.aggregate_function == AggregateFunction::kSum;
   std::set<std::pair<std::string_view, double>> seen_keys_and_weights;
   for (std::size_t i = 0; i < query.keys.size(); ++i) {
-    const bool is_base_set = is_difference && i == 0;
-    const bool is_new =
-        is_base_set || seen_keys_and_weights.emplace(query.keys[i], query.weights[i]).second;
-    if (!is_new && !sums_scores) continue;
-    InputSet source;
-    source.weight = query.weights[i];
+    const bool is_first_zdiff_input = is_difference && i == 0;
+    const bool is_first_occurrence =
+        is_first_zdiff_input ||
+        seen_keys_and_weights.emplace(query.keys[i], query.weights[i]).second;
+    if (!is_first_occurrence && !sums_scores) continue;
+    InputSet input_set;
+    input_set.weight = query.weights[i];
     if (reader.type_of(query.keys[i]) == ValueType::kSet) {
-      source.set = reader.open<ValueType::kSet>(query.keys[i]);
+      input_set.plain_set = reader.open<ValueType::kSet>(query.keys[i]);
     } else {
-      source.sorted_set = reader.open<ValueType::kSortedSet>(query.keys[i]);
+      input_set.sorted_set = reader.open<ValueType::kSortedSet>(query.keys[i]);
     }
-    sources.push_back(source);
+    input_sets.push_back(input_set);
   }
-  if (!is_difference) std::ranges::stable_sort(sources, {}, &InputSet::size);
-  return sources;
+  if (!is_difference) std::ranges::stable_sort(input_sets, {}, &InputSet::size);
+  return input_sets;
 }
 
 // ---- Combining
 
 inline std::vector<ScoredMember> union_of(CollectionReader& reader,
-                                          const std::vector<InputSet>& sources,
-                                          AggregateFunction aggregate) {
+                                          const std::vector<InputSet>& input_sets,
+                                          AggregateFunction aggregate_function) {
   std::vector<ScoredMember> members;
   // Maps each member to its index in `members`. The map is never iterated, so its order cannot
   // affect the result.
   HashMap<std::string, std::size_t> member_indexes;
-  for (const InputSet& source : sources) {
+  for (const InputSet& input_set : input_sets) {
     if (!reader.is_within_memory_limit()) break;
-    source.visit_members([&](std::string_view member, double score) {
-      const double weighted_score = source.weighted_score(score);
+    input_set.visit_members([&](std::string_view member, double score) {
+      const double weighted_score = input_set.weighted_score(score);
       const auto [it, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
         members.push_back({it->first, weighted_score});
         return reader.charge_buffered_element(2 * member.size() + kElementOverheadBytes);
       }
-      double& total = members[it->second].score;
-      total = aggregate_scores(aggregate, total, weighted_score);
+      double& aggregated_score = members[it->second].score;
+      aggregated_score = aggregate_scores(aggregate_function, aggregated_score, weighted_score);
       return reader.charge_lookup_work();
     });
   }
@@ -204,29 +210,30 @@ inline std::vector<ScoredMember> union_of(CollectionReader& reader,
 }
 
 inline std::vector<ScoredMember> intersection_of(CollectionReader& reader,
-                                                 const std::vector<InputSet>& sources,
+                                                 const std::vector<InputSet>& input_sets,
                                                  const SetOperationQuery& query) {
   std::vector<ScoredMember> members;
-  sources.front().visit_members([&](std::string_view member, double score) {
-    double total = sources.front().weighted_score(score);
-    for (std::size_t i = 1; i < sources.size(); ++i) {
-      const std::optional<double> other_score = sources[i].score(member);
+  input_sets.front().visit_members([&](std::string_view member, double score) {
+    double aggregated_score = input_sets.front().weighted_score(score);
+    for (std::size_t i = 1; i < input_sets.size(); ++i) {
+      const std::optional<double> other_score = input_sets[i].score(member);
       if (!other_score) return true;
-      total = aggregate_scores(query.aggregate, total, sources[i].weighted_score(*other_score));
+      aggregated_score = aggregate_scores(query.aggregate_function, aggregated_score,
+                                          input_sets[i].weighted_score(*other_score));
     }
-    members.push_back({std::string(member), total});
+    members.push_back({std::string(member), aggregated_score});
     return members.size() < query.max_members && reader.charge_buffered_element(member.size());
   });
   return members;
 }
 
 inline std::vector<ScoredMember> difference_of(CollectionReader& reader,
-                                               const std::vector<InputSet>& sources) {
+                                               const std::vector<InputSet>& input_sets) {
   std::vector<ScoredMember> members;
-  sources.front().visit_members([&](std::string_view member, double score) {
+  input_sets.front().visit_members([&](std::string_view member, double score) {
     const bool is_in_other_set =
-        std::any_of(sources.begin() + 1, sources.end(),
-                    [&](const InputSet& source) { return source.score(member).has_value(); });
+        std::any_of(input_sets.begin() + 1, input_sets.end(),
+                    [&](const InputSet& input_set) { return input_set.score(member).has_value(); });
     if (is_in_other_set) return true;
     members.push_back({std::string(member), score});
     return reader.charge_buffered_element(member.size());
@@ -237,11 +244,12 @@ inline std::vector<ScoredMember> difference_of(CollectionReader& reader,
 // Returns the union, intersection or difference for `query`, sorted by score and then by member.
 inline std::vector<ScoredMember> combine_sets(CollectionReader& reader,
                                               const SetOperationQuery& query) {
-  const std::vector<InputSet> sources = open_input_sets(reader, query);
-  std::vector<ScoredMember> members =
-      query.operation == SetOperation::kUnion        ? union_of(reader, sources, query.aggregate)
-      : query.operation == SetOperation::kDifference ? difference_of(reader, sources)
-                                                     : intersection_of(reader, sources, query);
+  const std::vector<InputSet> input_sets = open_input_sets(reader, query);
+  std::vector<ScoredMember> members = query.operation == SetOperation::kUnion
+                                          ? union_of(reader, input_sets, query.aggregate_function)
+                                      : query.operation == SetOperation::kDifference
+                                          ? difference_of(reader, input_sets)
+                                          : intersection_of(reader, input_sets, query);
   std::ranges::sort(members, [](const ScoredMember& a, const ScoredMember& b) {
     return std::tie(a.score, a.member) < std::tie(b.score, b.member);
   });
@@ -263,9 +271,9 @@ inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& rep
     const std::vector<ScoredMember> members = combine_sets(reader, query);
     if (!error_reply.empty()) return reply.raw(error_reply);
     begin_members_reply(reply, members.size(), query.with_scores);
-    for (const ScoredMember& item : members) {
+    for (const ScoredMember& scored_member : members) {
       if (!reader.is_within_memory_limit()) return;
-      reply_member(reply, item.member, item.score, query.with_scores);
+      reply_member(reply, scored_member.member, scored_member.score, query.with_scores);
     }
   });
 }
@@ -289,7 +297,7 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   SetOperationQuery query;
   query.operation = SetOperation::kIntersection;
   // ZINTERCARD ignores scores. MIN, unlike SUM, lets open_input_sets() skip duplicate keys.
-  query.aggregate = AggregateFunction::kMin;
+  query.aggregate_function = AggregateFunction::kMin;
   Args options;
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;
@@ -315,45 +323,45 @@ inline constexpr auto kSetOperationCommands = with_default_docs_group("sorted-se
      .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
      .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
-     .arguments = "numkeys key ... [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
+     .syntax = "numkeys key ... [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zdiffstore",
      .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>,
      .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
-     .arguments = "destination numkeys key ..."},
+     .syntax = "destination numkeys key ..."},
     {.name = "zinter",
      .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>,
      .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
      .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
-     .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
+     .syntax = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zintercard", .read = &zintercard, .arity = -3, .flags = kReadOnly,
      .keys = {0, 0, 0, "RO access", 1}, .since = "7.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Counts the members that all sorted sets have",
-     .arguments = "numkeys key ... [LIMIT limit]"},
+     .syntax = "numkeys key ... [LIMIT limit]"},
     {.name = "zinterstore",
      .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>,
      .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
-     .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
+     .syntax = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
     {.name = "zunion",
      .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
-     .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
+     .syntax = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zunionstore",
      .write = &bound_write_handler<store_set_operation_result, SetOperation::kUnion>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that any sorted set has",
-     .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
+     .syntax = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
 }));
 // clang-format on

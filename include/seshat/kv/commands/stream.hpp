@@ -51,33 +51,33 @@ struct TrimOptions {
   bool is_exact = true;  // false for approximate trimming (~)
   std::uint64_t max_length = 0;
   StreamId min_id = {};
-  std::optional<std::uint64_t> limit = {};  // maximum number of entries to remove
+  std::optional<std::uint64_t> max_trim_count = {};  // maximum number of entries to remove
 
   // Returns how many of the oldest entries of `stream` these options would remove.
   [[nodiscard]] std::uint64_t count_entries_to_trim(collections::Stream& stream) const;
   // Trims `stream` and returns the number of entries removed.
-  std::uint64_t apply(collections::Stream& stream) const;
+  std::uint64_t trim_stream(collections::Stream& stream) const;
 };
 
 // The arguments of XADD after the key.
 struct XaddArguments {
-  TrimOptions trim = {};
-  bool may_create_stream = true;      // false if NOMKSTREAM was given
-  std::optional<StreamId> id = {};    // id of the new entry; nullopt for `*` (auto-generated)
-  bool has_explicit_sequence = true;  // false if the sequence number is `*`, as in `5-*`
-  std::size_t first_field_index = 0;  // index of the first field in the arguments
+  TrimOptions trim_options = {};
+  bool may_create_stream = true;          // false if NOMKSTREAM was given
+  std::optional<StreamId> id = {};        // id of the new entry; nullopt for `*` (auto-generated)
+  bool has_explicit_sequence = true;      // false if the sequence number is `*`, as in `5-*`
+  std::size_t first_field_arg_index = 0;  // index of the first field in the arguments
 };
 
 // ---- XREAD and XREADGROUP
 
 struct XreadArguments {
-  std::uint64_t count = 0;                     // maximum entries per stream; 0: no limit
+  std::uint64_t max_entries_per_stream = 0;    // maximum entries per stream; 0: no limit
   std::optional<std::uint64_t> block_ms = {};  // BLOCK timeout; 0: forever; nullopt: don't block
-  std::optional<std::string_view> group = {};
-  std::string_view consumer = {};
+  std::optional<std::string_view> group_name = {};
+  std::string_view consumer_name = {};
   bool no_ack = false;  // NOACK: delivered entries do not become pending
   Args keys = {};
-  Args ids = {};  // one id for each key
+  Args id_args = {};  // one id for each key
 };
 
 // Parses the time or the sequence number of a stream id. Like Redis, also accepts " 5", "+5" and
@@ -129,11 +129,11 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
                                                                std::string_view text,
                                                                RangeSide side) {
   const bool is_range_start = side == RangeSide::kFirst;
-  const std::uint64_t sequence = is_range_start ? 0 : collections::kMaxStreamId.sequence;
+  const std::uint64_t default_sequence = is_range_start ? 0 : collections::kMaxStreamId.sequence;
   if (text == "-") return StreamId{};
   if (text == "+") return collections::kMaxStreamId;
   const bool is_exclusive = text.size() > 1 && text.starts_with('(');
-  std::optional<StreamId> id = parse_id(text.substr(is_exclusive ? 1 : 0), sequence);
+  std::optional<StreamId> id = parse_id(text.substr(is_exclusive ? 1 : 0), default_sequence);
   if (!id) {
     reply.error(kInvalidIdError);
   } else if (is_exclusive) {
@@ -157,13 +157,14 @@ inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& str
   if (strategy == Strategy::kMinId) excess_entry_count = stream.lower_bound_position(min_id);
   if (strategy == Strategy::kMaxLen) excess_entry_count = length - std::min(length, max_length);
   if (is_exact) return excess_entry_count;
-  const std::uint64_t max_trim_count = limit.value_or(std::numeric_limits<std::uint64_t>::max());
-  if (excess_entry_count == length && length <= max_trim_count) return length;
-  excess_entry_count = std::min(excess_entry_count, max_trim_count);
+  const std::uint64_t trim_limit =
+      max_trim_count.value_or(std::numeric_limits<std::uint64_t>::max());
+  if (excess_entry_count == length && length <= trim_limit) return length;
+  excess_entry_count = std::min(excess_entry_count, trim_limit);
   return excess_entry_count - excess_entry_count % collections::Stream::kEntriesPerTrimBlock;
 }
 
-inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
+inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const {
   const std::uint64_t trim_count = count_entries_to_trim(stream);
   std::vector<collections::ConsumerGroup> groups;
   if (trim_count != 0 &&
@@ -227,10 +228,10 @@ class TrimOptionsParser {
     if (is_maxlen || equals_ignoring_case(args_[arg_index], "minid"))
       return parse_threshold(arg_index, is_maxlen);
     if (!equals_ignoring_case(args_[arg_index], "limit")) return false;
-    const auto limit = arguments::parse_integer_or_reply(reply_, args_[arg_index + 1]);
-    if (!limit) return failed_ = true;
-    if (*limit < 0) return fail("ERR The LIMIT argument must be >= 0.");
-    options_.limit = static_cast<std::uint64_t>(*limit);
+    const auto max_trim_count = arguments::parse_integer_or_reply(reply_, args_[arg_index + 1]);
+    if (!max_trim_count) return failed_ = true;
+    if (*max_trim_count < 0) return fail("ERR The LIMIT argument must be >= 0.");
+    options_.max_trim_count = static_cast<std::uint64_t>(*max_trim_count);
     arg_index += 2;
     return true;
   }
@@ -240,15 +241,16 @@ class TrimOptionsParser {
   [[nodiscard]] std::optional<TrimOptions> finish() {
     constexpr std::uint64_t kDefaultMaxTrimmedEntries =
         100 * collections::Stream::kEntriesPerTrimBlock;
-    const bool has_limit = options_.limit.has_value();
-    if (options_.limit.value_or(0) != 0 && options_.strategy == TrimOptions::Strategy::kNone) {
+    const bool has_limit = options_.max_trim_count.has_value();
+    if (options_.max_trim_count.value_or(0) != 0 &&
+        options_.strategy == TrimOptions::Strategy::kNone) {
       fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
     } else if (has_limit && options_.is_exact) {
       fail("ERR syntax error, LIMIT cannot be used without the special ~ option");
     }
     if (failed_) return std::nullopt;
-    if (!has_limit && !options_.is_exact) options_.limit = kDefaultMaxTrimmedEntries;
-    if (options_.limit == 0) options_.limit.reset();
+    if (!has_limit && !options_.is_exact) options_.max_trim_count = kDefaultMaxTrimmedEntries;
+    if (options_.max_trim_count == 0) options_.max_trim_count.reset();
     return options_;
   }
 
@@ -266,10 +268,10 @@ class TrimOptionsParser {
     }
     const std::string_view threshold = args_[arg_index++];
     if (is_maxlen) {
-      const auto length = arguments::parse_integer_or_reply(reply_, threshold);
-      if (!length) return failed_ = true;
-      if (*length < 0) return fail("ERR The MAXLEN argument must be >= 0.");
-      options_.max_length = static_cast<std::uint64_t>(*length);
+      const auto max_length = arguments::parse_integer_or_reply(reply_, threshold);
+      if (!max_length) return failed_ = true;
+      if (*max_length < 0) return fail("ERR The MAXLEN argument must be >= 0.");
+      options_.max_length = static_cast<std::uint64_t>(*max_length);
     } else {
       const std::optional<StreamId> id = stream_arguments::parse_id_or_reply(reply_, threshold);
       if (!id) return failed_ = true;
@@ -297,23 +299,25 @@ class TrimOptionsParser {
       xadd_arguments.may_create_stream = false;
       ++arg_index;
     } else {
-      const std::string_view id = args[arg_index];
+      const std::string_view id_text = args[arg_index];
       // Version 1.0 accepts a malformed id such as `5-3-*`. All replicas must behave alike, so
       // reject such ids only after the whole cluster has been upgraded to 1.1.
       const bool rejects_malformed_id =
           !call.is_validation_only() && call.keyspace->cluster_version() >= ClusterVersion::k1_1;
       xadd_arguments.has_explicit_sequence =
-          !id.ends_with("-*") || (rejects_malformed_id && std::ranges::count(id, '-') > 1);
+          !id_text.ends_with("-*") ||
+          (rejects_malformed_id && std::ranges::count(id_text, '-') > 1);
       xadd_arguments.id = stream_arguments::parse_id_or_reply(
-          call.reply, xadd_arguments.has_explicit_sequence ? id : id.substr(0, id.size() - 2));
+          call.reply,
+          xadd_arguments.has_explicit_sequence ? id_text : id_text.substr(0, id_text.size() - 2));
       if (!xadd_arguments.id) return std::nullopt;
       break;
     }
   }
-  const std::optional<TrimOptions> trim = trim_parser.finish();
-  if (!trim) return std::nullopt;
-  xadd_arguments.trim = *trim;
-  xadd_arguments.first_field_index = arg_index + 1;
+  const std::optional<TrimOptions> trim_options = trim_parser.finish();
+  if (!trim_options) return std::nullopt;
+  xadd_arguments.trim_options = *trim_options;
+  xadd_arguments.first_field_arg_index = arg_index + 1;
   if (args.size() < arg_index + 3 || (args.size() - arg_index) % 2 == 0) {
     call.reply.error(wrong_arity_error(call.name));
     return std::nullopt;
@@ -333,7 +337,7 @@ class TrimOptionsParser {
     if (trim_parser.failed()) return std::nullopt;
   }
   if (trim_parser.parsed_options().strategy == TrimOptions::Strategy::kNone &&
-      trim_parser.parsed_options().limit.value_or(0) == 0) {
+      trim_parser.parsed_options().max_trim_count.value_or(0) == 0) {
     trim_parser.fail("ERR syntax error, XTRIM must be called with a trimming strategy");
     return std::nullopt;
   }
@@ -369,7 +373,8 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
     } else if (equals_ignoring_case(args[i], "count") && remaining_arg_count > 0) {
       const auto count = arguments::parse_integer_or_reply(reply, args[++i]);
       if (!count) return std::nullopt;
-      xread_arguments.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
+      xread_arguments.max_entries_per_stream =
+          static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
     } else if (equals_ignoring_case(args[i], "streams") && remaining_arg_count > 0) {
       if (remaining_arg_count % 2 != 0) {
         return fail_with_error(std::string("ERR Unbalanced '") +
@@ -378,15 +383,15 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
                                (is_xreadgroup ? ">" : "$") + "' must be specified.");
       }
       xread_arguments.keys = args.subspan(i + 1, remaining_arg_count / 2);
-      xread_arguments.ids = args.subspan(i + 1 + remaining_arg_count / 2);
+      xread_arguments.id_args = args.subspan(i + 1 + remaining_arg_count / 2);
       break;
     } else if (equals_ignoring_case(args[i], "group") && remaining_arg_count >= 2) {
       if (!is_xreadgroup) {
         return fail_with_error(
             "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
       }
-      xread_arguments.group = args[i + 1];
-      xread_arguments.consumer = args[i + 2];
+      xread_arguments.group_name = args[i + 1];
+      xread_arguments.consumer_name = args[i + 2];
       i += 2;
     } else if (equals_ignoring_case(args[i], "noack")) {
       if (!is_xreadgroup) {
@@ -399,7 +404,7 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
     }
   }
   if (xread_arguments.keys.empty()) return fail_with_error(arguments::kSyntaxError);
-  if (is_xreadgroup && !xread_arguments.group)
+  if (is_xreadgroup && !xread_arguments.group_name)
     return fail_with_error("ERR Missing GROUP option for XREADGROUP");
   return xread_arguments;
 }
@@ -422,7 +427,8 @@ inline std::optional<XreadArguments> parse_xread_silently(Args args) {
 // Blocked clients compete for new entries only within the same group.
 [[nodiscard]] inline std::string_view consumer_group_of(Args args) {
   const std::optional<XreadArguments> xread_arguments = parse_xread_silently(args);
-  return xread_arguments ? xread_arguments->group.value_or(std::string_view()) : std::string_view();
+  return xread_arguments ? xread_arguments->group_name.value_or(std::string_view())
+                         : std::string_view();
 }
 
 }  // namespace seshat::stream_arguments
@@ -439,11 +445,11 @@ inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(forma
 
 // Writes one stream entry to the reply: its id, then its fields and values.
 inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view encoded_fields) {
-  collections::StreamEntryFields next(encoded_fields);
+  collections::StreamEntryFields fields(encoded_fields);
   reply.array(2);
   reply_id(reply, id);
-  reply.array(next.field_and_value_count());
-  for (std::size_t i = 0; i < next.field_and_value_count(); ++i) reply.bulk(next.next());
+  reply.array(fields.field_and_value_count());
+  for (std::size_t i = 0; i < fields.field_and_value_count(); ++i) reply.bulk(fields.next());
 }
 
 // Writes the entries in `range` as an array. Returns false if the reply has become too large.
@@ -503,7 +509,7 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction d
     if (*count == 0) return reply.null_array();
     Stream::Range range = stream->range_between(*first_id, *last_id);
     const std::uint64_t entry_count = std::min(range.count, *count);
-    if (!is_forward) range.first += range.count - entry_count;
+    if (!is_forward) range.first_position += range.count - entry_count;
     range.count = entry_count;
     reply_entries(reply, *stream, range, direction, reader);
   });
@@ -559,32 +565,34 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
   const auto xread_arguments = stream_arguments::parse_xread(call.args, false, reply);
   if (!xread_arguments) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
-    struct StreamResult {
+    struct StreamWithEntries {
       std::string_view key;
       Stream* stream;
       Stream::Range range;
     };
-    std::vector<StreamResult> results;
+    std::vector<StreamWithEntries> streams_with_entries;
     std::vector<StreamId> start_ids;
     for (std::size_t i = 0; i < xread_arguments->keys.size(); ++i) {
       const std::string_view key = xread_arguments->keys[i];
       // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
-      const bool is_no_longer_stream = call.has_waited && reader.type_of(key) != ValueType::kStream;
+      const bool is_no_longer_stream =
+          call.is_blocking_retry && reader.type_of(key) != ValueType::kStream;
       Stream* stream = is_no_longer_stream ? nullptr : reader.open<ValueType::kStream>(key);
       if (reader.found_wrong_type_key()) return;
-      const auto start_id = resolve_start_id(xread_arguments->ids[i], stream, reply);
+      const auto start_id = resolve_start_id(xread_arguments->id_args[i], stream, reply);
       if (!start_id) return;
       start_ids.push_back(*start_id);
       if (stream == nullptr) continue;
-      const Stream::Range range = entries_after(*stream, *start_id, xread_arguments->count);
-      if (range.count > 0) results.push_back({key, stream, range});
+      const Stream::Range range =
+          entries_after(*stream, *start_id, xread_arguments->max_entries_per_stream);
+      if (range.count > 0) streams_with_entries.push_back({key, stream, range});
     }
-    if (results.empty()) {
+    if (streams_with_entries.empty()) {
       if (call.retry_args != nullptr) *call.retry_args = xread_retry_args(call.args, start_ids);
       return reply.null_array();
     }
-    begin_xread_reply(reply, results.size());
-    for (const StreamResult& result : results) {
+    begin_xread_reply(reply, streams_with_entries.size());
+    for (const StreamWithEntries& result : streams_with_entries) {
       begin_per_stream_reply(reply, result.key);
       if (!reply_entries(reply, *result.stream, result.range, Direction::kForward, reader)) return;
     }
@@ -624,8 +632,8 @@ inline void xadd(WriteCall& call) {
   }
   const auto id = new_entry_id(*xadd_arguments, last_id, call.keyspace->now_ms());
   if (!id) return call.reply.error(kIdTooSmallError);
-  stream->append(*id, call.args.subspan(xadd_arguments->first_field_index));
-  const std::uint64_t trimmed_count = xadd_arguments->trim.apply(*stream);
+  stream->append(*id, call.args.subspan(xadd_arguments->first_field_arg_index));
+  const std::uint64_t trimmed_count = xadd_arguments->trim_options.trim_stream(*stream);
   stream.save();
   if (trimmed_count > 0) call.keyspace->add_key_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
@@ -650,7 +658,7 @@ inline void xtrim(WriteCall& call) {
   if (!xtrim_options || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
-  const std::uint64_t trimmed_count = xtrim_options->apply(*stream);
+  const std::uint64_t trimmed_count = xtrim_options->trim_stream(*stream);
   if (trimmed_count > 0) stream.save();
   call.reply.integer(static_cast<std::int64_t>(trimmed_count));
 }
@@ -726,43 +734,43 @@ inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<C
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(log N) where N is the number of entries",
      .summary = "Appends an entry to a stream and returns its id",
-     .arguments = "key [NOMKSTREAM@6.2.0] [condition@8.2.0: KEEPREF | DELREF | ACKED] "
+     .syntax = "key [NOMKSTREAM@6.2.0] [condition@8.2.0: KEEPREF | DELREF | ACKED] "
          "[trim: (strategy: MAXLEN | MINID@6.2.0) [operator: "
          "equal='=' | approximately='~'] threshold [LIMIT@6.2.0 count]] (id_or_auto: auto_id='*' | "
          "id) (field_value: field value) ..."},
     {.name = "xdel", .write = &xdel, .arity = -3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW delete"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of entries",
-     .summary = "Deletes entries and returns how many there were", .arguments = "key id ..."},
+     .summary = "Deletes entries and returns how many there were", .syntax = "key id ..."},
     {.name = "xlen", .read = &xlen, .arity = 2, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"},
      .since = "5.0.0", .complexity = "O(1)", .summary = "Counts the entries of a stream",
-     .arguments = "key"},
+     .syntax = "key"},
     {.name = "xrange", .read = &bound_read_handler<reply_range, Direction::kForward>, .arity = -4,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range",
-     .arguments = "key start=string end=string [COUNT count]"},
+     .syntax = "key start=string end=string [COUNT count]"},
     {.name = "xread", .read = &xread, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {0, 0, 0, "RO access", 0, 1}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries after the given ids; can wait until there is one",
-     .arguments = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
-     .block_timeout = &stream_arguments::block_timeout_ms,
-     .resp2_conversion = Resp2Conversion::kPairsByKey},
+     .syntax = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
+     .block_timeout_of = &stream_arguments::block_timeout_ms,
+     .resp2_conversion = Resp2Conversion::kMapsAsPairs},
     {.name = "xrevrange", .read = &bound_read_handler<reply_range, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "5.0.0", .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range, the last one first",
-     .arguments = "key end=string start=string [COUNT count]"},
+     .syntax = "key end=string start=string [COUNT count]"},
     {.name = "xsetid", .write = &xsetid, .arity = -3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Sets the last id of a stream, for tools that copy streams",
-     .arguments = "key last-id [ENTRIESADDED@7.0.0 entries_added=integer] [MAXDELETEDID@7.0.0 "
+     .syntax = "key last-id [ENTRIESADDED@7.0.0 entries_added=integer] [MAXDELETEDID@7.0.0 "
          "max_deleted_entry_id]"},
     {.name = "xtrim", .write = &xtrim, .arity = -4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
      .since = "5.0.0", .complexity = "O(log N) where N is the number of entries",
      .summary = "Deletes the oldest entries of a stream",
-     .arguments = "key (trim: (strategy: MAXLEN | MINID@6.2.0) [operator: equal='=' | "
+     .syntax = "key (trim: (strategy: MAXLEN | MINID@6.2.0) [operator: equal='=' | "
          "approximately='~'] threshold [LIMIT@6.2.0 count]) "
          "[condition@8.2.0: KEEPREF | DELREF | ACKED]"},
 }));

@@ -39,12 +39,12 @@ inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp
     reply.error(error);
     return std::nullopt;
   };
-  DeletionArguments deletion;
+  DeletionArguments deletion_arguments;
   for (std::size_t i = 0; i < args.size(); ++i) {
     const std::string option_name = to_upper(args[i]);
-    if (deletion.reference_policy.empty() &&
+    if (deletion_arguments.reference_policy.empty() &&
         (option_name == "KEEPREF" || option_name == "DELREF" || option_name == "ACKED")) {
-      deletion.reference_policy = option_name;
+      deletion_arguments.reference_policy = option_name;
       continue;
     }
     if (option_name != "IDS" || ++i == args.size()) return fail_with_error(arguments::kSyntaxError);
@@ -57,10 +57,10 @@ inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp
       return fail_with_error("ERR The `numids` parameter must match the number of arguments");
     const auto ids = stream_arguments::parse_ids_or_reply(reply, args.subspan(i + 1, id_count));
     if (!ids) return std::nullopt;
-    deletion.ids = *ids;
+    deletion_arguments.ids = *ids;
     i += id_count;
   }
-  return deletion;
+  return deletion_arguments;
 }
 
 // Implements XACKDEL (if `is_xackdel`) and XDELEX. Replies with one number for each id:
@@ -68,20 +68,21 @@ inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp
 //    2  a consumer group still needs the entry
 //   -1  the entry does not exist (XDELEX) or is not pending (XACKDEL)
 inline void delete_entries(WriteCall& call, bool is_xackdel) {
-  const auto deletion = parse_deletion_arguments(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
-  if (!deletion || call.is_validation_only()) return;
+  const auto deletion_arguments =
+      parse_deletion_arguments(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
+  if (!deletion_arguments || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
   std::optional<ConsumerGroup> acking_group;
   if (is_xackdel) acking_group.emplace(*stream, call.args[2]);
-  const bool deletes_references = deletion->reference_policy == "DELREF";
+  const bool deletes_references = deletion_arguments->reference_policy == "DELREF";
   std::vector<ConsumerGroup> groups;
-  if (deletes_references || deletion->reference_policy == "ACKED") {
+  if (deletes_references || deletion_arguments->reference_policy == "ACKED") {
     visit_consumer_group_names(*stream, [&](std::string_view name) {
       return groups.emplace_back(*stream, name).exists();
     });
   }
-  const std::uint64_t length = stream->length();
+  const std::uint64_t old_length = stream->length();
   const std::uint64_t old_element_count = stream->collection().size();
   const auto delete_entry = [&](const StreamId& id) {
     if (stream->failed() ||
@@ -94,9 +95,9 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
     }
     return stream->erase(id) || is_xackdel ? 1 : -1;
   };
-  call.reply.array(deletion->ids.size());
-  for (const StreamId& id : deletion->ids) call.reply.integer(delete_entry(id));
-  if (stream->length() != length) call.keyspace->set_write_event_names("xdel");
+  call.reply.array(deletion_arguments->ids.size());
+  for (const StreamId& id : deletion_arguments->ids) call.reply.integer(delete_entry(id));
+  if (stream->length() != old_length) call.keyspace->set_write_event_names("xdel");
   if (stream->collection().size() != old_element_count) stream.save();
 }
 
@@ -106,12 +107,12 @@ inline constexpr auto kEntryDeletionCommands = with_default_docs_group("stream",
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Acknowledges entries and deletes them",
-     .arguments = "key group [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
+     .syntax = "key group [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
     {.name = "xdelex", .write = &bound_write_handler<delete_entries, false>, .arity = -5,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Deletes entries, with regard to consumer groups",
-     .arguments = "key [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
+     .syntax = "key [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
 }));
 // clang-format on
 

@@ -49,15 +49,15 @@ class ArrayReplyBuffer {
       : element_writer_(encoded_elements_, reply.protocol()) {}
   // Starts a new array element. The caller must write the element to the returned writer.
   [[nodiscard]] resp::Writer& begin_element() {
-    ++count_;
+    ++element_count_;
     return element_writer_;
   }
-  [[nodiscard]] std::size_t count() const { return count_; }
+  [[nodiscard]] std::size_t count() const { return element_count_; }
   [[nodiscard]] std::size_t size_bytes() const { return encoded_elements_.size(); }
   // Returns whether the buffer has reached kMaxReplyBytes. If so, the caller should stop adding.
   [[nodiscard]] bool is_full() const { return encoded_elements_.size() >= kMaxReplyBytes; }
   void write_to(resp::Writer& reply) const {
-    reply.array(count_);
+    reply.array(element_count_);
     reply.raw(encoded_elements_);
   }
 
@@ -65,7 +65,7 @@ class ArrayReplyBuffer {
   static constexpr std::size_t kMaxReplyBytes = 8U << 20;
   std::string encoded_elements_;
   resp::Writer element_writer_;
-  std::size_t count_ = 0;
+  std::size_t element_count_ = 0;
 };
 
 inline std::string missing_key_or_group_error(std::string_view key, std::string_view group) {
@@ -165,12 +165,13 @@ inline void xgroup_create(WriteCall& call) {
   if (call.args.size() > kMaxArguments) {
     return call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
   }
-  std::optional<StreamId> id = stream->metadata().last_id;
-  if (call.args[4] != "$") id = stream_arguments::parse_id_or_reply(call.reply, call.args[4]);
-  if (!id) return;
+  std::optional<StreamId> last_delivered_id = stream->metadata().last_id;
+  if (call.args[4] != "$")
+    last_delivered_id = stream_arguments::parse_id_or_reply(call.reply, call.args[4]);
+  if (!last_delivered_id) return;
   ConsumerGroup group(*stream, call.args[3]);
   if (group.exists()) return call.reply.error("BUSYGROUP Consumer Group name already exists");
-  group.create_or_update(*id, options->entries_read);
+  group.create_or_update(*last_delivered_id, options->entries_read);
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -183,14 +184,14 @@ inline void xgroup_setid(WriteCall& call) {
   if (call.args.size() != 5 && call.args.size() != 7) {
     return call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
   }
-  std::optional<StreamId> id = target.stream->metadata().last_id;
+  std::optional<StreamId> last_delivered_id = target.stream->metadata().last_id;
   if (call.args[4] == "-" || call.args[4] == "+") {
-    id = call.args[4] == "-" ? StreamId{} : kMaxStreamId;
+    last_delivered_id = call.args[4] == "-" ? StreamId{} : kMaxStreamId;
   } else if (call.args[4] != "$") {
-    id = stream_arguments::parse_id_or_reply(call.reply, call.args[4]);
+    last_delivered_id = stream_arguments::parse_id_or_reply(call.reply, call.args[4]);
   }
-  if (!id) return;
-  target.group->create_or_update(*id, options->entries_read);
+  if (!last_delivered_id) return;
+  target.group->create_or_update(*last_delivered_id, options->entries_read);
   target.stream.save();
   call.reply.simple_string("OK");
 }
@@ -199,12 +200,12 @@ inline void xgroup_destroy(WriteCall& call) {
   if (call.is_validation_only()) return;
   XgroupTarget target(call);
   if (!target.group) return;
-  const bool exists = target.group->exists();
-  if (exists) {
+  const bool group_existed = target.group->exists();
+  if (group_existed) {
     target.group->erase();
     target.stream.save();
   }
-  call.reply.integer(exists ? 1 : 0);
+  call.reply.integer(group_existed ? 1 : 0);
 }
 
 inline void xgroup_createconsumer(WriteCall& call) {
@@ -246,24 +247,25 @@ inline std::optional<ConsumerGroup> open_group_for_read(
     const stream_arguments::XreadArguments& xread_arguments, std::size_t stream_index) {
   if (stream.failed_to_open()) return std::nullopt;
   std::optional<ConsumerGroup> group;
-  if (stream.key_existed()) group.emplace(*stream, *xread_arguments.group);
+  if (stream.key_existed()) group.emplace(*stream, *xread_arguments.group_name);
   if (!group || !group->exists()) {
-    call.reply.error(
-        missing_key_or_group_error(xread_arguments.keys[stream_index], *xread_arguments.group) +
-        " in XREADGROUP with GROUP option");
+    call.reply.error(missing_key_or_group_error(xread_arguments.keys[stream_index],
+                                                *xread_arguments.group_name) +
+                     " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
-  const std::string_view id = xread_arguments.ids[stream_index];
-  if (id == "$" || id == "+") {
-    const std::string message_subject = "The " + std::string(id) + " ID ";
+  const std::string_view id_text = xread_arguments.id_args[stream_index];
+  if (id_text == "$" || id_text == "+") {
+    const std::string id_phrase = "The " + std::string(id_text) + " ID ";
     call.reply.error(
-        "ERR " + message_subject +
+        "ERR " + id_phrase +
         "is meaningless in the context of XREADGROUP: you want to read the history of this "
         "consumer by specifying a proper ID, or use the > ID to get new messages. " +
-        message_subject + "would just return an empty result set.");
+        id_phrase + "would just return an empty result set.");
     return std::nullopt;
   }
-  if (id != ">" && !stream_arguments::parse_id_or_reply(call.reply, id)) return std::nullopt;
+  if (id_text != ">" && !stream_arguments::parse_id_or_reply(call.reply, id_text))
+    return std::nullopt;
   return group;
 }
 
@@ -287,54 +289,58 @@ inline void update_entries_read(Stream& stream, const StreamId& id,
 }
 
 // Delivers the stream entries that the consumer group has not received yet, and appends them to
-// `entries`. Leaves the group unchanged if there are no new entries.
+// `entries_reply`. Leaves the group unchanged if there are no new entries.
 inline void deliver_new_entries(WriteCall& call,
                                 const stream_arguments::XreadArguments& xread_arguments,
-                                Stream& stream, ConsumerGroup& group, ArrayReplyBuffer& entries) {
-  const Stream::Range range =
-      stream_commands::entries_after(stream, group.last_delivered_id(), xread_arguments.count);
+                                Stream& stream, ConsumerGroup& group,
+                                ArrayReplyBuffer& entries_reply) {
+  const Stream::Range range = stream_commands::entries_after(
+      stream, group.last_delivered_id(), xread_arguments.max_entries_per_stream);
   std::vector<StreamId> ids;
-  stream.visit(range, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
-    reply_entry(entries.begin_element(), id, fields);
-    ids.push_back(id);
-    return !entries.is_full();
-  });
+  stream.visit(range, Direction::kForward,
+               [&](const StreamId& id, std::string_view encoded_fields) {
+                 reply_entry(entries_reply.begin_element(), id, encoded_fields);
+                 ids.push_back(id);
+                 return !entries_reply.is_full();
+               });
   if (ids.empty()) return;
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
   for (const StreamId& id : ids) update_entries_read(stream, id, entries_read);
   group.create_or_update(ids.back(), entries_read);
   const std::uint64_t now_ms = call.keyspace->now_ms();
-  const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms,
-                                                             xread_arguments.no_ack ? 0 : now_ms);
-  if (!xread_arguments.no_ack) group.record_delivery(ids, consumer, now_ms);
+  const std::uint32_t consumer_number = group.add_or_touch_consumer(
+      xread_arguments.consumer_name, now_ms, xread_arguments.no_ack ? 0 : now_ms);
+  if (!xread_arguments.no_ack) group.record_delivery(ids, consumer_number, now_ms);
 }
 
 // Redelivers the consumer's pending entries with ids above `after_id`, and appends them to
-// `entries`. If an entry was deleted from the stream, the reply has null in place of its fields.
+// `entries_reply`. If an entry was deleted from the stream, the reply has null in place of its fields.
 inline void redeliver_pending_entries(WriteCall& call,
                                       const stream_arguments::XreadArguments& xread_arguments,
                                       const StreamId& after_id, Stream& stream,
-                                      ConsumerGroup& group, ArrayReplyBuffer& entries) {
+                                      ConsumerGroup& group, ArrayReplyBuffer& entries_reply) {
   const std::uint64_t now_ms = call.keyspace->now_ms();
-  const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms);
+  const std::uint32_t consumer_number =
+      group.add_or_touch_consumer(xread_arguments.consumer_name, now_ms);
   // A next id always exists, because the caller never passes the highest possible id.
   const std::optional<StreamId> first_id = next_stream_id(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> redelivered_entries;
   const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
-    resp::Writer& element_writer = entries.begin_element();
-    if (const auto fields = stream.find_encoded_fields(id)) {
-      reply_entry(element_writer, id, *fields);
+    resp::Writer& element_writer = entries_reply.begin_element();
+    if (const auto encoded_fields = stream.find_encoded_fields(id)) {
+      reply_entry(element_writer, id, *encoded_fields);
       redelivered_entries.emplace_back(id, entry);
     } else {
       element_writer.array(2);
       reply_id(element_writer, id);
       element_writer.null_array();
     }
-    return entries.count() != xread_arguments.count && !entries.is_full();
+    return entries_reply.count() != xread_arguments.max_entries_per_stream &&
+           !entries_reply.is_full();
   };
-  if (first_id) group.visit_pending_entries(*first_id, kMaxStreamId, consumer, append_entry);
+  if (first_id) group.visit_pending_entries(*first_id, kMaxStreamId, consumer_number, append_entry);
   for (const auto& [id, entry] : redelivered_entries) {
-    group.put_pending_entry(id, {consumer, now_ms, entry.delivery_count + 1}, entry);
+    group.put_pending_entry(id, {consumer_number, now_ms, entry.delivery_count + 1}, entry);
   }
 }
 
@@ -347,30 +353,30 @@ inline void xreadgroup(WriteCall& call) {
     WritableStream stream(call, xread_arguments->keys[i]);
     if (!open_group_for_read(call, stream, *xread_arguments, i)) return;
   }
-  std::string stream_replies;
+  std::string encoded_stream_replies;
   std::size_t stream_reply_count = 0;
   for (std::size_t i = 0; i < stream_count; ++i) {
     WritableStream stream(call, xread_arguments->keys[i]);
     auto group = open_group_for_read(call, stream, *xread_arguments, i);
     if (!group) return;
-    ArrayReplyBuffer entries(call.reply);
-    add_or_touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer);
-    const std::optional<StreamId> after_id = redelivery_start_id(xread_arguments->ids[i]);
+    ArrayReplyBuffer entries_reply(call.reply);
+    add_or_touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer_name);
+    const std::optional<StreamId> after_id = redelivery_start_id(xread_arguments->id_args[i]);
     if (after_id) {
-      redeliver_pending_entries(call, *xread_arguments, *after_id, *stream, *group, entries);
+      redeliver_pending_entries(call, *xread_arguments, *after_id, *stream, *group, entries_reply);
     } else {
-      deliver_new_entries(call, *xread_arguments, *stream, *group, entries);
+      deliver_new_entries(call, *xread_arguments, *stream, *group, entries_reply);
     }
     stream.save();
-    if (!after_id && entries.count() == 0) continue;
-    resp::Writer stream_reply(stream_replies, call.reply.protocol());
-    stream_commands::begin_per_stream_reply(stream_reply, xread_arguments->keys[i]);
-    entries.write_to(stream_reply);
+    if (!after_id && entries_reply.count() == 0) continue;
+    resp::Writer stream_reply_writer(encoded_stream_replies, call.reply.protocol());
+    stream_commands::begin_per_stream_reply(stream_reply_writer, xread_arguments->keys[i]);
+    entries_reply.write_to(stream_reply_writer);
     ++stream_reply_count;
   }
   if (stream_reply_count == 0) return call.reply.raw(kNullArrayReply);
   stream_commands::begin_xread_reply(call.reply, stream_reply_count);
-  call.reply.raw(stream_replies);
+  call.reply.raw(encoded_stream_replies);
 }
 
 // ---- Pending entries ----------------------------------------------------------------------------
@@ -394,8 +400,8 @@ inline void xack(WriteCall& call) {
 
 struct ClaimOptions {
   std::uint64_t min_idle_ms = 0;
-  bool returns_only_ids = false;  // true if JUSTID was given
-  bool force = false;             // FORCE: also claim entries that are not pending
+  bool returns_only_ids = false;    // true if JUSTID was given
+  bool claims_non_pending = false;  // FORCE: also claim entries that are not pending
   std::optional<std::uint64_t> delivery_time_ms = {};  // delivery time to set (IDLE or TIME)
   std::optional<std::uint64_t> delivery_count = {};    // delivery count to set (RETRYCOUNT)
 };
@@ -409,37 +415,38 @@ class PendingEntryClaimer {
         stream_(stream),
         group_(group),
         options_(options),
-        claimed_entries_(call.reply) {}
+        claimed_entries_reply_(call.reply) {}
 
   // Returns the claimed entries, encoded for the reply.
-  [[nodiscard]] ArrayReplyBuffer& claimed_entries() { return claimed_entries_; }
+  [[nodiscard]] ArrayReplyBuffer& claimed_entries_reply() { return claimed_entries_reply_; }
 
-  enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
+  enum class ClaimOutcome : std::uint8_t { kClaimed, kSkipped, kDeleted };
   // Tries to claim the stream entry `id`. `pending_entry` holds its delivery details, if it is
   // pending. If the stream no longer has `id`, acknowledges it and returns kDeleted.
-  Result try_claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
-    const auto fields = stream_.find_encoded_fields(id);
-    if (!fields) {
+  ClaimOutcome try_claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
+    const auto encoded_fields = stream_.find_encoded_fields(id);
+    if (!encoded_fields) {
       group_.acknowledge(id);
-      return Result::kDeleted;
+      return ClaimOutcome::kDeleted;
     }
     const std::uint64_t now_ms = call_.keyspace->now_ms();
-    if (!pending_entry && !options_.force) return Result::kSkipped;
+    if (!pending_entry && !options_.claims_non_pending) return ClaimOutcome::kSkipped;
     if (pending_entry &&
         elapsed_ms(pending_entry->delivered_at_ms, now_ms) < options_.min_idle_ms) {
-      return Result::kSkipped;
+      return ClaimOutcome::kSkipped;
     }
-    options_.returns_only_ids ? reply_id(claimed_entries_.begin_element(), id)
-                              : reply_entry(claimed_entries_.begin_element(), id, *fields);
+    options_.returns_only_ids
+        ? reply_id(claimed_entries_reply_.begin_element(), id)
+        : reply_entry(claimed_entries_reply_.begin_element(), id, *encoded_fields);
     if (!consumer_number_)
       consumer_number_ = group_.add_or_touch_consumer(call_.args[3], now_ms, now_ms);
     PendingEntry entry = pending_entry.value_or(PendingEntry{0, 0, 1});
-    entry.consumer = *consumer_number_;
+    entry.consumer_number = *consumer_number_;
     entry.delivered_at_ms = options_.delivery_time_ms.value_or(now_ms);
     entry.delivery_count = options_.delivery_count.value_or(entry.delivery_count +
                                                             (options_.returns_only_ids ? 0 : 1));
     group_.put_pending_entry(id, entry, pending_entry);
-    return Result::kClaimed;
+    return ClaimOutcome::kClaimed;
   }
 
  private:
@@ -447,7 +454,7 @@ class PendingEntryClaimer {
   Stream& stream_;
   ConsumerGroup& group_;
   const ClaimOptions& options_;
-  ArrayReplyBuffer claimed_entries_;
+  ArrayReplyBuffer claimed_entries_reply_;
   std::optional<std::uint32_t> consumer_number_;
 };
 
@@ -476,7 +483,7 @@ inline std::optional<ConsumerGroup> open_group_for_claim(const WriteCall& call,
 struct XclaimArguments {
   ClaimOptions options = {};
   std::vector<StreamId> ids = {};
-  StreamId last_id = {};  // LASTID: raises the group's last delivered id to this id
+  StreamId min_last_delivered_id = {};  // LASTID: raises the group's last delivered id to this id
 };
 
 // Parses one option of XCLAIM and advances `arg_index` past it.
@@ -489,12 +496,13 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& arg_index,
   };
   const bool has_option_value = arg_index < call.args.size();
   if (is_option("force") || is_option("justid")) {
-    (is_option("force") ? parsed.options.force : parsed.options.returns_only_ids) = true;
+    (is_option("force") ? parsed.options.claims_non_pending : parsed.options.returns_only_ids) =
+        true;
     return true;
   }
   if (has_option_value && is_option("lastid")) {
     const auto last_id = stream_arguments::parse_id_or_reply(call.reply, call.args[arg_index++]);
-    parsed.last_id = last_id.value_or(StreamId{});
+    parsed.min_last_delivered_id = last_id.value_or(StreamId{});
     return last_id.has_value();
   }
   if (!has_option_value || !(is_option("idle") || is_option("time") || is_option("retrycount"))) {
@@ -546,22 +554,23 @@ inline void xclaim(WriteCall& call) {
   while (arg_index < call.args.size()) {
     if (!parse_xclaim_option(call, arg_index, parsed)) return;
   }
-  const bool advances_last_id = parsed.last_id > group->last_delivered_id();
-  if (advances_last_id) group->create_or_update(parsed.last_id, group->entries_read());
+  const bool advances_last_id = parsed.min_last_delivered_id > group->last_delivered_id();
+  if (advances_last_id)
+    group->create_or_update(parsed.min_last_delivered_id, group->entries_read());
   add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed.options);
   for (const StreamId& id : parsed.ids) {
-    if (claimer.claimed_entries().is_full()) break;
+    if (claimer.claimed_entries_reply().is_full()) break;
     claimer.try_claim(id, group->find_pending_entry(id));
   }
   stream.save();
-  claimer.claimed_entries().write_to(call.reply);
+  claimer.claimed_entries_reply().write_to(call.reply);
 }
 
 struct XautoclaimArguments {
   ClaimOptions options = {};
   StreamId start_id = {};
-  std::uint64_t count = 100;
+  std::uint64_t max_claim_count = 100;
 };
 
 // Parses the arguments of XAUTOCLAIM. On failure, writes an error reply and returns nullopt.
@@ -582,7 +591,7 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
         call.reply.error("ERR COUNT must be > 0");
         return std::nullopt;
       }
-      parsed.count = static_cast<std::uint64_t>(*count);
+      parsed.max_claim_count = static_cast<std::uint64_t>(*count);
     } else if (equals_ignoring_case(call.args[i], "justid")) {
       parsed.options.returns_only_ids = true;
     } else {
@@ -609,7 +618,7 @@ inline std::vector<std::pair<StreamId, PendingEntry>> read_pending_entries_from(
 // Implements XAUTOCLAIM. One call examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
   constexpr std::uint64_t kMaxEntriesScannedPerClaim = 10;
-  constexpr std::uint64_t kBatchSize = 128;
+  constexpr std::uint64_t kEntriesPerBatch = 128;
   const auto parsed = parse_xautoclaim(call);
   if (!parsed || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
@@ -618,34 +627,34 @@ inline void xautoclaim(WriteCall& call) {
   add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed->options);
   std::vector<StreamId> deleted_ids;
-  std::uint64_t remaining_attempts = kMaxEntriesScannedPerClaim * parsed->count;
+  std::uint64_t remaining_claim_attempts = kMaxEntriesScannedPerClaim * parsed->max_claim_count;
   std::optional<StreamId> start_id = parsed->start_id;
   const auto may_continue = [&] {
-    return remaining_attempts > 0 &&
-           claimer.claimed_entries().count() + deleted_ids.size() < parsed->count &&
-           !claimer.claimed_entries().is_full();
+    return remaining_claim_attempts > 0 &&
+           claimer.claimed_entries_reply().count() + deleted_ids.size() < parsed->max_claim_count &&
+           !claimer.claimed_entries_reply().is_full();
   };
   while (start_id && may_continue()) {
-    const auto pending_entries =
-        read_pending_entries_from(*group, *start_id, std::min(remaining_attempts, kBatchSize));
+    const auto pending_entries = read_pending_entries_from(
+        *group, *start_id, std::min(remaining_claim_attempts, kEntriesPerBatch));
     start_id.reset();
     for (const auto& [id, entry] : pending_entries) {
       // `pending_entries` may end with one extra entry, which marks where the next batch starts.
       const bool starts_next_batch =
-          &id == &pending_entries.back().first && pending_entries.size() > kBatchSize;
+          &id == &pending_entries.back().first && pending_entries.size() > kEntriesPerBatch;
       if (starts_next_batch || !may_continue()) {
         start_id = id;
         break;
       }
-      --remaining_attempts;
-      if (claimer.try_claim(id, entry) == PendingEntryClaimer::Result::kDeleted)
+      --remaining_claim_attempts;
+      if (claimer.try_claim(id, entry) == PendingEntryClaimer::ClaimOutcome::kDeleted)
         deleted_ids.push_back(id);
     }
   }
   stream.save();
   call.reply.array(3);
   reply_id(call.reply, start_id.value_or(StreamId{}));
-  claimer.claimed_entries().write_to(call.reply);
+  claimer.claimed_entries_reply().write_to(call.reply);
   call.reply.array(deleted_ids.size());
   for (const StreamId& id : deleted_ids) reply_id(call.reply, id);
 }
@@ -657,24 +666,24 @@ inline constexpr auto kXgroupSubcommands = with_default_docs_group("stream", std
     {.name = "xgroup|create", .write = &xgroup_create, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {2, 2, 1, "RW insert"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Creates a consumer group",
-     .arguments = "key groupname (id: id | new_id='$') [MKSTREAM] [ENTRIESREAD "
+     .syntax = "key groupname (id: id | new_id='$') [MKSTREAM] [ENTRIESREAD "
          "entries_read=integer]"},
     {.name = "xgroup|createconsumer", .write = &xgroup_createconsumer, .arity = 5,
      .flags = kWrite | kDenyOom, .keys = {2, 2, 1, "RW insert"}, .since = "6.2.0",
      .complexity = "O(1)", .summary = "Creates a consumer in a consumer group",
-     .arguments = "key groupname consumername"},
+     .syntax = "key groupname consumername"},
     {.name = "xgroup|delconsumer", .write = &xgroup_delconsumer, .arity = 5, .flags = kWrite,
      .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of its pending entries",
      .summary = "Deletes a consumer with its pending entries, and returns their number",
-     .arguments = "key groupname consumername"},
+     .syntax = "key groupname consumername"},
     {.name = "xgroup|destroy", .write = &xgroup_destroy, .arity = 4, .flags = kWrite,
      .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0", .complexity = "O(1)",
-     .summary = "Deletes a consumer group", .arguments = "key groupname"},
+     .summary = "Deletes a consumer group", .syntax = "key groupname"},
     {.name = "xgroup|setid", .write = &xgroup_setid, .arity = -5, .flags = kWrite,
      .keys = {2, 2, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Sets which entry a consumer group was last given",
-     .arguments = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
+     .syntax = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
 }));
 
 inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<Command>({
@@ -682,18 +691,18 @@ inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<C
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
      .summary = "Acknowledges entries that a consumer group was given",
-     .arguments = "key group id ..."},
+     .syntax = "key group id ..."},
     {.name = "xautoclaim", .write = &xautoclaim, .arity = -6,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW delete"}, .since = "6.2.0",
      .complexity = "O(N log M) where N is the number of entries claimed and M the number of "
          "pending entries",
      .summary = "Gives entries that nobody has acknowledged for some time to another consumer",
-     .arguments = "key group consumer min-idle-time start=string [COUNT count] [JUSTID]"},
+     .syntax = "key group consumer min-idle-time start=string [COUNT count] [JUSTID]"},
     {.name = "xclaim", .write = &xclaim, .arity = -6, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
      .summary = "Gives pending entries to another consumer",
-     .arguments = "key group consumer min-idle-time id ... [IDLE ms=integer] [TIME "
+     .syntax = "key group consumer min-idle-time id ... [IDLE ms=integer] [TIME "
          "unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]"},
     {.name = "xgroup", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
      .summary = "A container for commands about consumer groups",
@@ -704,10 +713,10 @@ inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<C
          "pending entries",
      .summary = "Returns entries that nobody in the consumer group was given; can wait until there "
          "is one",
-     .arguments = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
-         "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout = &stream_arguments::block_timeout_ms,
+     .syntax = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
+         "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout_of = &stream_arguments::block_timeout_ms,
      .consumer_group_of = &stream_arguments::consumer_group_of,
-     .resp2_conversion = Resp2Conversion::kPairsByKey},
+     .resp2_conversion = Resp2Conversion::kMapsAsPairs},
 }));
 // clang-format on
 

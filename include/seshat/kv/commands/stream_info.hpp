@@ -32,8 +32,8 @@ struct XpendingQuery {
   std::uint64_t min_idle_ms = 0;
   StreamId first_id = {};
   StreamId last_id = {};
-  std::uint64_t count = 0;
-  std::optional<std::string_view> consumer = {};
+  std::uint64_t max_entries = 0;
+  std::optional<std::string_view> consumer_name = {};
 };
 
 // Parses the extended form of XPENDING. On failure, writes an error reply and returns nullopt.
@@ -54,7 +54,7 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   }
   const auto count = arguments::parse_integer_or_reply(reply, args[range_arg_index + 2]);
   if (!count) return std::nullopt;
-  query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
+  query.max_entries = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
   const auto first_id = stream_arguments::parse_range_bound(reply, args[range_arg_index],
                                                             stream_arguments::RangeSide::kFirst);
   if (!first_id) return std::nullopt;
@@ -63,7 +63,7 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   if (!last_id) return std::nullopt;
   query.first_id = *first_id;
   query.last_id = *last_id;
-  if (range_arg_index + 3 < args.size()) query.consumer = args[range_arg_index + 3];
+  if (range_arg_index + 3 < args.size()) query.consumer_name = args[range_arg_index + 3];
   return query;
 }
 
@@ -104,44 +104,45 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
     reply.null();
     return reply.null_array();
   }
-  ArrayReplyBuffer consumers(reply);
+  ArrayReplyBuffer consumers_reply(reply);
   group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
     const std::uint64_t pending_count = group.pending_count(consumer.number);
     if (pending_count == 0) return true;
-    resp::Writer& element_writer = consumers.begin_element();
+    resp::Writer& element_writer = consumers_reply.begin_element();
     element_writer.array(2);
     element_writer.bulk(name);
     element_writer.bulk(std::to_string(pending_count));
     return true;
   });
-  consumers.write_to(reply);
+  consumers_reply.write_to(reply);
 }
 
 inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
                                   const XpendingQuery& query, resp::Writer& reply) {
   ConsumerGroup::ConsumerFilter consumer_filter;
-  if (query.consumer) {
-    const auto consumer_state = group.find_consumer(*query.consumer);
+  if (query.consumer_name) {
+    const auto consumer_state = group.find_consumer(*query.consumer_name);
     if (!consumer_state) return reply.array(0);
     consumer_filter = consumer_state->number;
   }
   const std::uint64_t now_ms = call.expiry_check_times().latest_time_ms();
   ConsumerNameCache consumer_names(group);
-  ArrayReplyBuffer entries(reply);
+  ArrayReplyBuffer entries_reply(reply);
   const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
     const std::uint64_t idle_ms = elapsed_ms(entry.delivered_at_ms, now_ms);
     if (idle_ms < query.min_idle_ms) return true;
-    resp::Writer& element_writer = entries.begin_element();
+    resp::Writer& element_writer = entries_reply.begin_element();
     element_writer.array(4);
     reply_id(element_writer, id);
-    element_writer.bulk(consumer_names.name_of(entry.consumer));
+    element_writer.bulk(consumer_names.name_of(entry.consumer_number));
     reply_count(element_writer, idle_ms);
     reply_count(element_writer, entry.delivery_count);
-    return entries.count() < query.count && entries.size_bytes() <= call.budget.max_memory_bytes;
+    return entries_reply.count() < query.max_entries &&
+           entries_reply.size_bytes() <= call.budget.max_memory_bytes;
   };
-  if (query.count > 0)
+  if (query.max_entries > 0)
     group.visit_pending_entries(query.first_id, query.last_id, consumer_filter, append_entry);
-  entries.write_to(reply);
+  entries_reply.write_to(reply);
 }
 
 inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
@@ -204,11 +205,11 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
     const std::size_t entry_start_offset = reply.size();
-    const Stream::Range single_entry{is_first ? 0 : stream.length() - 1,
-                                     stream.length() > 0 ? 1U : 0U};
-    stream.visit(single_entry, Direction::kForward,
-                 [&](const StreamId& id, std::string_view fields) {
-                   reply_entry(reply, id, fields);
+    const Stream::Range single_entry_range{is_first ? 0 : stream.length() - 1,
+                                           stream.length() > 0 ? 1U : 0U};
+    stream.visit(single_entry_range, Direction::kForward,
+                 [&](const StreamId& id, std::string_view encoded_fields) {
+                   reply_entry(reply, id, encoded_fields);
                    return false;
                  });
     if (reply.size() == entry_start_offset) reply.null();
@@ -216,25 +217,25 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
 }
 
 // Writes the "pel-count" and "pending" fields of XINFO STREAM FULL for a group or one consumer.
-// Lists up to `count` entries, or all if `count` is 0.
+// Lists up to `max_entries` entries, or all if `max_entries` is 0.
 inline void describe_pending_entries(CollectionReader& reader, ConsumerGroup& group,
-                                     ConsumerGroup::ConsumerFilter consumer, std::uint64_t count,
-                                     resp::Writer& reply) {
-  reply.field("pel-count", group.pending_count(consumer));
+                                     ConsumerGroup::ConsumerFilter consumer_filter,
+                                     std::uint64_t max_entries, resp::Writer& reply) {
+  reply.field("pel-count", group.pending_count(consumer_filter));
   reply.bulk("pending");
   ConsumerNameCache consumer_names(group);
-  ArrayReplyBuffer entries(reply);
+  ArrayReplyBuffer entries_reply(reply);
   group.visit_pending_entries(
-      {}, kMaxStreamId, consumer, [&](const StreamId& id, const PendingEntry& entry) {
-        resp::Writer& element_writer = entries.begin_element();
-        element_writer.array(consumer ? 3 : 4);
+      {}, kMaxStreamId, consumer_filter, [&](const StreamId& id, const PendingEntry& entry) {
+        resp::Writer& element_writer = entries_reply.begin_element();
+        element_writer.array(consumer_filter ? 3 : 4);
         reply_id(element_writer, id);
-        if (!consumer) element_writer.bulk(consumer_names.name_of(entry.consumer));
+        if (!consumer_filter) element_writer.bulk(consumer_names.name_of(entry.consumer_number));
         reply_count(element_writer, entry.delivered_at_ms);
         reply_count(element_writer, entry.delivery_count);
-        return entries.count() != count && reader.charge_buffered_element(0);
+        return entries_reply.count() != max_entries && reader.charge_buffered_element(0);
       });
-  entries.write_to(reply);
+  entries_reply.write_to(reply);
 }
 
 // Writes a consumer group's XINFO fields "last-delivered-id", "entries-read" and "lag".
@@ -255,10 +256,10 @@ inline void describe_group(CollectionReader& reader, Stream& stream, std::string
   describe_group_progress(stream, group, reply);
   describe_pending_entries(reader, group, {}, max_entries, reply);
   reply.bulk("consumers");
-  ArrayReplyBuffer consumers(reply);
+  ArrayReplyBuffer consumers_reply(reply);
   group.visit_consumers(
       [&](std::string_view consumer_name, const collections::Consumer& consumer_state) {
-        resp::Writer& element_writer = consumers.begin_element();
+        resp::Writer& element_writer = consumers_reply.begin_element();
         element_writer.map(5);
         element_writer.field("name", consumer_name);
         element_writer.field("seen-time", consumer_state.seen_at_ms);
@@ -269,7 +270,7 @@ inline void describe_group(CollectionReader& reader, Stream& stream, std::string
         describe_pending_entries(reader, group, consumer_state.number, max_entries, element_writer);
         return reader.is_within_memory_limit();
       });
-  consumers.write_to(reply);
+  consumers_reply.write_to(reply);
 }
 
 inline void describe_stream_full(CollectionReader& reader, Stream& stream,
@@ -360,15 +361,15 @@ inline constexpr auto kXinfoSubcommands = with_default_docs_group("stream", std:
     {.name = "xinfo|consumers", .read = &xinfo_consumers, .arity = 4,
      .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of consumers",
-     .summary = "Lists the consumers of a consumer group", .arguments = "key groupname"},
+     .summary = "Lists the consumers of a consumer group", .syntax = "key groupname"},
     {.name = "xinfo|groups", .read = &xinfo_groups, .arity = 3, .flags = kReadOnly | kReturnsValues,
      .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of groups",
-     .summary = "Lists the consumer groups of a stream", .arguments = "key"},
+     .summary = "Lists the consumer groups of a stream", .syntax = "key"},
     {.name = "xinfo|stream", .read = &xinfo_stream, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(1), with FULL O(N) where N is the number of elements returned",
-     .summary = "Describes a stream", .arguments = "key [full: FULL [COUNT count]]"},
+     .summary = "Describes a stream", .syntax = "key [full: FULL [COUNT count]]"},
 }));
 
 inline constexpr auto kStreamInfoCommands = with_default_docs_group("stream", std::to_array<Command>({
@@ -378,7 +379,7 @@ inline constexpr auto kStreamInfoCommands = with_default_docs_group("stream", st
      .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries looked at, or of consumers",
      .summary = "Lists entries that a consumer group was given and has not acknowledged",
-     .arguments = "key group [filters: [IDLE@6.2.0 min-idle-time=integer] start=string end=string "
+     .syntax = "key group [filters: [IDLE@6.2.0 min-idle-time=integer] start=string end=string "
          "count [consumer]]", .resp2_conversion = Resp2Conversion::kEndsWithNullArray},
 }));
 // clang-format on

@@ -40,45 +40,50 @@ class LongestCommonSubsequence {
  public:
   // A contiguous piece of the subsequence: its offset in each string, and its length.
   struct Match {
-    std::size_t first_offset;
-    std::size_t second_offset;
+    std::size_t offset_in_first;
+    std::size_t offset_in_second;
     std::size_t size;
   };
   // Returns whether the strings are short enough to compute their LCS.
   // The dynamic-programming table is limited to 32 MB, which takes a few milliseconds to fill.
-  [[nodiscard]] static bool fits_size_limit(std::string_view first, std::string_view second) {
+  [[nodiscard]] static bool fits_size_limit(std::string_view first_text,
+                                            std::string_view second_text) {
     // Limit on the product of the two lengths. Redis has the same limit: its table has 4 bytes per
     // cell and may take 512 MB.
     constexpr std::size_t kMaxLengthProduct = 128U << 20;
-    return (first.size() + 1) <= kMaxLengthProduct / (second.size() + 1) &&
-           table_bytes(first, second) <= kMaxTableBytes;
+    return (first_text.size() + 1) <= kMaxLengthProduct / (second_text.size() + 1) &&
+           table_bytes(first_text, second_text) <= kMaxTableBytes;
   }
   // Returns whether computing the LCS takes less than a millisecond.
-  [[nodiscard]] static bool is_quick_to_compute(std::string_view first, std::string_view second) {
-    return table_bytes(first, second) <= kMaxTableBytesForQuickLcs;
+  [[nodiscard]] static bool is_quick_to_compute(std::string_view first_text,
+                                                std::string_view second_text) {
+    return table_bytes(first_text, second_text) <= kMaxTableBytesForQuickLcs;
   }
   // Returns the size of the dynamic programming table for the LCS of the two strings.
-  [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
-    return first.size() * bitmap_word_count(second) * sizeof(Word);
+  [[nodiscard]] static std::size_t table_bytes(std::string_view first_text,
+                                               std::string_view second_text) {
+    return first_text.size() * bitmap_word_count(second_text) * sizeof(Word);
   }
 
   // Computes the LCS table. Both strings must outlive this object.
-  LongestCommonSubsequence(std::string_view first, std::string_view second)
-      : first_text_(first),
-        second_text_(second),
-        words_per_row_(bitmap_word_count(second)),
-        lcs_table_(first.size() * words_per_row_) {
+  LongestCommonSubsequence(std::string_view first_text, std::string_view second_text)
+      : first_text_(first_text),
+        second_text_(second_text),
+        words_per_row_(bitmap_word_count(second_text)),
+        lcs_table_(first_text.size() * words_per_row_) {
     if (lcs_table_.empty()) return;
-    // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
+    // For each byte value that occurs in `first_text`, a bitmap of its positions in `second_text`.
     std::array<std::vector<Word>, 256> position_masks;
-    for (const char c : first) position_masks[static_cast<unsigned char>(c)].resize(words_per_row_);
-    for (std::size_t j = 0; j < second.size(); ++j) {
-      std::vector<Word>& mask = position_masks[static_cast<unsigned char>(second[j])];
+    for (const char c : first_text)
+      position_masks[static_cast<unsigned char>(c)].resize(words_per_row_);
+    for (std::size_t j = 0; j < second_text.size(); ++j) {
+      std::vector<Word>& mask = position_masks[static_cast<unsigned char>(second_text[j])];
       if (!mask.empty()) mask[j / kWordBits] |= Word{1} << j % kWordBits;
     }
     std::vector<Word> row(words_per_row_, ~Word{0});
-    for (std::size_t i = 0; i < first.size(); ++i) {
-      const std::vector<Word>& match_mask = position_masks[static_cast<unsigned char>(first[i])];
+    for (std::size_t i = 0; i < first_text.size(); ++i) {
+      const std::vector<Word>& match_mask =
+          position_masks[static_cast<unsigned char>(first_text[i])];
       Word carry = 0;
       for (std::size_t k = 0; k < words_per_row_; ++k) {
         const Word matching_bits = row[k] & match_mask[k];
@@ -89,8 +94,8 @@ class LongestCommonSubsequence {
       }
       std::ranges::copy(row, lcs_table_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
     }
-    for (std::size_t j = 1; j <= second.size(); ++j)
-      lcs_length_ += lcs_grows_at(first.size(), j) ? 1U : 0U;
+    for (std::size_t j = 1; j <= second_text.size(); ++j)
+      lcs_length_ += lcs_grows_at(first_text.size(), j) ? 1U : 0U;
   }
   // Returns the length of the longest common subsequence.
   [[nodiscard]] std::size_t size() const { return lcs_length_; }
@@ -99,7 +104,7 @@ class LongestCommonSubsequence {
     std::string text;
     std::vector<Match> pieces = matches();
     std::ranges::reverse(pieces);
-    for (const Match& match : pieces) text += first_text_.substr(match.first_offset, match.size);
+    for (const Match& match : pieces) text += first_text_.substr(match.offset_in_first, match.size);
     return text;
   }
   // Returns the contiguous pieces of the subsequence, from last to first.
@@ -162,7 +167,7 @@ struct SetOptions {
   bool xx = false;
   bool returns_old_value = false;  // GET
   bool keep_ttl = false;
-  bool persist = false;
+  bool removes_expiry = false;
   std::optional<std::string_view> if_equal_to;  // IFEQ: the old value must equal this string
   // IFNE: the old value must differ from this string.
   std::optional<std::string_view> if_not_equal_to;
@@ -174,16 +179,17 @@ enum class SetOrGetex : std::uint8_t { kSet, kGetex };
 
 // Parses the options of SET or GETEX, starting at `args[first_option_index]`. Returns false on a syntax error.
 // Conflicting options, such as NX with XX or EX with KEEPTTL, are a syntax error.
-inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGetex syntax,
+inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGetex command,
                               SetOptions& options) {
-  const bool is_set = syntax == SetOrGetex::kSet;
+  const bool is_set = command == SetOrGetex::kSet;
   for (std::size_t i = first_option_index; i < args.size(); ++i) {
     const std::string_view option_name = args[i];
     const bool has_option_value = i + 1 < args.size();
     const bool has_no_condition =
         !options.nx && !options.xx && !options.if_equal_to && !options.if_not_equal_to;
-    const bool has_no_keepttl_or_persist = !options.keep_ttl && !options.persist;
-    const std::optional<ExpireTimeArgument::Kind> kind = parse_expire_option(option_name);
+    const bool has_no_keepttl_or_persist = !options.keep_ttl && !options.removes_expiry;
+    const std::optional<ExpireTimeArgument::Kind> expire_time_kind =
+        parse_expire_option(option_name);
     if (is_set && equals_ignoring_case(option_name, "nx") && (options.nx || has_no_condition)) {
       options.nx = true;
     } else if (is_set && equals_ignoring_case(option_name, "xx") &&
@@ -200,10 +206,10 @@ inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGe
     } else if (is_set && equals_ignoring_case(option_name, "keepttl") && !options.expire_time) {
       options.keep_ttl = true;
     } else if (!is_set && equals_ignoring_case(option_name, "persist") && !options.expire_time) {
-      options.persist = true;
-    } else if (kind && has_option_value && has_no_keepttl_or_persist &&
-               (!options.expire_time || options.expire_time->kind == *kind)) {
-      options.expire_time = ExpireTimeArgument{*kind, args[++i]};
+      options.removes_expiry = true;
+    } else if (expire_time_kind && has_option_value && has_no_keepttl_or_persist &&
+               (!options.expire_time || options.expire_time->kind == *expire_time_kind)) {
+      options.expire_time = ExpireTimeArgument{*expire_time_kind, args[++i]};
     } else {
       return false;
     }
@@ -227,8 +233,9 @@ inline void reply_value_or_null(resp::Writer& reply, const StoredValue* value) {
 }
 
 // Implements SETEX and PSETEX.
-inline void set_with_expiry(WriteCall& call, ExpireTimeArgument::Kind kind) {
-  const auto expires_at_ms = parse_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
+inline void set_with_expiry(WriteCall& call, ExpireTimeArgument::Kind expire_time_kind) {
+  const auto expires_at_ms =
+      parse_expiry_ms(call, ExpireTimeArgument{expire_time_kind, call.args[2]});
   if (!expires_at_ms || call.is_validation_only()) return;
   call.keyspace->put(call.args[1], call.args[3], expires_at_ms);
   call.reply.simple_string("OK");
@@ -335,12 +342,12 @@ inline void set(WriteCall& call) {
     if (!expires_at_ms) return;
   }
   if (call.is_validation_only()) return;
-  const bool reads_value =
+  const bool reads_old_value =
       options.returns_old_value || options.if_equal_to || options.if_not_equal_to;
   const StoredValue* old_value =
-      reads_value ? call.keyspace->get_string(call.args[1], old_value_bytes_needed(options))
-                  : call.keyspace->get(call.args[1]);
-  if (reads_value && reply_error_if_not_string(old_value, call.reply)) return;
+      reads_old_value ? call.keyspace->get_string(call.args[1], old_value_bytes_needed(options))
+                      : call.keyspace->get(call.args[1]);
+  if (reads_old_value && reply_error_if_not_string(old_value, call.reply)) return;
   if (options.returns_old_value) reply_value_or_null(call.reply, old_value);
   if (!is_set_condition_met(options, old_value)) {
     if (!options.returns_old_value) call.reply.null();
@@ -389,7 +396,7 @@ inline void getex(WriteCall& call) {
     expires_at_ms = parse_expiry_ms(call, *options.expire_time);
     if (!expires_at_ms) return;
   }
-  if (options.persist) expires_at_ms.reset();
+  if (options.removes_expiry) expires_at_ms.reset();
   call.reply.bulk(value->data);
   if (!options.expire_time && expires_at_ms == value->expires_at_ms) return;
   call.keyspace->set_expiry(call.args[1], expires_at_ms);
@@ -405,11 +412,11 @@ inline void delex(WriteCall& call) {
     return call.reply.error(kSyntaxError);
   }
   if (call.is_validation_only()) return;
-  const bool reads_value = call.args.size() > 2;
+  const bool reads_old_value = call.args.size() > 2;
   const StoredValue* value =
-      reads_value ? call.keyspace->get_string(call.args[1], old_value_bytes_needed(options))
-                  : call.keyspace->get(call.args[1]);
-  if (reads_value && reply_error_if_not_string(value, call.reply)) return;
+      reads_old_value ? call.keyspace->get_string(call.args[1], old_value_bytes_needed(options))
+                      : call.keyspace->get(call.args[1]);
+  if (reads_old_value && reply_error_if_not_string(value, call.reply)) return;
   const bool should_delete = value != nullptr && is_set_condition_met(options, value);
   if (should_delete) (void)call.keyspace->erase(call.args[1]);
   call.reply.integer(should_delete ? 1 : 0);
@@ -431,7 +438,7 @@ inline void msetex(WriteCall& call) {
   const std::size_t pair_arg_count = 2 * static_cast<std::size_t>(*key_count);
   if (pair_arg_count > call.args.size() - 2)
     return call.reply.error("ERR wrong number of key-value pairs");
-  const Args pairs = call.args.subspan(2, pair_arg_count);
+  const Args key_value_pairs = call.args.subspan(2, pair_arg_count);
   SetOptions options;
   if (!parse_set_options(call.args, 2 + pair_arg_count, SetOrGetex::kSet, options) ||
       options.returns_old_value || options.if_equal_to || options.if_not_equal_to) {
@@ -441,11 +448,13 @@ inline void msetex(WriteCall& call) {
       options.expire_time ? parse_expiry_ms(call, *options.expire_time) : std::nullopt;
   if ((options.expire_time && !expires_at_ms) || call.is_validation_only()) return;
   for (std::size_t i = 0; (options.nx || options.xx) && i < pair_arg_count; i += 2) {
-    if (!is_set_condition_met(options, call.keyspace->get(pairs[i]))) return call.reply.integer(0);
+    if (!is_set_condition_met(options, call.keyspace->get(key_value_pairs[i])))
+      return call.reply.integer(0);
   }
   for (std::size_t i = 0; i < pair_arg_count; i += 2) {
-    const StoredValue* old_value = options.keep_ttl ? call.keyspace->get(pairs[i]) : nullptr;
-    call.keyspace->put(pairs[i], pairs[i + 1],
+    const StoredValue* old_value =
+        options.keep_ttl ? call.keyspace->get(key_value_pairs[i]) : nullptr;
+    call.keyspace->put(key_value_pairs[i], key_value_pairs[i + 1],
                        old_value != nullptr ? old_value->expires_at_ms : expires_at_ms);
   }
   call.reply.integer(1);
@@ -587,8 +596,8 @@ inline void reply_lcs_matches(const LongestCommonSubsequence& subsequence,
   reply.array(matches.size());
   for (const LongestCommonSubsequence::Match& match : matches) {
     reply.array(options.with_match_lengths ? 3 : 2);
-    reply_range(match.first_offset, match.size);
-    reply_range(match.second_offset, match.size);
+    reply_range(match.offset_in_first, match.size);
+    reply_range(match.offset_in_second, match.size);
     if (options.with_match_lengths) reply.integer(static_cast<std::int64_t>(match.size));
   }
   reply.bulk("len");
@@ -598,10 +607,11 @@ inline void reply_lcs_matches(const LongestCommonSubsequence& subsequence,
 // Implements LCS. A missing key counts as an empty string.
 inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> texts;
-  bool are_strings = true;
+  bool are_both_strings = true;
   const Lookup lookup =
       visit_string_values(call, call.args.subspan(1, 2), [&](const StoredValue* value) {
-        are_strings = are_strings && (value == nullptr || value->type == ValueType::kString);
+        are_both_strings =
+            are_both_strings && (value == nullptr || value->type == ValueType::kString);
         texts.emplace_back(value != nullptr ? value->data : std::string_view());
         return true;
       });
@@ -612,13 +622,14 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
       !LongestCommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
     return Lookup::kNotInMemory;
   LcsOptions options;
-  if (!are_strings) {
+  if (!are_both_strings) {
     reply.error("ERR The specified keys must contain string values");
   } else if (!parse_lcs_options(call.args.subspan(3), options, reply)) {
     return lookup;
   } else if (!LongestCommonSubsequence::fits_size_limit(texts[0], texts[1])) {
     reply.error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
-  } else if (!call.map.try_charge_work(LongestCommonSubsequence::table_bytes(texts[0], texts[1]))) {
+  } else if (!call.rows.try_charge_work(
+                 LongestCommonSubsequence::table_bytes(texts[0], texts[1]))) {
     return Lookup::kNotInMemory;
   } else {
     const LongestCommonSubsequence subsequence(texts[0], texts[1]);
@@ -641,106 +652,106 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
 inline constexpr auto kTable = with_default_docs_group("string", std::to_array<Command>({
     {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
-     .summary = "Appends to a value", .arguments = "key value"},
+     .summary = "Appends to a value", .syntax = "key value"},
     {.name = "decr", .write = &bound_write_handler<increment_by, -1>, .arity = 2,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0",
-     .complexity = "O(1)", .summary = "Subtracts 1 from a number", .arguments = "key"},
+     .complexity = "O(1)", .summary = "Subtracts 1 from a number", .syntax = "key"},
     {.name = "decrby", .write = &decrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Subtracts from a number", .arguments = "key decrement"},
+     .summary = "Subtracts from a number", .syntax = "key decrement"},
     {.name = "delex", .write = &delex, .arity = -2, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW access delete"}, .since = "8.4.0", .complexity = "O(1)",
      .summary = "Deletes a key if its value is, or is not, the given one",
-     .arguments = "key [condition: IFEQ ifeq-value | IFNE ifne-value]"},
+     .syntax = "key [condition: IFEQ ifeq-value | IFNE ifne-value]"},
     {.name = "delifeq", .write = &delifeq, .arity = 3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW access delete"}, .since = "9.0.0", .complexity = "O(1)",
-     .summary = "Deletes a key if it has the given value", .arguments = "key value"},
+     .summary = "Deletes a key if it has the given value", .syntax = "key value"},
     {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Gets the value of a key", .arguments = "key"},
+     .summary = "Gets the value of a key", .syntax = "key"},
     {.name = "getdel", .write = &getdel, .arity = 2, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "6.2.0", .complexity = "O(1)",
-     .summary = "Gets the value of a key and deletes it", .arguments = "key"},
+     .summary = "Gets the value of a key and deletes it", .syntax = "key"},
     {.name = "getex", .write = &getex, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access update"}, .since = "6.2.0", .complexity = "O(1)",
      .summary = "Gets the value of a key and sets when it expires",
-     .arguments = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT "
+     .syntax = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT "
          "unix-time-milliseconds | PERSIST]"},
     {.name = "getrange", .read = &getrange, .arity = 4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.4.0",
      .complexity = "O(N) where N is the length of the result", .summary = "Gets a part of a value",
-     .arguments = "key start end"},
+     .syntax = "key start end"},
     {.name = "getset", .write = &getset, .arity = 3,
      .flags = kWrite | kDenyOom | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access update"},
      .since = "1.0.0", .complexity = "O(1)", .summary = "Gets the value of a key and sets another",
-     .arguments = "key value"},
+     .syntax = "key value"},
     {.name = "incr", .write = &bound_write_handler<increment_by, 1>, .arity = 2,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0",
-     .complexity = "O(1)", .summary = "Adds 1 to a number", .arguments = "key"},
+     .complexity = "O(1)", .summary = "Adds 1 to a number", .syntax = "key"},
     {.name = "incrby", .write = &incrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Adds to a number", .arguments = "key increment"},
+     .summary = "Adds to a number", .syntax = "key increment"},
     {.name = "incrbyfloat", .write = &incrbyfloat, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
-     .summary = "Adds to a floating-point number", .arguments = "key increment=double"},
+     .summary = "Adds to a floating-point number", .syntax = "key increment=double"},
     {.name = "lcs", .read = &lcs, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 2, 1, "RO access"}, .since = "7.0.0",
      .complexity = "O(N*M) where N and M are the lengths of the values",
      .summary = "Finds the longest common subsequence of two strings",
-     .arguments = "key1=key key2=key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]"},
+     .syntax = "key1=key key2=key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]"},
     {.name = "mget", .read = &mget, .arity = -2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
-     .arguments = "key ...", .access_scope = AccessScope::kEachKey,
-     .reply_merge_policy = ReplyMergePolicy::kByKey},
+     .syntax = "key ...", .access_scope = AccessScope::kIndependentKeys,
+     .reply_merge_policy = ReplyMergePolicy::kInKeyOrder},
     {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys, all of them or none",
-     .arguments = "(key_value: key value) ...", .access_scope = AccessScope::kEachKey},
+     .syntax = "(key_value: key value) ...", .access_scope = AccessScope::kIndependentKeys},
     {.name = "msetex", .write = &msetex, .arity = -4, .flags = kWrite | kDenyOom,
      .keys = {0, 0, 2, "OW update", 1}, .since = "8.4.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys and when they expire",
-     .arguments = "numkeys (data: key value) ... [condition: NX | XX] [expiration: EX seconds |"
+     .syntax = "numkeys (data: key value) ... [condition: NX | XX] [expiration: EX seconds |"
          " PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | "
          "KEEPTTL]"},
     {.name = "msetnx", .write = &msetnx, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW insert"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys if none of them exists",
-     .arguments = "(key_value: key value) ..."},
+     .syntax = "(key_value: key value) ..."},
     {.name = "psetex",
      .write = &bound_write_handler<set_with_expiry, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(1)",
      .summary = "Sets the value of a key and when it expires, in milliseconds",
-     .arguments = "key milliseconds value"},
+     .syntax = "key milliseconds value"},
     {.name = "set", .write = &set, .arity = -3, .flags = kWrite | kDenyOom | kReturnsValueWithGet,
      .keys = {1, 1, 1, "RW access update variable_flags"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Sets the value of a key",
-     .arguments = "key value [condition@2.6.12: NX | XX | IFEQ@8.4.0 ifeq-value | IFNE@8.4.0 "
+     .syntax = "key value [condition@2.6.12: NX | XX | IFEQ@8.4.0 ifeq-value | IFNE@8.4.0 "
          "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
-     .plain_operation = OperationType::kSet},
+     .compact_log_type = OperationType::kSet},
     {.name = "setex",
      .write = &bound_write_handler<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
      .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",
-     .arguments = "key seconds value"},
+     .syntax = "key seconds value"},
     {.name = "setnx", .write = &setnx, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "OW insert"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Sets the value of a key that does not exist", .arguments = "key value"},
+     .summary = "Sets the value of a key that does not exist", .syntax = "key value"},
     {.name = "setrange", .write = &setrange, .arity = 4, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW update"}, .since = "2.2.0", .complexity = "O(1)",
-     .summary = "Overwrites a part of a value", .arguments = "key offset value"},
+     .summary = "Overwrites a part of a value", .syntax = "key offset value"},
     {.name = "strlen", .read = &strlen, .arity = 2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "2.2.0", .complexity = "O(1)",
-     .summary = "Returns the length of a value", .arguments = "key"},
+     .summary = "Returns the length of a value", .syntax = "key"},
     {.name = "substr", .read = &getrange, .arity = 4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the length of the result", .summary = "Gets a part of a value",
-     .arguments = "key start end"},
+     .syntax = "key start end"},
 }));
 // clang-format on
 

@@ -13,7 +13,7 @@
 //
 // Guarantees: A command sees all its keys at one point in time. If a key changes while its pages
 //             are being read, the result is kNotInMemory and the command runs again (DiskReadKind).
-// Threads:    reads may run on any thread that may use `call.map`; writes run where log entries
+// Threads:    reads may run on any thread that may use `call.rows`; writes run where log entries
 //             are applied.
 #ifndef SESHAT_KV_COMMANDS_STRING_CALLS_HPP
 #define SESHAT_KV_COMMANDS_STRING_CALLS_HPP
@@ -39,7 +39,7 @@ namespace string_calls_detail {
 [[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
                                               Index mod_index, StoredValue& value) {
   const Lookup lookup =
-      read_value(call.map, call.database_storage_number, slot_of(key), key, call.scratch, value);
+      read_value(call.rows, call.database_storage_number, slot_of(key), key, call.scratch, value);
   const bool has_changed =
       lookup == Lookup::kAbsent || (lookup == Lookup::kFound && value.mod_index != mod_index);
   return has_changed ? Lookup::kNotInMemory : lookup;
@@ -61,7 +61,7 @@ namespace string_calls_detail {
                                               Index mod_index, StoredValue& value) {
   Lookup lookup = read_if_unchanged(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
-  String text(call.map, value.data, true);
+  String text(call.rows, value.data, true);
   std::string bytes = text.read_prefix(text.size());
   lookup = verify_key_unchanged(call, key, mod_index, text);
   value.type = ValueType::kString;
@@ -71,31 +71,32 @@ namespace string_calls_detail {
 
 }  // namespace string_calls_detail
 
-// Passes the string in `value` to answer(), which writes the reply. `value` must come from the key
+// Passes the string in `value` to write_reply(). `value` must come from the key
 // args[1]. Replies WRONGTYPE if `value` is not a string.
-template <class Answer>
+template <class WriteReply>
 [[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
-                                        const StoredValue& value, Answer answer) {
+                                        const StoredValue& value, WriteReply write_reply) {
   if (!is_string(value.type)) {
     reply.error(arguments::kWrongTypeError);
     return Lookup::kFound;
   }
   const std::size_t reply_start_offset = reply.size();
-  String text(call.map, value.data, value.type == ValueType::kPagedString);
-  answer(&text);
+  String text(call.rows, value.data, value.type == ValueType::kPagedString);
+  write_reply(&text);
   const Lookup lookup =
       string_calls_detail::verify_key_unchanged(call, call.args[1], value.mod_index, text);
   if (lookup != Lookup::kFound) reply.cut_back(reply_start_offset);
   return lookup;
 }
 
-// Looks up the key args[1] and calls answer() with its string, or with null if the key is absent.
-template <class Answer>
-[[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply, Answer answer) {
+// Looks up the key args[1] and calls write_reply() with its string, or with null if it is absent.
+template <class WriteReply>
+[[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
+                                        WriteReply write_reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kFound) return answer_from_string(call, reply, value, answer);
-  if (lookup == Lookup::kAbsent) answer(nullptr);
+  if (lookup == Lookup::kFound) return answer_from_string(call, reply, value, write_reply);
+  if (lookup == Lookup::kAbsent) write_reply(nullptr);
   return call.treat_absent_as_found(lookup);
 }
 
@@ -163,13 +164,13 @@ class WritableString {
 
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
-    const std::uint64_t min_written_bytes =
+    const std::uint64_t written_bytes_with_growth =
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string encoded_value = string_->write_pages_and_encode(keyspace_.rows());
     // Charge all growth of the string to the log entry's memory limit, even pages of zeros. Such
     // pages take no storage, but they do take space in backups. Without the charge, one script
     // could add terabytes to a backup.
-    if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
+    if (string_->is_paged()) keyspace_.raise_written_bytes_to(written_bytes_with_growth);
     keyspace_.put(key_, encoded_value, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }

@@ -13,7 +13,7 @@
 //   row key (hex)      value
 //   7a                 Ownership (format/shard_steps.hpp)
 //   7b  stamp origin   TransactionRow: a prepared transaction, or a commit decision
-//   7c                 max_aborted_stamp, then the array last_refused_index; 8 bytes per number
+//   7c                 max_aborted_stamp, then the array last_refused_index_by_bucket; 8 bytes per number
 //
 // Cost:    no ReadWriteSet is computed while can_skip_key_checks() is true.
 // Threads: a ShardAccessState is immutable once PublishedAccessState shares it between threads.
@@ -39,13 +39,13 @@ namespace seshat {
 inline constexpr std::string_view kOwnershipKey = "\x7a";
 // The first key byte of the rows that store multi-shard transactions.
 inline constexpr char kTransactionRowPrefix = '\x7b';
-// The key of the row that stores `max_aborted_stamp` and `last_refused_index`.
+// The key of the row that stores `max_aborted_stamp` and `last_refused_index_by_bucket`.
 inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_row_key(TransactionId id) {
   std::string key(1, kTransactionRowPrefix);
   append_big_endian(key, id.stamp, 8);
-  append_big_endian(key, id.origin, 8);
+  append_big_endian(key, id.coordinator_token, 8);
   return key;
 }
 
@@ -79,11 +79,12 @@ struct ReadWriteSet {
     if (empty() || other.empty() || (!may_write && !other.may_write)) return false;
     if (uses_all_keys || other.uses_all_keys) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
-    return std::ranges::any_of(keys, [&](LockId key) {
-      const auto first_in_unit = std::ranges::lower_bound(other.keys, LockId{key.unit});
-      if (first_in_unit == other.keys.end() || first_in_unit->unit != key.unit) return false;
-      return key.hash == 0 || first_in_unit->hash == 0 ||
-             std::binary_search(first_in_unit, other.keys.end(), key);
+    return std::ranges::any_of(keys, [&](LockId lock_id) {
+      const auto first_lock_in_unit = std::ranges::lower_bound(other.keys, LockId{lock_id.unit});
+      if (first_lock_in_unit == other.keys.end() || first_lock_in_unit->unit != lock_id.unit)
+        return false;
+      return lock_id.hash == 0 || first_lock_in_unit->hash == 0 ||
+             std::binary_search(first_lock_in_unit, other.keys.end(), lock_id);
     });
   }
 };
@@ -103,21 +104,21 @@ struct ShardAccessState {
   // Whether a request may run now, must wait for its keys, or must be routed again.
   enum class AccessDecision : std::uint8_t { kAllowed, kWait, kReroute };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
-  // The number of buckets into which `last_refused_index` groups the client connections.
+  // The number of buckets into which `last_refused_index_by_bucket` groups the client connections.
   static constexpr std::uint32_t kConnectionBucketCount = 64;
   // A log index above all real ones. Passing it to is_locked() checks the locks of all prepared
   // transactions.
   static constexpr Index kMaxLogIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
-  Transactions prepared;   // prepared transactions, which hold locks
-  Transactions committed;  // transactions whose commit decision this shard stores
+  Transactions prepared_transactions;   // prepared transactions, which hold locks
+  Transactions committed_transactions;  // transactions whose commit decision this shard stores
   // Transactions whose TransactionId::stamp is at most this value can no longer commit.
   std::uint64_t max_aborted_stamp = 0;
   // The index of the last refused log entry, for each bucket of client connections. After a
   // refusal, the connection's later pipelined writes are refused too, so that they can't overtake
   // the refused write.
-  std::array<Index, kConnectionBucketCount> last_refused_index{};
+  std::array<Index, kConnectionBucketCount> last_refused_index_by_bucket{};
   std::uint64_t version = 0;  // counts the changes of this state since the process started
 
   // Returns whether a request can skip the check of its keys. That is the case if no key is locked
@@ -125,9 +126,9 @@ struct ShardAccessState {
   // the shard map that routed the request.
   [[nodiscard]] bool can_skip_key_checks(std::uint64_t routing_epoch) const {
     return version == 0 ||
-           (prepared.empty() && !ownership->is_closed &&
+           (prepared_transactions.empty() && !ownership->is_closed &&
             ownership->role != Ownership::Role::kReceiving &&
-            routing_epoch >= std::max(ownership->changed_in, ownership->rules_since));
+            routing_epoch >= std::max(ownership->keys_changed_epoch, ownership->min_routing_epoch));
   }
   // Checks whether this shard serves the keys in `read_write_set`. Returns kReroute if the request must be
   // routed again, kWait if a move blocks the keys, and otherwise kAllowed.
@@ -135,39 +136,39 @@ struct ShardAccessState {
                                                std::uint64_t routing_epoch) const {
     const Ownership& current_ownership = *ownership;
     if (read_write_set.empty()) return AccessDecision::kAllowed;
-    if (routing_epoch < current_ownership.rules_since ||
-        (read_write_set.uses_all_keys && routing_epoch < current_ownership.changed_in))
+    if (routing_epoch < current_ownership.min_routing_epoch ||
+        (read_write_set.uses_all_keys && routing_epoch < current_ownership.keys_changed_epoch))
       return AccessDecision::kReroute;
     if (read_write_set.uses_all_keys && current_ownership.is_closed) return AccessDecision::kWait;
-    for (const ReadWriteSet::LockId key : read_write_set.keys) {
-      if (current_ownership.is_closed && current_ownership.keys.contains(key.unit))
+    for (const ReadWriteSet::LockId lock_id : read_write_set.keys) {
+      if (current_ownership.is_closed && current_ownership.keys.contains(lock_id.unit))
         return AccessDecision::kWait;
-      if (current_ownership.absent.contains(key.unit)) return AccessDecision::kReroute;
+      if (current_ownership.unowned_keys.contains(lock_id.unit)) return AccessDecision::kReroute;
     }
     return AccessDecision::kAllowed;
   }
-  // Returns whether `read_write_set` conflicts with a transaction prepared at or before the index `last_lock_index`.
+  // Returns whether `read_write_set` conflicts with a transaction prepared at or before the index `max_prepare_index`.
   [[nodiscard]] bool is_locked(const ReadWriteSet& read_write_set,
-                               Index last_lock_index = kMaxLogIndex) const {
-    return std::ranges::any_of(prepared, [&](const auto& transaction) {
-      return transaction->index <= last_lock_index &&
+                               Index max_prepare_index = kMaxLogIndex) const {
+    return std::ranges::any_of(prepared_transactions, [&](const auto& transaction) {
+      return transaction->index <= max_prepare_index &&
              transaction->locks.conflicts_with(read_write_set);
     });
   }
   // Returns whether a request may use the keys in `read_write_set` now: this shard must own them, and they
-  // must not be locked. Ignores locks that were taken after the log index `last_lock_index`.
+  // must not be locked. Ignores locks that were taken after the log index `max_prepare_index`.
   [[nodiscard]] AccessDecision check_access(const ReadWriteSet& read_write_set,
                                             std::uint64_t routing_epoch,
-                                            Index last_lock_index = kMaxLogIndex) const {
+                                            Index max_prepare_index = kMaxLogIndex) const {
     const AccessDecision decision = check_ownership(read_write_set, routing_epoch);
-    return decision == AccessDecision::kAllowed && is_locked(read_write_set, last_lock_index)
+    return decision == AccessDecision::kAllowed && is_locked(read_write_set, max_prepare_index)
                ? AccessDecision::kWait
                : decision;
   }
   // Returns the log index of the newest prepared transaction, or 0 if there is none.
   [[nodiscard]] Index last_prepare_log_index() const {
     Index newest_index;
-    for (const auto& transaction : prepared)
+    for (const auto& transaction : prepared_transactions)
       newest_index = std::max(newest_index, transaction->index);
     return newest_index;
   }
@@ -202,8 +203,8 @@ class PublishedAccessState {
   // Returns whether a key in `read_write_set` may have been locked since current() returned `seen_state`.
   [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& seen_state,
                                               const ReadWriteSet& read_write_set) const {
-    return std::ranges::any_of(read_write_set.keys, [&](ReadWriteSet::LockId key) {
-      return last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] >
+    return std::ranges::any_of(read_write_set.keys, [&](ReadWriteSet::LockId lock_id) {
+      return last_lock_version_by_bucket_[lock_id.unit % last_lock_version_by_bucket_.size()] >
              seen_state.version;
     });
   }
@@ -215,8 +216,8 @@ class PublishedAccessState {
   // Warns readers that the keys in `locks` are about to be locked. `version` is the new state's
   // version.
   void announce_lock_change(const ReadWriteSet& locks, std::uint64_t version) {
-    for (const ReadWriteSet::LockId key : locks.keys)
-      last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] = version;
+    for (const ReadWriteSet::LockId lock_id : locks.keys)
+      last_lock_version_by_bucket_[lock_id.unit % last_lock_version_by_bucket_.size()] = version;
     last_change_version_ = version;
   }
   // Makes a new state visible to other threads.

@@ -29,9 +29,10 @@ class AccessStateWriter {
     if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, state) ||
         !read_transactions(map, state))
       return Error{"the locks and the ownership of a shard can't be read"};
-    const bool is_initial_state = ownership.move == 0 && state.prepared.empty() &&
-                                  state.committed.empty() && state.max_aborted_stamp == 0 &&
-                                  state.last_refused_index == ShardAccessState{}.last_refused_index;
+    const bool is_initial_state =
+        ownership.move_number == 0 && state.prepared_transactions.empty() &&
+        state.committed_transactions.empty() && state.max_aborted_stamp == 0 &&
+        state.last_refused_index_by_bucket == ShardAccessState{}.last_refused_index_by_bucket;
     if (is_initial_state && last_state_version_ == 0) return {};
     state.ownership = std::make_shared<const Ownership>(std::move(ownership));
     state.version = ++last_state_version_;
@@ -55,16 +56,18 @@ class AccessStateWriter {
   // be locked. Once an entry is refused, the later pipelined entries of the same client are refused
   // too, so that they can't overtake it.
   [[nodiscard]] bool try_admit_entry(const Operation& operation, Index index, Batch& rows) {
-    const std::uint32_t pipeline = operation.pipeline % ShardAccessState::kConnectionBucketCount;
-    const bool would_overtake = operation.ordered_since != Index{} &&
-                                state_->last_refused_index[pipeline] >= operation.ordered_since;
-    if (would_overtake) return false;
+    const std::uint32_t connection_bucket =
+        operation.connection_bucket % ShardAccessState::kConnectionBucketCount;
+    const bool would_overtake_refused_write =
+        operation.order_check_from_index != Index{} &&
+        state_->last_refused_index_by_bucket[connection_bucket] >= operation.order_check_from_index;
+    if (would_overtake_refused_write) return false;
     if (state_->can_skip_key_checks(operation.routing_epoch) ||
         state_->check_access(read_write_set_of(operation), operation.routing_epoch) ==
             ShardAccessState::AccessDecision::kAllowed)
       return true;
-    if (operation.pipeline == 0) return false;
-    mutable_state().last_refused_index[pipeline] = index;
+    if (operation.connection_bucket == 0) return false;
+    mutable_state().last_refused_index_by_bucket[connection_bucket] = index;
     write_abort_and_refusal_row(rows);
     return false;
   }
@@ -88,12 +91,12 @@ class AccessStateWriter {
   }
   // Deletes the records of these transactions and releases their key locks.
   void erase_open_transactions(std::span<const TransactionId> ids, Batch& rows) {
-    const auto is_listed = [&](const auto& transaction) {
+    const auto should_erase = [&](const auto& transaction) {
       return std::ranges::find(ids, transaction->step.id) != ids.end();
     };
     ShardAccessState& state = mutable_state();
-    std::erase_if(state.prepared, is_listed);
-    std::erase_if(state.committed, is_listed);
+    std::erase_if(state.prepared_transactions, should_erase);
+    std::erase_if(state.committed_transactions, should_erase);
     for (const TransactionId id : ids) rows.erase(transaction_row_key(id));
   }
   // Records that transactions with a TransactionId::stamp up to `stamp` can no longer commit.
@@ -118,17 +121,19 @@ class AccessStateWriter {
   static const OpenTransaction& add_transaction_to_state(ShardAccessState& state,
                                                          const CommitStep& step,
                                                          const Operation& operation, Index index) {
-    ShardAccessState::Transactions& transactions =
-        step.kind == CommitStep::Kind::kPrepare ? state.prepared : state.committed;
+    ShardAccessState::Transactions& transactions = step.kind == CommitStep::Kind::kPrepare
+                                                       ? state.prepared_transactions
+                                                       : state.committed_transactions;
     return *transactions.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
-  // Persists `max_aborted_stamp` and `last_refused_index`, because they affect how later log
+  // Persists `max_aborted_stamp` and `last_refused_index_by_bucket`, because they affect how later log
   // entries are applied.
   void write_abort_and_refusal_row(Batch& rows) const {
     std::string row;
     append_big_endian(row, state_->max_aborted_stamp, 8);
-    for (const Index index : state_->last_refused_index) append_big_endian(row, index.value, 8);
+    for (const Index index : state_->last_refused_index_by_bucket)
+      append_big_endian(row, index.value, 8);
     rows.put(kAbortAndRefusalRowKey, row);
   }
   // Loads the record of aborted transactions and refused log entries into `state`. Returns false if
@@ -138,10 +143,10 @@ class AccessStateWriter {
     std::string row;
     const Lookup lookup = map.get(kAbortAndRefusalRowKey, row);
     if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent;
-    if (row.size() != 8 * (1 + state.last_refused_index.size())) return false;
+    if (row.size() != 8 * (1 + state.last_refused_index_by_bucket.size())) return false;
     state.max_aborted_stamp = read_big_endian(row.substr(0, 8));
     for (std::size_t i = 0; i < ShardAccessState::kConnectionBucketCount; ++i)
-      state.last_refused_index[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
+      state.last_refused_index_by_bucket[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
     return true;
   }
   [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& state) {

@@ -72,7 +72,7 @@ struct CommitStepApplier {
   // Bounds the cost of lock checks: every log entry is checked against all prepared transactions.
   static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
-  Keyspace& keys;
+  Keyspace& keyspace;
   MachineState& state;
   AccessStateWriter& access_state_writer;  // the shard's key locks and key ownership
   std::function<Result<Outcome>(const Operation&, const DecodedTransaction&, Keyspace&)>
@@ -86,23 +86,27 @@ struct CommitStepApplier {
     if (step->kind == CommitStep::Kind::kFinish) return finish_prepared_transaction(*step);
     if (step->kind == CommitStep::Kind::kAbort) return abort_unless_committed(step->id);
     if (step->kind == CommitStep::Kind::kForget) {
-      access_state_writer.erase_open_transactions(step->forgotten, keys.unbudgeted_rows());
+      access_state_writer.erase_open_transactions(step->forgotten_ids, keyspace.unbudgeted_rows());
       return Outcome{};
     }
-    const auto part = decode_transaction(Args(operation.arguments).subspan(1));
-    if (!part) return damaged_step_error();
-    if (keys.is_locked_by_import() && !step->is_broadcast && read_write_set_of(operation).may_write)
+    const auto shard_transaction = decode_transaction(Args(operation.arguments).subspan(1));
+    if (!shard_transaction) return damaged_step_error();
+    if (keyspace.is_locked_by_import() && !step->is_broadcast &&
+        read_write_set_of(operation).may_write)
       return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::ReadOnlyDuringImport{}};
-    if (!preconditions_hold(*step, *part)) return Outcome{Outcome::Kind::kNone};
+    if (!preconditions_hold(*step, *shard_transaction)) return Outcome{Outcome::Kind::kNone};
     // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
-    if (state.removals_since == Index{} && !part->commands.empty() &&
+    if (state.removal_tracking_start_index == Index{} && !shard_transaction->commands.empty() &&
         !read_write_set_of(operation).may_write)
-      state.removals_since = keys.entry_index();
-    if (step->kind == CommitStep::Kind::kCommit) return commit_transaction(*step, operation, *part);
-    if (!has_scripts(operation.type)) return prepare_transaction(*step, operation, *part);
+      state.removal_tracking_start_index = keyspace.entry_index();
+    if (step->kind == CommitStep::Kind::kCommit)
+      return commit_transaction(*step, operation, *shard_transaction);
+    if (!has_scripts(operation.type))
+      return prepare_transaction(*step, operation, *shard_transaction);
     ScriptsBySha1 scripts;
-    const Operation inlined_operation = with_inlined_scripts(operation, *part, scripts);
-    if (keys.failed() || keys.is_over_budget()) return Outcome{};
+    const Operation inlined_operation =
+        with_inlined_scripts(operation, *shard_transaction, scripts);
+    if (keyspace.failed() || keyspace.is_over_budget()) return Outcome{};
     return prepare_transaction(*step, inlined_operation,
                                *decode_transaction(Args(inlined_operation.arguments).subspan(1)));
   }
@@ -114,19 +118,20 @@ struct CommitStepApplier {
     return Error{"a step of a transaction is damaged"};
   }
   [[nodiscard]] bool have_commands_succeeded(const Result<Outcome>& outcome) const {
-    return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_over_budget() &&
-           !keys.failed();
+    return outcome && outcome->kind == Outcome::Kind::kReply && !keyspace.is_over_budget() &&
+           !keyspace.failed();
   }
 
   // Returns whether all watched keys are unchanged and, for MSETNX, none of the keys exists.
-  [[nodiscard]] bool preconditions_hold(const CommitStep& step, const DecodedTransaction& part) {
+  [[nodiscard]] bool preconditions_hold(const CommitStep& step,
+                                        const DecodedTransaction& shard_transaction) {
     const auto is_unchanged = [this](const auto& watched_key) {
-      return keys.is_watched_key_unchanged(watched_key.first, watched_key.second);
+      return keyspace.is_watched_key_unchanged(watched_key.first, watched_key.second);
     };
-    if (!std::ranges::all_of(part.watched, is_unchanged)) return false;
-    const auto key_exists = [this](std::string_view key) { return keys.get(key) != nullptr; };
-    return !step.needs_absent_keys || part.commands.empty() ||
-           std::ranges::none_of(kv::keys_of(part.commands[0].args), key_exists);
+    if (!std::ranges::all_of(shard_transaction.watched_keys, is_unchanged)) return false;
+    const auto key_exists = [this](std::string_view key) { return keyspace.get(key) != nullptr; };
+    return !step.needs_absent_keys || shard_transaction.commands.empty() ||
+           std::ranges::none_of(kv::keys_of(shard_transaction.commands[0].args), key_exists);
   }
 
   // Returns `operation` with each EVALSHA turned into an EVAL. The commands then give the same
@@ -134,12 +139,12 @@ struct CommitStepApplier {
   // call of an unknown script gets an invalid SHA-1, so that it fails even if the script is loaded
   // in between.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
-                                               const DecodedTransaction& part,
+                                               const DecodedTransaction& shard_transaction,
                                                ScriptsBySha1& scripts) {
     Operation inlined_operation = operation;
-    ScriptStore script_store(keys.rows());
+    ScriptStore script_store(keyspace.rows());
     std::uint64_t inlined_bytes = 0;
-    for (const auto& [database, args] : part.commands) {
+    for (const auto& [database, args] : shard_transaction.commands) {
       const std::string command_name = args.size() > 1 ? to_lower(args[0]) : "";
       if (command_name == "eval" || command_name == "eval_ro")
         scripts.try_emplace(sha1_hex(args[1]), args[1]);
@@ -154,10 +159,10 @@ struct CommitStepApplier {
       if (found != scripts.end()) inlined_args[0] = command_name == "evalsha" ? "eval" : "eval_ro";
       inlined_args[1] = found != scripts.end() ? found->second : std::string_view("unknown");
       inlined_bytes += inlined_args[1].size();
-      if (inlined_bytes > operation.max_transaction_size_bytes) keys.rows().mark_over_budget();
-      if (keys.is_over_budget()) break;
+      if (inlined_bytes > operation.max_transaction_size_bytes) keyspace.rows().mark_over_budget();
+      if (keyspace.is_over_budget()) break;
     }
-    if (script_store.failed()) keys.mark_read_failed();
+    if (script_store.failed()) keyspace.mark_read_failed();
     return inlined_operation;
   }
 
@@ -165,25 +170,25 @@ struct CommitStepApplier {
   // changes. If the commands succeed, stores the transaction and locks its keys.
   [[nodiscard]] Result<Outcome> prepare_transaction(const CommitStep& step,
                                                     const Operation& operation,
-                                                    const DecodedTransaction& part) {
-    if (access_state_writer->prepared.size() >= kMaxPreparedTransactions)
+                                                    const DecodedTransaction& shard_transaction) {
+    if (access_state_writer->prepared_transactions.size() >= kMaxPreparedTransactions)
       return Outcome{Outcome::Kind::kRetry};
-    raft::require(access_state_writer->prepared.empty() ||
+    raft::require(access_state_writer->prepared_transactions.empty() ||
                       !access_state_writer->is_locked(read_write_set_of(operation)),
                   "a transaction is prepared on locked keys");
-    DryRunBatch rows(keys.unbudgeted_rows());
+    DryRunBatch dry_run_batch(keyspace.unbudgeted_rows());
     MachineState dry_run_state = state;
     Keyspace::ScratchBuffers scratch;
-    Keyspace dry_run_keyspace(rows, dry_run_state, keys.entry_index(), scratch,
-                              keys.rows().budget());
-    dry_run_keyspace.set_collection_id_prefix(access_state_writer->ownership->id_tag);
-    Result<Outcome> outcome = run_commands(operation, part, dry_run_keyspace);
-    (void)keys.rows().try_charge_work(dry_run_keyspace.rows().used_work_units());
-    if (dry_run_keyspace.is_over_budget()) keys.rows().mark_over_budget();
-    if (dry_run_keyspace.failed()) keys.mark_read_failed();
+    Keyspace dry_run_keyspace(dry_run_batch, dry_run_state, keyspace.entry_index(), scratch,
+                              keyspace.rows().budget());
+    dry_run_keyspace.set_collection_id_prefix(access_state_writer->ownership->collection_id_prefix);
+    Result<Outcome> outcome = run_commands(operation, shard_transaction, dry_run_keyspace);
+    (void)keyspace.rows().try_charge_work(dry_run_keyspace.rows().used_work_units());
+    if (dry_run_keyspace.is_over_budget()) keyspace.rows().mark_over_budget();
+    if (dry_run_keyspace.failed()) keyspace.mark_read_failed();
     if (have_commands_succeeded(outcome))
-      access_state_writer.store_open_transaction(step, operation, keys.entry_index(), state.time_ms,
-                                                 keys.unbudgeted_rows());
+      access_state_writer.store_open_transaction(step, operation, keyspace.entry_index(),
+                                                 state.time_ms, keyspace.unbudgeted_rows());
     return outcome;
   }
 
@@ -191,44 +196,47 @@ struct CommitStepApplier {
   // Returns kRetry if the transaction was already aborted.
   [[nodiscard]] Result<Outcome> commit_transaction(const CommitStep& step,
                                                    const Operation& operation,
-                                                   const DecodedTransaction& part) {
+                                                   const DecodedTransaction& shard_transaction) {
     if (step.id.stamp <= access_state_writer->max_aborted_stamp)
       return Outcome{
           .kind = Outcome::Kind::kRetry,
           .detail = Outcome::AbortCutoffTimestamp{access_state_writer->max_aborted_stamp}};
-    Result<Outcome> outcome = run_commands(operation, part, keys);
+    Result<Outcome> outcome = run_commands(operation, shard_transaction, keyspace);
     if (step.is_broadcast && have_commands_succeeded(outcome) &&
         SplitCommand::is_fatal_error_reply(outcome->reply))
       return outcome;
-    const Operation decision{OperationType::kCommitStep, 0, {operation.arguments[0]}};
+    const Operation operation_without_commands{
+        OperationType::kCommitStep, 0, {operation.arguments[0]}};
     if (have_commands_succeeded(outcome))
-      access_state_writer.store_open_transaction(step, decision, keys.entry_index(), state.time_ms,
-                                                 keys.unbudgeted_rows());
+      access_state_writer.store_open_transaction(step, operation_without_commands,
+                                                 keyspace.entry_index(), state.time_ms,
+                                                 keyspace.unbudgeted_rows());
     return outcome;
   }
 
   // Returns 1 if the transaction has committed. Otherwise aborts it and returns 0.
   [[nodiscard]] Outcome abort_unless_committed(TransactionId id) {
-    if (ShardAccessState::find_transaction(access_state_writer->committed, id) != nullptr)
+    if (ShardAccessState::find_transaction(access_state_writer->committed_transactions, id) !=
+        nullptr)
       return {Outcome::Kind::kInteger, 1};
-    access_state_writer.abort_transactions_up_to(id.stamp, keys.unbudgeted_rows());
+    access_state_writer.abort_transactions_up_to(id.stamp, keyspace.unbudgeted_rows());
     return {Outcome::Kind::kInteger, 0};
   }
 
   // Ends a prepared transaction: executes it if it has committed, and releases its locks.
   [[nodiscard]] Result<Outcome> finish_prepared_transaction(const CommitStep& step) {
-    const OpenTransaction* prepared =
-        ShardAccessState::find_transaction(access_state_writer->prepared, step.id);
-    if (prepared == nullptr) return Outcome{};
+    const OpenTransaction* prepared_transaction =
+        ShardAccessState::find_transaction(access_state_writer->prepared_transactions, step.id);
+    if (prepared_transaction == nullptr) return Outcome{};
     if (step.is_committed) {
       if (Result<Outcome> outcome = run_prepared_transaction(step.id);
           !have_commands_succeeded(outcome))
         return outcome;
     }
-    access_state_writer.erase_open_transactions({&step.id, 1}, keys.unbudgeted_rows());
-    raft::require(
-        ShardAccessState::find_transaction(access_state_writer->prepared, step.id) == nullptr,
-        "a finished transaction keeps its locks");
+    access_state_writer.erase_open_transactions({&step.id, 1}, keyspace.unbudgeted_rows());
+    raft::require(ShardAccessState::find_transaction(access_state_writer->prepared_transactions,
+                                                     step.id) == nullptr,
+                  "a finished transaction keeps its locks");
     return Outcome{};
   }
 
@@ -240,23 +248,23 @@ struct CommitStepApplier {
     std::string encoded_row;
     TransactionRow row;
     Operation operation;
-    if (keys.unbudgeted_rows().get(transaction_row_key(id), encoded_row) != Lookup::kFound ||
+    if (keyspace.unbudgeted_rows().get(transaction_row_key(id), encoded_row) != Lookup::kFound ||
         !protobuf::decode<proto::TransactionRow>(encoded_row, row) ||
         !codec::decode_operation_into(operation, row.operation))
       return Error{"a prepared transaction can't be read"};
-    const auto part = decode_transaction(Args(operation.arguments).subspan(1));
-    if (!part) return damaged_step_error();
+    const auto shard_transaction = decode_transaction(Args(operation.arguments).subspan(1));
+    if (!shard_transaction) return damaged_step_error();
     const Budget budget = budget_for_operation(operation, row.operation.size());
     if (!budget.must_finish_quickly)
-      keys.rows().set_budget({kBudgetHeadroomFactor * budget.max_memory_bytes,
-                              kBudgetHeadroomFactor * budget.max_work_units, false,
-                              budget.changed_row_overhead_bytes});
+      keyspace.rows().set_budget({kBudgetHeadroomFactor * budget.max_memory_bytes,
+                                  kBudgetHeadroomFactor * budget.max_work_units, false,
+                                  budget.changed_row_overhead_bytes});
     operation.max_transaction_size_bytes *= kBudgetHeadroomFactor;
-    keys.seed_random_from(row.index);
+    keyspace.seed_random_from(row.index);
     const std::uint64_t saved_time_ms = std::exchange(state.time_ms, row.time_ms);
     const ClusterVersion saved_cluster_version =
         std::exchange(state.cluster_version, operation.cluster_version);
-    Result<Outcome> outcome = run_commands(operation, *part, keys);
+    Result<Outcome> outcome = run_commands(operation, *shard_transaction, keyspace);
     state.time_ms = saved_time_ms;
     state.cluster_version = saved_cluster_version;
     return outcome;

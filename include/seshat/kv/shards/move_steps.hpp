@@ -48,12 +48,14 @@ class MoveStepApplier {
     Outcome outcome =
         step->kind == Kind::kFinish ? finish_move(*step) : Outcome{apply_non_finish_step(*step)};
     const Ownership& old_ownership = *access_state_writer_->ownership;
-    raft::require(ownership_.move == old_ownership.move ||
-                      (ownership_.move > old_ownership.move && old_ownership.role == Role::kIdle),
+    raft::require(ownership_.move_number == old_ownership.move_number ||
+                      (ownership_.move_number > old_ownership.move_number &&
+                       old_ownership.role == Role::kIdle),
                   "a shard has left a move that has not ended");
     raft::require(!ownership_.is_closed || ownership_.has_undecided_move(),
                   "keys stay closed after their move");
-    raft::require(ownership_.changed_in == old_ownership.changed_in || step->kind == Kind::kFinish,
+    raft::require(ownership_.keys_changed_epoch == old_ownership.keys_changed_epoch ||
+                      step->kind == Kind::kFinish,
                   "keys have moved without a decision");
     if (!keyspace_.failed()) access_state_writer_.set_ownership(std::move(ownership_), rows_);
     return outcome;
@@ -62,24 +64,24 @@ class MoveStepApplier {
  private:
   using Kind = MoveStep::Kind;
   using Role = Ownership::Role;
-  using UnownedRows = Outcome::UnownedRowsState;
+  using UnownedRowsState = Outcome::UnownedRowsState;
   static constexpr Outcome::Kind kStepDone = Outcome::Kind::kOk;
   // The outcome of a move step that is refused, for example because it is out of sequence.
   static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kNone;
 
   [[nodiscard]] Outcome::Kind apply_non_finish_step(const MoveStep& step) {
     const bool is_first_step = step.kind == Kind::kSend || step.kind == Kind::kReceive;
-    if (is_first_step && step.move > ownership_.move) return begin_move(step);
-    if (step.move != ownership_.move) return kStepRefused;
+    if (is_first_step && step.move_number > ownership_.move_number) return begin_move(step);
+    if (step.move_number != ownership_.move_number) return kStepRefused;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge_listed_rows(step);
     if (step.kind == Kind::kRelease) return start_deleting_retained_rows();
     const bool is_undecided = ownership_.has_undecided_move();
-    if (!is_undecided || step.token != ownership_.token ||
-        hash_moving_storage_numbers() != ownership_.numbers)
+    if (!is_undecided || step.sender_token != ownership_.sender_token ||
+        hash_moving_storage_numbers() != ownership_.storage_numbers_hash)
       return kStepRefused;
-    if (step.sequence <= ownership_.sequence) return kStepDone;
+    if (step.sequence <= ownership_.last_step_sequence) return kStepDone;
     // A gap in the sequence numbers means that log entries were lost in a disaster recovery.
-    if (step.sequence != ownership_.sequence + 1) return kStepRefused;
+    if (step.sequence != ownership_.last_step_sequence + 1) return kStepRefused;
     if (step.kind == Kind::kClose &&
         access_state_writer_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
@@ -89,7 +91,7 @@ class MoveStepApplier {
     if (step.kind == Kind::kComplete && machine_state_.cluster_version >= ClusterVersion::k1_1 &&
         access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
-    ownership_.sequence = step.sequence;
+    ownership_.last_step_sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Advance to the source shard's time. Otherwise keys that have expired in the source would
     // reappear.
@@ -102,17 +104,17 @@ class MoveStepApplier {
   // with another move or an import.
   [[nodiscard]] Outcome::Kind begin_move(const MoveStep& step) {
     if (ownership_.role != Role::kIdle || machine_state_.is_importing) return Outcome::Kind::kRetry;
-    ownership_.move = step.move;
+    ownership_.move_number = step.move_number;
     ownership_.keys = step.keys;
-    ownership_.token = step.token;
-    ownership_.sequence = step.sequence;
-    ownership_.numbers = hash_moving_storage_numbers();
+    ownership_.sender_token = step.sender_token;
+    ownership_.last_step_sequence = step.sequence;
+    ownership_.storage_numbers_hash = hash_moving_storage_numbers();
     ownership_.counts.clear();
     ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
-    ownership_.rules_since = std::max(ownership_.rules_since, step.routing_epoch);
+    ownership_.min_routing_epoch = std::max(ownership_.min_routing_epoch, step.routing_epoch);
     if (step.kind == Kind::kSend) return kStepDone;
-    ownership_.absent = ownership_.absent + step.keys;
-    ownership_.id_tag = step.target.value;
+    ownership_.unowned_keys = ownership_.unowned_keys + step.keys;
+    ownership_.collection_id_prefix = step.target.value;
     if (step.is_new_shard) erase_scripts_and_functions();
     return kStepDone;
   }
@@ -183,9 +185,9 @@ class MoveStepApplier {
     if (!row.value) return rows_.erase(row_key);
     if (decode_value_row(*row.value, value) != Lookup::kFound) return keyspace_.mark_read_failed();
     update_counts_and_expiry_index(row_key, value, 1, moved_count);
-    const std::optional<std::string> renumbered_data =
+    const std::optional<std::string> data_with_local_number =
         data_with_storage_number(value, storage_number);
-    if (renumbered_data) value.data = *renumbered_data;
+    if (data_with_local_number) value.data = *data_with_local_number;
     value.mod_index = keyspace_.entry_index();
     codec::encode(value, encoded_value_buffer_);
     rows_.put(row_key, encoded_value_buffer_);
@@ -194,8 +196,8 @@ class MoveStepApplier {
   // (`count_delta` is -1).
   void update_counts_and_expiry_index(std::string_view value_row_key, const StoredValue& value,
                                       std::int64_t count_delta, KeyCount& moved_count) {
-    moved_count.keys += static_cast<std::uint64_t>(count_delta);
-    if (value.expires_at_ms) moved_count.expiring += static_cast<std::uint64_t>(count_delta);
+    moved_count.key_count += static_cast<std::uint64_t>(count_delta);
+    if (value.expires_at_ms) moved_count.expiring_count += static_cast<std::uint64_t>(count_delta);
     if (expiry_index_time_ms(value) == 0) return;
     std::string expiry_row_key;
     build_expiry_row_key(expiry_index_time_ms(value), value_row_key, expiry_row_key);
@@ -210,9 +212,9 @@ class MoveStepApplier {
     std::string metadata(collections::collection_detail::consume_metadata_prefix(remaining_data));
     if (has_field_expiry_times(value)) {
       collections::FieldExpiryTimes field_expiries = field_expiry_times(value);
-      const std::string sorted_set =
-          collections::replace_header_database_number(field_expiries.sorted_set, storage_number);
-      field_expiries.sorted_set = sorted_set;
+      const std::string sorted_set = collections::replace_header_database_number(
+          field_expiries.encoded_sorted_set, storage_number);
+      field_expiries.encoded_sorted_set = sorted_set;
       metadata = field_expiries.encoded();
     }
     std::string data;
@@ -223,14 +225,14 @@ class MoveStepApplier {
   // ---- After the move was committed or cancelled
   [[nodiscard]] Outcome finish_move(const MoveStep& step) {
     // If the move has not begun here, record its number, so that it can't begin later.
-    if (step.move > ownership_.move && ownership_.role == Role::kIdle) {
-      ownership_.move = step.move;
+    if (step.move_number > ownership_.move_number && ownership_.role == Role::kIdle) {
+      ownership_.move_number = step.move_number;
       ownership_.counts.clear();
     }
-    if (step.move > ownership_.move && !ownership_.has_undecided_move() &&
+    if (step.move_number > ownership_.move_number && !ownership_.has_undecided_move() &&
         machine_state_.cluster_version >= ClusterVersion::k1_1)
-      return {.kind = Outcome::Kind::kReply, .detail = UnownedRows::kPurging};
-    if (step.move != ownership_.move) return {kStepRefused};
+      return {.kind = Outcome::Kind::kReply, .detail = UnownedRowsState::kPurging};
+    if (step.move_number != ownership_.move_number) return {kStepRefused};
     if (ownership_.has_undecided_move()) {
       const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
       ownership_.is_closed = false;
@@ -238,43 +240,47 @@ class MoveStepApplier {
       if (step.has_moved == is_source && ownership_.role != Role::kKeeping)
         start_deleting_unowned_rows();
     }
-    const UnownedRows unowned_rows_state =
-        ownership_.role == Role::kKeeping ? UnownedRows::kKept : UnownedRows::kPurging;
-    return {.kind = Outcome::Kind::kReply,
-            .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = ownership_.counts}),
-            .detail = ownership_.role == Role::kIdle ? UnownedRows::kGone : unowned_rows_state};
+    const UnownedRowsState unowned_rows_state =
+        ownership_.role == Role::kKeeping ? UnownedRowsState::kKept : UnownedRowsState::kPurging;
+    return {
+        .kind = Outcome::Kind::kReply,
+        .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = ownership_.counts}),
+        .detail = ownership_.role == Role::kIdle ? UnownedRowsState::kGone : unowned_rows_state};
   }
 
   // Records that the moved keys have left this shard (if `is_source`) or now belong to it.
   void transfer_key_ownership(const MoveStep& step, bool is_source) {
-    ownership_.absent =
-        is_source ? ownership_.absent + ownership_.keys : ownership_.absent - ownership_.keys;
-    ownership_.changed_in = step.routing_epoch;
+    ownership_.unowned_keys = is_source ? ownership_.unowned_keys + ownership_.keys
+                                        : ownership_.unowned_keys - ownership_.keys;
+    ownership_.keys_changed_epoch = step.routing_epoch;
     if (is_source) ownership_.counts = step.counts;
     if (step.target != GroupId{} && is_source) {
       ownership_.role = Role::kKeeping;
-      ownership_.kept_for = step.target;
+      ownership_.target_shard = step.target;
     } else if (step.target != GroupId{}) {
-      ownership_.received = ownership_.received.value_or(KeySet{}) + ownership_.keys;
+      ownership_.ever_received_keys =
+          ownership_.ever_received_keys.value_or(KeySet{}) + ownership_.keys;
     }
     for (const KeyCount& moved_count : ownership_.counts) {
-      const DatabaseState counts_before = database_state_of(machine_state_, moved_count.database);
+      const DatabaseState database_state_before =
+          database_state_of(machine_state_, moved_count.database);
       keyspace_.select(moved_count.database);
-      keyspace_.adjust_key_count(is_source ? -static_cast<std::int64_t>(std::min(
-                                                 moved_count.keys, counts_before.key_count))
-                                           : static_cast<std::int64_t>(moved_count.keys));
+      keyspace_.adjust_key_count(is_source
+                                     ? -static_cast<std::int64_t>(std::min(
+                                           moved_count.key_count, database_state_before.key_count))
+                                     : static_cast<std::int64_t>(moved_count.key_count));
       keyspace_.adjust_expiring_key_count(
-          is_source ? -static_cast<std::int64_t>(
-                          std::min(moved_count.expiring, counts_before.expiring_count))
-                    : static_cast<std::int64_t>(moved_count.expiring));
+          is_source ? -static_cast<std::int64_t>(std::min(moved_count.expiring_count,
+                                                          database_state_before.expiring_count))
+                    : static_cast<std::int64_t>(moved_count.expiring_count));
     }
     keyspace_.report_all_keys_changed();
     if (is_source) return;
     keyspace_.schedule_expiry_scan(0);
     // Invalidate earlier WATCHes of absent keys. Such a key may have been created and deleted in
     // the source shard, and EXEC could not detect that here.
-    if (machine_state_.removals_since != Index{})
-      machine_state_.removals_since = keyspace_.entry_index();
+    if (machine_state_.removal_tracking_start_index != Index{})
+      machine_state_.removal_tracking_start_index = keyspace_.entry_index();
   }
   // Starts deleting the rows that this shard has kept after their keys moved to another shard.
   [[nodiscard]] Outcome::Kind start_deleting_retained_rows() {
@@ -292,7 +298,7 @@ class MoveStepApplier {
         ownership_.role = Role::kPurging;
         continue;
       }
-      machine_state_.purged_rows += moved_count.keys;
+      machine_state_.purged_row_count += moved_count.key_count;
       keyspace_.select(moved_count.database);
       keyspace_.assign_new_storage_number();
     }
@@ -302,7 +308,7 @@ class MoveStepApplier {
     if (ownership_.role != Role::kPurging) return kStepRefused;
     for_each_row_in_step(step, [this](const MovedRow& row) {
       rows_.erase(row.key);
-      ++machine_state_.purged_rows;
+      ++machine_state_.purged_row_count;
     });
     if (step.kind == Kind::kPurged) ownership_.role = Role::kIdle;
     return kStepDone;

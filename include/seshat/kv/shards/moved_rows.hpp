@@ -61,12 +61,12 @@ struct MovedRow {
 using MovedRows = std::deque<MovedRow>;
 
 // The databases whose keys move. Maps each storage number to the index used by SELECT.
-using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
+using DatabaseByStorageNumber = std::map<std::uint32_t, std::uint32_t>;
 
 // Returns the databases that contain `keys`, as a map from storage number to SELECT index.
-[[nodiscard]] inline MovedDatabases databases_containing(const KeySet& keys,
-                                                         const MachineState& state) {
-  MovedDatabases databases;
+[[nodiscard]] inline DatabaseByStorageNumber databases_containing(const KeySet& keys,
+                                                                  const MachineState& state) {
+  DatabaseByStorageNumber databases;
   if (!keys.slots.empty()) databases[state.databases.storage_number(0)] = 0;
   for (const std::uint32_t database : keys.databases)
     databases[state.databases.storage_number(database)] = database;
@@ -90,7 +90,7 @@ inline constexpr std::size_t kStorageNumberOffsetInPageKey = 3;
 // Appends the row key prefixes of the value's pages to `prefixes`.
 inline void append_page_key_prefixes(const StoredValue& value, std::deque<std::string>& prefixes) {
   if (value.type == ValueType::kString) return;
-  for (const std::string_view data : {value.data, field_expiry_times(value).sorted_set}) {
+  for (const std::string_view data : {value.data, field_expiry_times(value).encoded_sorted_set}) {
     if (const auto header = collections::decode_tree_header(data))
       prefixes.push_back(collections::row_key_prefix(collections::kPageRowPrefix, header->id));
   }
@@ -121,7 +121,7 @@ class MovedRowScanner {
   // Queues the pages of a renamed collection for reading. The scan may already have passed the new
   // name, and would then miss the pages.
   void queue_renamed_collection(const std::string& collection_prefix) {
-    if (renamed_collections_.insert(collection_prefix).second)
+    if (queued_renamed_prefixes_.insert(collection_prefix).second)
       unread_collection_prefixes_.push_back(collection_prefix);
   }
 
@@ -238,12 +238,12 @@ class MovedRowScanner {
 
   const KeySet moving_keys_;
   const KeySet slots_to_scan_;
-  MovedDatabases moving_databases_;
+  DatabaseByStorageNumber moving_databases_;
   std::string next_row_key_;
   std::deque<std::string> unread_collection_prefixes_;
   std::string next_page_key_suffix_;  // the next page to read in the first unread collection
   // Keeps queue_renamed_collection() from queuing a collection twice.
-  std::set<std::string> renamed_collections_;
+  std::set<std::string> queued_renamed_prefixes_;
   // How many more bytes the current read_next_chunk() may process.
   std::int64_t remaining_chunk_bytes_ = 0;
   Index last_seen_applied_index_;
@@ -258,7 +258,7 @@ class LeftoverRowScanner {
   explicit LeftoverRowScanner(const KeySet& keys) : scanner_(keys) {}
 
   // Returns whether the scanner has read from the shard at least once.
-  [[nodiscard]] bool has_read_once() const { return scanner_.last_seen_applied_index() != Index{}; }
+  [[nodiscard]] bool has_started() const { return scanner_.last_seen_applied_index() != Index{}; }
   [[nodiscard]] bool is_finished() const {
     return scanner_.was_database_flushed() ||
            (scanner_.has_read_all_values() && scanner_.has_read_all_pages());
@@ -302,19 +302,19 @@ class ScriptAndFunctionScanner {
     return has_listed_rows_to_send_ && remaining_rows_.empty();
   }
 
-  // Reads about `size_bytes` of the remaining rows from `map`, and appends them to `rows`. Returns
+  // Reads about `target_bytes` of the remaining rows from `map`, and appends them to `rows`. Returns
   // false if `map` can't be read.
-  [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t size_bytes,
+  [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t target_bytes,
                                      MovedRows& rows) {
     if (!std::exchange(has_listed_rows_to_send_, true)) list_rows_to_send(map);
-    for (; !remaining_rows_.empty() && size_bytes != 0; remaining_rows_.pop_front()) {
+    for (; !remaining_rows_.empty() && target_bytes != 0; remaining_rows_.pop_front()) {
       MovedRow& row = remaining_rows_.front();
-      if (sent_rows_.contains({row.key, row.database})) continue;
+      if (sent_row_ids_.contains({row.key, row.database})) continue;
       row.value = read_row(map, row.key);
-      const bool is_library_list = row.key.size() == 1;
-      if (!is_library_list && !row.value) continue;
-      if (!is_library_list) sent_rows_.emplace(row.key, row.database);
-      size_bytes -= std::min(size_bytes, row.size_bytes());
+      const bool is_library_list_row = row.key.size() == 1;
+      if (!is_library_list_row && !row.value) continue;
+      if (!is_library_list_row) sent_row_ids_.emplace(row.key, row.database);
+      target_bytes -= std::min(target_bytes, row.size_bytes());
       rows.push_back(std::move(row));
     }
     return all_reads_ok_;
@@ -349,7 +349,7 @@ class ScriptAndFunctionScanner {
 
   const bool includes_functions_;
   MovedRows remaining_rows_;  // rows that this scan has yet to read; their values are not set
-  std::set<std::pair<std::string, std::uint32_t>> sent_rows_;
+  std::set<std::pair<std::string, std::uint32_t>> sent_row_ids_;
   // Whether the current scan has already filled `remaining_rows_`.
   bool has_listed_rows_to_send_ = false;
   bool all_reads_ok_ = true;
@@ -366,7 +366,8 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     // The changed rows, sorted by row key. This order puts a collection's page before the row that
     // schedules the page's deletion.
     std::map<std::string, MovedRow> rows;
-    std::deque<std::string> renamed_collections;  // the row key prefix of each collection's pages
+    // The row key prefix of each collection's pages.
+    std::deque<std::string> renamed_collection_prefixes;
   };
 
   // ---- Called on the event loop
@@ -381,18 +382,19 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   [[nodiscard]] bool is_recording(std::uint64_t move_number) const {
     return recorded_move_number_ == move_number;
   }
-  [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] std::size_t size_bytes() const { return published_bytes_; }
   // Removes and returns the row changes that have been published so far.
   [[nodiscard]] Changes take_changes() {
     const std::lock_guard lock(mutex_);
-    size_bytes_ = 0;
+    published_bytes_ = 0;
     return std::exchange(published_changes_, {});
   }
 
   // ---- Called on the thread that applies entries
   void begin_log_entry(Batch& batch, const Ownership& ownership, const MachineState& state) {
     wrapped_batch_ = &batch;
-    if (std::exchange(move_number_of_batch_, ownership.move) == ownership.move) return;
+    if (std::exchange(move_number_of_batch_, ownership.move_number) == ownership.move_number)
+      return;
     moving_keys_ = ownership.keys;
     moving_databases_ = databases_containing(moving_keys_, state);
     roll_back();
@@ -401,17 +403,17 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   void publish_batch_changes() {
     if (unpublished_rows_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (size_bytes_ > kMaxRecordedBytes || has_dropped_rows_) restart_recording(0);
+    if (published_bytes_ > kMaxRecordedBytes || has_batch_overflowed_) restart_recording(0);
     if (recorded_move_number_ != move_number_of_batch_) return roll_back();
     for (MovedRow& row : unpublished_rows_) {
       const auto [row_entry, is_new] = published_changes_.rows.try_emplace(row.key);
-      size_bytes_ +=
+      published_bytes_ +=
           row.size_bytes() + (is_new ? 2 * sizeof(MovedRow) : 0 - row_entry->second.size_bytes());
       row_entry->second = std::move(row);
     }
-    published_changes_.renamed_collections.insert(published_changes_.renamed_collections.end(),
-                                                  renamed_collections_.begin(),
-                                                  renamed_collections_.end());
+    published_changes_.renamed_collection_prefixes.insert(
+        published_changes_.renamed_collection_prefixes.end(), unpublished_renamed_prefixes_.begin(),
+        unpublished_renamed_prefixes_.end());
     roll_back();
   }
 
@@ -436,23 +438,23 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   void roll_back() override {
     unpublished_rows_.clear();
     unpublished_bytes_ = 0;
-    has_dropped_rows_ = false;
-    renamed_collections_.clear();
+    has_batch_overflowed_ = false;
+    unpublished_renamed_prefixes_.clear();
   }
   void on_key_access(std::uint32_t database, std::string_view key) override {
     is_current_key_moving_ = moving_keys_.contains(key_unit_of(database, slot_of(key)));
   }
   // Records the page prefixes of a renamed collection, if its key is moving to another shard.
   void on_rename(const StoredValue& value) override {
-    if (is_current_key_moving_) append_page_key_prefixes(value, renamed_collections_);
+    if (is_current_key_moving_) append_page_key_prefixes(value, unpublished_renamed_prefixes_);
   }
 
  private:
   // Records a changed row. To bound memory, recording stops if one batch of log entries changes too
   // much data. The move then fails.
   void record_changed_row(MovedRow row) {
-    has_dropped_rows_ = unpublished_bytes_ > 4 * kMaxRecordedBytes;
-    if (has_dropped_rows_) return;
+    has_batch_overflowed_ = unpublished_bytes_ > 4 * kMaxRecordedBytes;
+    if (has_batch_overflowed_) return;
     unpublished_bytes_ += row.size_bytes() + sizeof(row);
     unpublished_rows_.push_back(std::move(row));
   }
@@ -460,7 +462,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   void restart_recording(std::uint64_t move_number) {
     recorded_move_number_ = move_number;
     published_changes_ = {};
-    size_bytes_ = 0;
+    published_bytes_ = 0;
   }
   // Returns the row's database if the row is moving to another shard, otherwise nullopt. A
   // collection page counts as moving if the most recently accessed key is moving. That is safe,
@@ -483,21 +485,21 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   std::uint64_t move_number_of_batch_ = 0;
   // The slots and databases that are moving to another shard.
   KeySet moving_keys_;
-  MovedDatabases moving_databases_;
+  DatabaseByStorageNumber moving_databases_;
   // Whether the key that was accessed last is moving to another shard.
   bool is_current_key_moving_ = false;
   // The changes that the current batch of log entries has made to moving keys.
   std::vector<MovedRow> unpublished_rows_;
-  std::deque<std::string> renamed_collections_;
+  std::deque<std::string> unpublished_renamed_prefixes_;
   std::size_t unpublished_bytes_ = 0;  // total size of `unpublished_rows_`
   // Whether a batch of log entries changed too many rows to record. The move then fails.
-  bool has_dropped_rows_ = false;
+  bool has_batch_overflowed_ = false;
 
   std::mutex mutex_;  // held while the members below change
   // Identifies the key move whose changes are being recorded; 0: none.
   std::atomic<std::uint64_t> recorded_move_number_{0};
   // The approximate memory usage of `published_changes_`.
-  std::atomic<std::size_t> size_bytes_{0};
+  std::atomic<std::size_t> published_bytes_{0};
   Changes published_changes_;
 };
 

@@ -24,7 +24,7 @@ namespace seshat {
 [[nodiscard]] inline KeyScope key_scope_of_command(KeyScope entry_scope, std::uint32_t database,
                                                    Args args) {
   using Kind = KeyScope::Kind;
-  if (entry_scope.kind != Kind::kEachSlot) return entry_scope;
+  if (entry_scope.kind != Kind::kSlotPerScript) return entry_scope;
   if (database != 0) return {Kind::kDatabase};
   const std::vector<std::string_view> keys = kv::keys_of(args);
   return keys.empty() ? KeyScope{Kind::kNone} : KeyScope{Kind::kSlot, slot_of(keys[0])};
@@ -77,7 +77,7 @@ inline void add_command_keys(ReadWriteSet& read_write_set, Args args, std::uint3
 inline void add_transaction_keys(ReadWriteSet& read_write_set, Args arguments, KeyScope scope) {
   const DecodedTransaction transaction =
       decode_transaction(arguments).value_or(DecodedTransaction{});
-  for (const auto& [key, token] : transaction.watched)
+  for (const auto& [key, token] : transaction.watched_keys)
     read_write_set.keys.push_back(lock_id_of(token.database, key));
   for (const auto& [database, args] : transaction.commands)
     add_command_keys(read_write_set, args, database, scope);
@@ -141,7 +141,7 @@ inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& opera
     case OperationType::kCommitScripts:
       read_write_set_detail::add_transaction_keys(read_write_set, args.subspan(1), operation.scope);
       // A backup locks the whole shard by preparing a transaction that has no commands and no
-      // watched keys; see CommitStep::home.
+      // watched keys; see CommitStep::decision_shard.
       read_write_set.uses_all_keys = read_write_set.uses_all_keys || args.size() == 2;
       break;
     default:

@@ -94,10 +94,10 @@ class ShardReconciler {
   struct RecoveredTransaction {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
-    std::set<GroupId> shards;  // the shards that take part in the transaction
+    std::set<GroupId> participating_shards;  // the shards that take part in the transaction
     // The shards whose part of the transaction has survived. Each shard maps to the first Redis key
     // of its part, or to an empty list if the part only reads.
-    std::map<GroupId, std::vector<std::string>> surviving_parts;
+    std::map<GroupId, std::vector<std::string>> first_key_by_surviving_shard;
     std::set<GroupId> finished_shards;
   };
 
@@ -136,7 +136,7 @@ class ShardReconciler {
 inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
                                                            const SurvivingNode::Group& group) {
   ShardWorkingCopy& shard = shards_.try_emplace(id, *group.rows).first->second;
-  if (const auto state = shard.machine.restore(*group.rows); !state) return state.error();
+  if (const auto state = shard.machine.load_state(*group.rows); !state) return state.error();
   shard.machine.on_batch_visible();
   shard.state = group.state;
   if (group.log.base_index != Index{}) shard.log_start_time_ms = group.state.time_ms;
@@ -158,30 +158,33 @@ inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
 inline void ShardReconciler::record_commit_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = decode_commit_step(operation);
   if (!step) return;
-  for (const TransactionId forgotten : step->forgotten)
+  for (const TransactionId forgotten : step->forgotten_ids)
     transactions_[forgotten].is_committed = true;
   RecoveredTransaction& transaction = transactions_[step->id];
   if (step->kind == CommitStep::Kind::kFinish && transaction.finished_shards.insert(id).second) {
     transaction.is_committed = transaction.is_committed || step->is_committed;
-    if (!transaction.surviving_parts[id].empty() && !step->is_committed)
-      transaction.surviving_parts.erase(id);
+    if (!transaction.first_key_by_surviving_shard[id].empty() && !step->is_committed)
+      transaction.first_key_by_surviving_shard.erase(id);
   }
   if (!step->has_commands()) return;
   transaction.time_ms = operation.time_ms;
-  transaction.shards.insert({id, step->home == GroupId{} ? id : step->home});
-  transaction.shards.insert(step->others.begin(), step->others.end());
-  std::vector<std::string>& first_keys = transaction.surviving_parts[id];
-  const auto part = decode_transaction(Args(operation.arguments).subspan(1));
-  if (!part || !read_write_set_of(operation).may_write) return;
-  for (const auto& command : part->commands) {
+  transaction.participating_shards.insert(
+      {id, step->decision_shard == GroupId{} ? id : step->decision_shard});
+  transaction.participating_shards.insert(step->other_shards.begin(), step->other_shards.end());
+  std::vector<std::string>& first_key_if_any = transaction.first_key_by_surviving_shard[id];
+  const auto shard_transaction = decode_transaction(Args(operation.arguments).subspan(1));
+  if (!shard_transaction || !read_write_set_of(operation).may_write) return;
+  for (const auto& command : shard_transaction->commands) {
     const std::vector<std::string_view> command_keys = kv::keys_of(command.args);
-    if (first_keys.empty() && !command_keys.empty()) first_keys.emplace_back(command_keys.front());
+    if (first_key_if_any.empty() && !command_keys.empty())
+      first_key_if_any.emplace_back(command_keys.front());
   }
 }
 
 inline Result<void> ShardReconciler::resolve_transactions() {
   for (auto& [id, shard] : shards_) {
-    for (const auto& committed_transaction : shard.machine.access_state().current()->committed)
+    for (const auto& committed_transaction :
+         shard.machine.access_state().current()->committed_transactions)
       transactions_[committed_transaction->step.id].is_committed = true;
   }
   for (auto& [id, shard] : shards_) {
@@ -195,16 +198,16 @@ inline Result<void> ShardReconciler::resolve_transactions() {
     };
     const std::shared_ptr<const ShardAccessState> access_state =
         shard.machine.access_state().current();
-    for (const auto& prepared_transaction : access_state->prepared) {
+    for (const auto& prepared_transaction : access_state->prepared_transactions) {
       RecoveredTransaction& transaction = transactions_[prepared_transaction->step.id];
-      transaction.surviving_parts.try_emplace(id);
+      transaction.first_key_by_surviving_shard.try_emplace(id);
       append_step_entry({.kind = CommitStep::Kind::kFinish,
                          .id = prepared_transaction->step.id,
                          .is_committed = transaction.is_committed});
     }
-    for (const auto& committed_transaction : access_state->committed)
+    for (const auto& committed_transaction : access_state->committed_transactions)
       append_step_entry(
-          {.kind = CommitStep::Kind::kForget, .forgotten = {committed_transaction->step.id}});
+          {.kind = CommitStep::Kind::kForget, .forgotten_ids = {committed_transaction->step.id}});
     if (Result<void> applied = shard.apply(entries); !applied) return applied;
   }
   for (const auto& [id, transaction] : transactions_) record_if_partly_lost(transaction);
@@ -213,17 +216,19 @@ inline Result<void> ShardReconciler::resolve_transactions() {
 
 inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& transaction) {
   if (!transaction.is_committed) return;
-  RecoveryLosses::PartlyLostCommand partly_lost;
-  for (const GroupId id : transaction.shards) {
-    if (const auto part = transaction.surviving_parts.find(id);
-        part != transaction.surviving_parts.end()) {
-      partly_lost.keys.insert(partly_lost.keys.end(), part->second.begin(), part->second.end());
+  RecoveryLosses::PartlyLostCommand partly_lost_command;
+  for (const GroupId id : transaction.participating_shards) {
+    if (const auto surviving_shard = transaction.first_key_by_surviving_shard.find(id);
+        surviving_shard != transaction.first_key_by_surviving_shard.end()) {
+      partly_lost_command.keys.insert(partly_lost_command.keys.end(),
+                                      surviving_shard->second.begin(),
+                                      surviving_shard->second.end());
     } else if (!shards_.contains(id) || transaction.time_ms >= shards_.at(id).log_start_time_ms) {
-      partly_lost.lost_shards.push_back(id);
+      partly_lost_command.lost_shards.push_back(id);
     }
   }
-  if (!partly_lost.lost_shards.empty() && !partly_lost.keys.empty())
-    recovery_plan_.losses.partly_lost_commands.push_back(std::move(partly_lost));
+  if (!partly_lost_command.lost_shards.empty() && !partly_lost_command.keys.empty())
+    recovery_plan_.losses.partly_lost_commands.push_back(std::move(partly_lost_command));
 }
 
 // ---- Keys ---------------------------------------------------------------------------------------
@@ -250,19 +255,19 @@ inline Result<void> ShardReconciler::find_stored_and_served_units(GroupId id,
     return unreadable_keys_error();
   const Ownership& ownership = shard.ownership;
   KeyUnitBitset ever_owned_units = shard.stored_units | ownership.keys.to_bitset() |
-                                   ownership.received.value_or(KeySet{}).to_bitset();
+                                   ownership.ever_received_keys.value_or(KeySet{}).to_bitset();
   const RoutingTable initial_routing(
       initial_shard_map(initial_shard_count(routing_before_recovery_.shard_map())));
   for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
     if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned_units.set(unit);
   }
-  shard.served_units = ever_owned_units & ~ownership.absent.to_bitset();
+  shard.served_units = ever_owned_units & ~ownership.unowned_keys.to_bitset();
   const bool awaits_move_decision =
-      shard_map_.move && shard_map_.move->number == ownership.move && ownership.is_closed;
+      shard_map_.move && shard_map_.move->number == ownership.move_number && ownership.is_closed;
   const GroupInfo& info = *routing_before_recovery_.find_group(id);
   const bool disagrees_with_map =
-      ownership.changed_in < info.changed_in ||
-      (ownership.absent.to_bitset() & info.owned_keys().to_bitset()).any() ||
+      ownership.keys_changed_epoch < info.keys_changed_epoch ||
+      (ownership.unowned_keys.to_bitset() & info.owned_keys().to_bitset()).any() ||
       (shard.served_units & shard.stored_units & ~info.owned_keys().to_bitset()).any();
   if (disagrees_with_map && !awaits_move_decision) recovery_plan_.lagging_shards.push_back(id);
   return {};
@@ -272,20 +277,21 @@ inline Result<void> ShardReconciler::find_stored_and_served_units(GroupId id,
 // key move was interrupted, the move's target wins only if it has received all rows and the source
 // has not recorded a cancellation.
 inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
-  enum CopyStage : std::uint8_t { kOld, kComplete, kDecided };
+  enum CopyFreshness : std::uint8_t { kSourceCopy, kFullyReceivedCopy, kServedCopy };
   ShardWorkingCopy* newest_shard = nullptr;
-  std::pair<std::uint64_t, CopyStage> newest_move_and_stage;
+  std::pair<std::uint64_t, CopyFreshness> newest_move_and_freshness;
   for (auto& [id, shard] : shards_) {
     const Role role = shard.ownership.keys.contains(unit) ? shard.ownership.role : Role::kIdle;
-    std::optional<CopyStage> stage;
-    if (shard.served_units[unit]) stage = kDecided;
-    if (role == Role::kSending || role == Role::kKeeping) stage = kOld;
-    if (role == Role::kReceiving && shard.ownership.is_closed) stage = kComplete;
-    if (!stage || (newest_shard != nullptr &&
-                   std::pair(shard.ownership.move, *stage) <= newest_move_and_stage))
+    std::optional<CopyFreshness> freshness;
+    if (shard.served_units[unit]) freshness = kServedCopy;
+    if (role == Role::kSending || role == Role::kKeeping) freshness = kSourceCopy;
+    if (role == Role::kReceiving && shard.ownership.is_closed) freshness = kFullyReceivedCopy;
+    if (!freshness ||
+        (newest_shard != nullptr &&
+         std::pair(shard.ownership.move_number, *freshness) <= newest_move_and_freshness))
       continue;
     newest_shard = &shard;
-    newest_move_and_stage = {shard.ownership.move, *stage};
+    newest_move_and_freshness = {shard.ownership.move_number, *freshness};
   }
   return newest_shard;
 }
@@ -296,11 +302,11 @@ inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_cop
 inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;
-  if (ownership.absent.contains(unit) || ownership.move == 0 ||
-      ownership.changed_in < routing_before_recovery_.find_group(owner)->changed_in)
+  if (ownership.unowned_keys.contains(unit) || ownership.move_number == 0 ||
+      ownership.keys_changed_epoch < routing_before_recovery_.find_group(owner)->keys_changed_epoch)
     return false;
   return std::ranges::none_of(shards_, [&](const auto& shard_entry) {
-    return shard_entry.second.ownership.move > ownership.move &&
+    return shard_entry.second.ownership.move_number > ownership.move_number &&
            shard_entry.second.ownership.keys.contains(unit);
   });
 }
@@ -308,8 +314,9 @@ inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) c
 inline Result<void> ShardReconciler::assign_keys_to_shards() {
   for (auto& [id, shard] : shards_) {
     if (Result<void> scanned = find_stored_and_served_units(id, shard); !scanned) return scanned;
-    shard_map_.epoch = std::max({shard_map_.epoch, shard.ownership.move + 1,
-                                 shard.ownership.changed_in + 1, shard.ownership.rules_since + 1});
+    shard_map_.epoch =
+        std::max({shard_map_.epoch, shard.ownership.move_number + 1,
+                  shard.ownership.keys_changed_epoch + 1, shard.ownership.min_routing_epoch + 1});
   }
   KeyUnitBitset lost_units;
   for (const GroupInfo& owner : routing_before_recovery_.shard_map().shards) {
@@ -321,7 +328,7 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
     if (!shards_.contains(owner.id) && (lost_units & owner.owned_keys().to_bitset()).any())
       recovery_plan_.losses.missing_shards.push_back(owner.id);
   }
-  recovery_plan_.losses.keys = KeySet::from_bitset(lost_units);
+  recovery_plan_.losses.lost_keys = KeySet::from_bitset(lost_units);
   std::ranges::max_element(shards_, {}, [](const auto& shard_entry) {
     return shard_entry.second.assigned_units.count();
   })->second.assigned_units |= lost_units;
@@ -332,11 +339,11 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
   }
   const bool must_rewrite_ownership = shard_map_.plan || lost_units.any() ||
                                       std::ranges::any_of(shards_, [](const auto& shard_entry) {
-                                        return shard_entry.second.ownership.move != 0;
+                                        return shard_entry.second.ownership.move_number != 0;
                                       });
   if (must_rewrite_ownership) {
-    shard_map_.founding_shards = initial_shard_count(shard_map_);
-    shard_map_.routing_epoch = shard_map_.rules_since = shard_map_.epoch;
+    shard_map_.founding_shard_count = initial_shard_count(shard_map_);
+    shard_map_.routing_epoch = shard_map_.key_scope_epoch = shard_map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
     if (Result<void> rewritten =
@@ -364,19 +371,20 @@ inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingC
   MachineState& state = shard.state;
   for (const std::uint32_t database :
        KeySet::from_bitset(shard.stored_units & (~shard.assigned_units | lost_units)).databases)
-    state.databases[database].number = state.next_database_number++;
+    state.databases[database].storage_number = state.next_storage_number++;
   if ((shard.stored_units & (shard.served_units ^ shard.assigned_units)).any()) {
     if (Result<void> counted = recount_keys(shard); !counted) return counted;
   }
   Ownership ownership;
-  ownership.absent = KeySet::from_bitset((shard.ownership.absent.to_bitset() | shard.served_units) &
-                                         ~shard.assigned_units);
-  ownership.move = ownership.changed_in = ownership.rules_since = shard_map_.epoch;
-  ownership.id_tag = id.value;
+  ownership.unowned_keys = KeySet::from_bitset(
+      (shard.ownership.unowned_keys.to_bitset() | shard.served_units) & ~shard.assigned_units);
+  ownership.move_number = ownership.keys_changed_epoch = ownership.min_routing_epoch =
+      shard_map_.epoch;
+  ownership.collection_id_prefix = id.value;
   ownership.keys.slots = KeySet::from_bitset(shard.stored_units & ~shard.assigned_units).slots;
   if (!ownership.keys.empty()) ownership.role = Role::kPurging;
   if (state.cluster_version >= ClusterVersion::k1_1)
-    ownership.received = KeySet::from_bitset(shard.assigned_units);
+    ownership.ever_received_keys = KeySet::from_bitset(shard.assigned_units);
   shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(ownership));
   move_plans::set_shard_keys(shard_map_, id, KeySet::from_bitset(shard.assigned_units),
                              shard_map_.epoch);
@@ -397,8 +405,8 @@ inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
         ok ? state.databases.find_by_storage_number(key_parts->storage_number) : std::nullopt;
     if (!database || !shard.assigned_units[key_unit_of(*database, slot_of(key_parts->key))])
       return ok;
-    ++counts_by_database[*database].keys;
-    if (value.expires_at_ms) ++counts_by_database[*database].expiring;
+    ++counts_by_database[*database].key_count;
+    if (value.expires_at_ms) ++counts_by_database[*database].expiring_count;
     return true;
   };
   if (shard.rows.scan(std::string(1, kValueRowPrefix), std::string(1, kDatabaseValueRowPrefix + 1),
@@ -407,11 +415,11 @@ inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
     return unreadable_keys_error();
   state.key_count = state.expiring_count = 0;
   for (const auto& [database, count] : counts_by_database) {
-    state.key_count += count.keys;
-    state.expiring_count += count.expiring;
+    state.key_count += count.key_count;
+    state.expiring_count += count.expiring_count;
     if (database != 0)
-      state.databases[database] = {state.databases.storage_number(database), count.keys,
-                                   count.expiring};
+      state.databases[database] = {state.databases.storage_number(database), count.key_count,
+                                   count.expiring_count};
   }
   return {};
 }

@@ -37,15 +37,16 @@ class SplitCommand {
           commands_by_shard_.try_emplace(shard, 1, std::string(args[0])).first->second;
       shard_command.insert(shard_command.end(), words.begin(), words.end());
     };
-    const auto step = static_cast<std::size_t>(command.keys.step);
+    const auto args_per_key = static_cast<std::size_t>(command.keys.step);
     if (!key_scope::can_split_by_shard(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
       add_to_shard_of_key(keys.empty() ? "" : keys.front(), args.subspan(1));
-    } else if ((args.size() - 1) % step != 0) {  // MSET lacks a value: let one shard refuse it
+    } else if ((args.size() - 1) % args_per_key !=
+               0) {  // MSET lacks a value: let one shard refuse it
       add_to_shard_of_key(args[1], std::array{args[1], args[2], args[1]});
     } else {
-      for (std::size_t position = 1; position < args.size(); position += step)
-        add_to_shard_of_key(args[position], args.subspan(position, step));
+      for (std::size_t position = 1; position < args.size(); position += args_per_key)
+        add_to_shard_of_key(args[position], args.subspan(position, args_per_key));
     }
   }
 
@@ -98,7 +99,7 @@ class SplitCommand {
         out.array(static_cast<std::size_t>(take_and_sum_leading_numbers(replies)));
         for (const auto& [shard, elements] : replies) out.raw(elements);
         return;
-      case ReplyMergePolicy::kByKey:
+      case ReplyMergePolicy::kInKeyOrder:
         out.array(static_cast<std::size_t>(take_and_sum_leading_numbers(replies)));
         for (const GroupId shard : shards_in_key_order_) out.raw(take_first_reply(replies[shard]));
         return;

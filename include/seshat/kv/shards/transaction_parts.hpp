@@ -21,10 +21,10 @@ class SplitTransaction {
  public:
   // One shard's share of the transaction.
   struct ShardPart {
-    std::vector<WatchedKey> watched;
+    std::vector<WatchedKey> watched_keys;
     std::vector<TransactionQueue::Words> commands;
     bool has_writes = false;  // at least one of `commands` is a write
-    std::string replies;
+    std::string encoded_replies;
   };
 
   // Splits `operation` by shard. Four kinds of operation are accepted: a transaction in database 0,
@@ -40,8 +40,8 @@ class SplitTransaction {
     }
     const DecodedTransaction transaction =
         decode_transaction(operation.arguments).value_or(DecodedTransaction{});
-    for (const auto& [key, token] : transaction.watched)
-      parts_by_shard_[routing.shard_of(0, slot_of(key))].watched.push_back(
+    for (const auto& [key, token] : transaction.watched_keys)
+      parts_by_shard_[routing.shard_of(0, slot_of(key))].watched_keys.push_back(
           {std::string(key), token});
     for (const auto& command : transaction.commands) split_and_add_command(command.args, routing);
   }
@@ -51,10 +51,10 @@ class SplitTransaction {
   [[nodiscard]] bool is_msetnx() const { return is_msetnx_; }
   // Returns whether the operation is one command for all shards, such as FLUSHALL.
   [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
-  // Returns whether an error in one shard's `replies` aborts the operation in all shards. An error
+  // Returns whether an error in one shard's `encoded_replies` aborts the operation in all shards. An error
   // aborts a broadcast command such as FLUSHALL, but it does not abort an EXEC.
-  [[nodiscard]] bool should_abort_all_shards(std::string_view replies) const {
-    return is_broadcast_ && SplitCommand::is_fatal_error_reply(replies);
+  [[nodiscard]] bool should_abort_all_shards(std::string_view encoded_replies) const {
+    return is_broadcast_ && SplitCommand::is_fatal_error_reply(encoded_replies);
   }
 
   // Returns the outcome for the client when a shard has refused its share of the transaction. A
@@ -71,7 +71,7 @@ class SplitTransaction {
   // Returns the merged replies of all commands. Every shard must have replied.
   [[nodiscard]] Outcome merged_outcome() const {
     std::map<GroupId, std::string_view> unread_replies;
-    for (const auto& [shard, part] : parts_by_shard_) unread_replies[shard] = part.replies;
+    for (const auto& [shard, part] : parts_by_shard_) unread_replies[shard] = part.encoded_replies;
     Outcome outcome{Outcome::Kind::kReply};
     resp::Writer out(outcome.reply, resp::Protocol::kResp3);
     for (const SplitCommand& command : split_commands_) {

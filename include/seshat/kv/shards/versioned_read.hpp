@@ -8,7 +8,7 @@
 // detected. That happens if a key is absent and the shard does not record key removals yet
 // (kv/keyspace.hpp). Clients can't send this command; server/requests/multi_shard.hpp uses it.
 //
-// Threads: any thread that may use `call.map`.
+// Threads: any thread that may use `call.rows`.
 #ifndef SESHAT_KV_SHARDS_VERSIONED_READ_HPP
 #define SESHAT_KV_SHARDS_VERSIONED_READ_HPP
 
@@ -34,21 +34,21 @@ namespace seshat::versioned_read {
   for (const std::string_view key : call.args.subspan(2)) {
     StoredValue value;
     Lookup lookup =
-        read_value(call.map, call.database_storage_number, slot_of(key), key, scratch, value);
+        read_value(call.rows, call.database_storage_number, slot_of(key), key, scratch, value);
     mix_into_version(value.mod_index.value);
     if (lookup == Lookup::kFound && has_expiry(value))
       lookup = check_expiry(value, call.expiry_check_times());
     if (lookup == Lookup::kFound) continue;
     if (lookup == Lookup::kAbsent && !state)
-      lookup = read_machine_state(call.map, scratch.encoded_row, state.emplace());
+      lookup = read_machine_state(call.rows, scratch.encoded_row, state.emplace());
     if (ReadCall::treat_absent_as_found(lookup) == Lookup::kFound)
-      lookup = call.map.get(last_removal_row_key(call.database_storage_number, scratch.row_key),
-                            scratch.encoded_row);
+      lookup = call.rows.get(last_removal_row_key(call.database_storage_number, scratch.row_key),
+                             scratch.encoded_row);
     if (ReadCall::treat_absent_as_found(lookup) != Lookup::kFound) return lookup;
-    mix_into_version(state->removals_since.value);
+    mix_into_version(state->removal_tracking_start_index.value);
     mix_into_version(lookup == Lookup::kFound ? read_big_endian(scratch.encoded_row) : 0);
   }
-  version = state && state->removals_since == Index{} ? 0 : version >> 1 | 1;
+  version = state && state->removal_tracking_start_index == Index{} ? 0 : version >> 1 | 1;
   return Lookup::kFound;
 }
 
@@ -62,13 +62,14 @@ inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   wrapped_call.args = call.args.subspan(1);
   wrapped_call.first_key_position = kNoKeyPosition;
   const Command* command = kv::find(wrapped_call.args);
-  const bool is_per_key_read =
-      command != nullptr && command->access_scope == AccessScope::kEachKey && command->is_read();
-  const std::size_t reply_start = reply.size();
+  const bool is_per_key_read = command != nullptr &&
+                               command->access_scope == AccessScope::kIndependentKeys &&
+                               command->is_read();
+  const std::size_t reply_start_offset = reply.size();
   reply.array(is_per_key_read ? 2 : 1);
   reply.integer(static_cast<std::int64_t>(version));
   const Lookup lookup = is_per_key_read ? command->read(wrapped_call, reply) : Lookup::kFound;
-  if (lookup != Lookup::kFound) reply.cut_back(reply_start);
+  if (lookup != Lookup::kFound) reply.cut_back(reply_start_offset);
   return lookup;
 }
 

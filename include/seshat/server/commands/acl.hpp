@@ -40,48 +40,48 @@ inline void reject_user_change(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
 
-// Translates ACL SETUSER or DELUSER into the `entry_arguments` of a log entry. Replaces passwords with
+// Translates ACL SETUSER or DELUSER into the `log_entry_args` of a log entry. Replaces passwords with
 // their hashes. Returns an error message, or "" on success.
 //
 // The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
 // changes to the user may be applied first.
 inline std::string try_build_user_change_args(Args args, const Users& users, CommandTable commands,
-                                              std::vector<std::string>& entry_arguments) {
-  const Args names = args.subspan(2);
+                                              std::vector<std::string>& log_entry_args) {
+  const Args user_args = args.subspan(2);
   const bool is_setuser = equals_ignoring_case(args[1], "setuser");
-  if (is_setuser && acl::has_whitespace_or_nul(names[0])) {
+  if (is_setuser && acl::has_whitespace_or_nul(user_args[0])) {
     return "ERR Usernames can't contain spaces or null characters";
   }
-  if (!is_setuser && std::ranges::find(names, acl::kDefaultUserName) != names.end()) {
+  if (!is_setuser && std::ranges::find(user_args, acl::kDefaultUserName) != user_args.end()) {
     return "ERR The 'default' user cannot be removed";
   }
-  for (const std::string_view name : is_setuser ? names.first(1) : names) {
+  for (const std::string_view name : is_setuser ? user_args.first(1) : user_args) {
     if (!users.is_from_acl_file(name)) continue;
     return "ERR the user '" + std::string(name) +
            "' is defined in client.acl_file of this node: change the file, and send ACL LOAD";
   }
-  entry_arguments = {is_setuser ? "set" : "delete"};
+  log_entry_args = {is_setuser ? "set" : "delete"};
   if (!is_setuser) {
-    entry_arguments.insert(entry_arguments.end(), names.begin(), names.end());
+    log_entry_args.insert(log_entry_args.end(), user_args.begin(), user_args.end());
     return {};
   }
   std::size_t unmatched_index = 0;
   const std::optional<std::vector<std::string>> rules =
-      acl::merge_selector_arguments(names.subspan(1), unmatched_index);
+      acl::merge_selector_arguments(user_args.subspan(1), unmatched_index);
   if (!rules) {
     return "ERR Unmatched parenthesis in acl selector starting at " +
-           quote_for_error(names[1 + unmatched_index]) + ".";
+           quote_for_error(user_args[1 + unmatched_index]) + ".";
   }
-  const Account* account = users.find(names[0]);
+  const Account* account = users.find(user_args[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
   const std::vector<std::string_view> rule_views(rules->begin(), rules->end());
   if (const auto error =
           acl::apply_user_rules(user, rule_views, make_command_name_validator(commands))) {
     return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->reason);
   }
-  entry_arguments.emplace_back(names[0]);
-  for (const std::string& rule : *rules) entry_arguments.push_back(acl::with_hashed_password(rule));
+  log_entry_args.emplace_back(user_args[0]);
+  for (const std::string& rule : *rules) log_entry_args.push_back(acl::with_hashed_password(rule));
   return {};
 }
 
@@ -255,40 +255,41 @@ inline void list_categories(const LocalCall& call) {
 inline void dry_run(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
-  const Args request = args.subspan(3);
+  const Args command_args = args.subspan(3);
   const Account* account = call.server.access.users.find(args[2]);
   if (account == nullptr) {
     return reply.error("ERR User " + quote_for_error(args[2]) + " not found");
   }
-  const Command* command = resolve_subcommand(find_command(all_commands(), request[0]), request);
+  const Command* command =
+      resolve_subcommand(find_command(all_commands(), command_args[0]), command_args);
   if (command == nullptr) {
-    return reply.error("ERR Command " + quote_for_error(request[0]) + " not found");
+    return reply.error("ERR Command " + quote_for_error(command_args[0]) + " not found");
   }
-  if (!has_valid_arity(*command, request.size()))
+  if (!has_valid_arity(*command, command_args.size()))
     return reply.error(wrong_arity_error(command->name));
   const AclCheckResult check_result =
-      account->permissions ? account->permissions->check(*command, request) : AclCheckResult{};
-  const std::string prefix = "User " + std::string(args[2]) + " has no permissions to ";
+      account->permissions ? account->permissions->check(*command, command_args) : AclCheckResult{};
+  const std::string message_prefix = "User " + std::string(args[2]) + " has no permissions to ";
   switch (check_result.denial_reason) {
     case DenialReason::kNone:
       return reply.simple_string("OK");
     case DenialReason::kCommand:
-      return reply.bulk(prefix + "run the '" + std::string(command->name) + "' command");
+      return reply.bulk(message_prefix + "run the '" + std::string(command->name) + "' command");
     case DenialReason::kKey:
-      return reply.bulk(prefix + "access the '" +
-                        std::string(request[check_result.argument_index]) + "' key");
+      return reply.bulk(message_prefix + "access the '" +
+                        std::string(command_args[check_result.argument_index]) + "' key");
     case DenialReason::kChannel:
-      return reply.bulk(prefix + "access the '" +
-                        std::string(request[check_result.argument_index]) + "' channel");
+      return reply.bulk(message_prefix + "access the '" +
+                        std::string(command_args[check_result.argument_index]) + "' channel");
   }
 }
 
 // ---- Denied requests ----------------------------------------------------------------------------
 
 // Returns the reason that ACL LOG shows for a denial.
-inline std::string_view denial_reason_name(DenialReason denial) {
-  if (denial == DenialReason::kCommand) return "command";
-  return denial == DenialReason::kKey ? "key" : "channel";
+inline std::string_view denial_reason_name(DenialReason denial_reason) {
+  if (denial_reason == DenialReason::kCommand) return "command";
+  return denial_reason == DenialReason::kKey ? "key" : "channel";
 }
 
 // Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If
@@ -309,9 +310,9 @@ inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
 // that ran the script knows that command.
 inline void log_if_script_was_denied(ServerControl& server, const Session& session,
                                      const Command& command, std::string_view error) {
-  const DenialReason denial = script_commands::denial_reason_from_error(error);
-  if (denial == DenialReason::kNone) return;
-  connection_commands::add_denial_to_acl_log(server, session, denial_reason_name(denial),
+  const DenialReason denial_reason = script_commands::denial_reason_from_error(error);
+  if (denial_reason == DenialReason::kNone) return;
+  connection_commands::add_denial_to_acl_log(server, session, denial_reason_name(denial_reason),
                                              command.name, session.user, "lua");
 }
 
@@ -332,23 +333,23 @@ inline constexpr auto kAclSubcommands = std::to_array<Command>({
     {.name = "acl|cat", .local = &list_categories, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
-     .arguments = "[categoryname]"},
+     .syntax = "[categoryname]"},
     {.name = "acl|deluser", .local = &reject_user_change, .arity = -3,
      .flags = kNoScript | kAdminCommandFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
      .summary = "Removes users from the cluster, and closes their connections",
-     .arguments = "username ...", .kind = CommandKind::kChangeUsers},
+     .syntax = "username ...", .kind = CommandKind::kChangeUsers},
     {.name = "acl|dryrun", .local = &dry_run, .arity = -4, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Tells whether a user may run a command, without running it",
-     .arguments = "username command [arg ...]"},
+     .syntax = "username command [arg ...]"},
     {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
-     .summary = "Makes a random password", .arguments = "[bits=integer]"},
+     .summary = "Makes a random password", .syntax = "[bits=integer]"},
     {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules of the user", .summary = "Describes a user",
-     .arguments = "username"},
+     .syntax = "username"},
     {.name = "acl|list", .local = &list_users_with_rules, .arity = 2,
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
@@ -360,14 +361,14 @@ inline constexpr auto kAclSubcommands = std::to_array<Command>({
     {.name = "acl|log", .local = &show_log, .arity = -2, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of entries",
      .summary = "Lists what clients of this node were refused",
-     .arguments = "[operation: count | RESET]"},
+     .syntax = "[operation: count | RESET]"},
     {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Has no effect, because every change of a user is stored at once"},
     {.name = "acl|setuser", .local = &reject_user_change, .arity = -3,
      .flags = kNoScript | kAdminCommandFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules",
-     .summary = "Creates or changes a user of the cluster", .arguments = "username [rule ...]",
+     .summary = "Creates or changes a user of the cluster", .syntax = "username [rule ...]",
      .kind = CommandKind::kChangeUsers},
     {.name = "acl|users", .local = &list_user_names, .arity = 2,
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "6.0.0",

@@ -117,19 +117,19 @@ namespace detail {
 inline Index group_commit_index(const ClusterStatus& cluster_status, GroupId group) {
   Index max_commit_index;
   Index leader_commit_index;
-  Term term_of_leader;
+  Term leader_term;
   for (const MemberStatus& member : cluster_status.members) {
     if (!member.status) continue;
     for (const GroupStatus& status : member.status->groups) {
       if (status.group != group) continue;
       max_commit_index = std::max(max_commit_index, status.commit_index);
       if (!member.is_connected || status.role != raft::Role::kLeader) continue;
-      if (status.term < term_of_leader) continue;
-      term_of_leader = status.term;
+      if (status.term < leader_term) continue;
+      leader_term = status.term;
       leader_commit_index = status.commit_index;
     }
   }
-  return term_of_leader == Term{} ? max_commit_index : leader_commit_index;
+  return leader_term == Term{} ? max_commit_index : leader_commit_index;
 }
 
 // Returns the Raft role that SESHAT.STATUS shows. The role of a disconnected node is "unknown",
@@ -155,14 +155,14 @@ inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Inde
   row.apply_lag_entries =
       commit_index > found->applied_index ? commit_index.value - found->applied_index.value : 0;
   row.role = displayed_role_name(member, *found);
-  if (member.is_connected && found->restoring) row.state = "restoring";
+  if (member.is_connected && found->is_restoring_snapshot) row.state = "restoring";
   return row;
 }
 
 inline std::string_view group_kind_name(const RoutingTable& routing, GroupId id) {
   const GroupInfo* group = routing.find_group(id);
   if (group == nullptr || (group->owns_keys() && !routing.is_unsharded_cluster())) return "shard";
-  if (group->is_placed) return "spare";
+  if (group->is_on_selected_nodes) return "spare";
   return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
 }
 
@@ -171,8 +171,8 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
                              resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
-  const auto optional_status_value = [&](auto value_of) {
-    return status ? std::optional<std::uint64_t>(value_of(*status)) : std::nullopt;
+  const auto status_field_if_reported = [&](auto get_field) {
+    return status ? std::optional<std::uint64_t>(get_field(*status)) : std::nullopt;
   };
   reply.map(16);
   reply.field("node", member.info.id.value);
@@ -181,24 +181,25 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
   reply.field("group", row.group.value);
   reply.field("role", row.role);
   write_optional_number_field(
-      reply, "term", optional_status_value([](const GroupStatus& s) { return s.term.value; }));
-  write_optional_number_field(
-      reply, "leader", optional_status_value([](const GroupStatus& s) { return s.leader.value; }));
-  write_optional_number_field(reply, "commit", optional_status_value([](const GroupStatus& s) {
+      reply, "term", status_field_if_reported([](const GroupStatus& s) { return s.term.value; }));
+  write_optional_number_field(reply, "leader", status_field_if_reported([](const GroupStatus& s) {
+                                return s.leader.value;
+                              }));
+  write_optional_number_field(reply, "commit", status_field_if_reported([](const GroupStatus& s) {
                                 return s.commit_index.value;
                               }));
-  write_optional_number_field(reply, "applied", optional_status_value([](const GroupStatus& s) {
+  write_optional_number_field(reply, "applied", status_field_if_reported([](const GroupStatus& s) {
                                 return s.applied_index.value;
                               }));
   write_optional_number_field(reply, "lag", row.apply_lag_entries);
   write_optional_number_field(
-      reply, "log-entries", optional_status_value([](const GroupStatus& s) {
+      reply, "log-entries", status_field_if_reported([](const GroupStatus& s) {
         return s.last_index < s.first_index ? 0 : s.last_index.value - s.first_index.value + 1;
       }));
-  write_optional_number_field(reply, "log-bytes", optional_status_value([](const GroupStatus& s) {
-                                return s.log_size_bytes;
-                              }));
-  write_optional_number_field(reply, "snapshot", optional_status_value([](const GroupStatus& s) {
+  write_optional_number_field(
+      reply, "log-bytes",
+      status_field_if_reported([](const GroupStatus& s) { return s.log_size_bytes; }));
+  write_optional_number_field(reply, "snapshot", status_field_if_reported([](const GroupStatus& s) {
                                 return s.snapshot_index.value;
                               }));
   reply.field("state", row.state);
@@ -230,7 +231,8 @@ inline std::vector<StatusRow> make_status_rows(const ClusterStatus& cluster_stat
     if (member.info.state == MemberState::kRemoved) continue;
     for (const auto& [group, commit_index] : commit_index_by_group) {
       const StatusRow row = detail::make_status_row(member, group, commit_index);
-      if (!row.status || !row.status->lacks_replica || row.status->restoring) rows.push_back(row);
+      if (!row.status || !row.status->lacks_replica || row.status->is_restoring_snapshot)
+        rows.push_back(row);
     }
   }
   return rows;
@@ -253,7 +255,7 @@ inline void show_status(const LocalCall& call) {
 // shard's leader. If there is no leader either, the counts are null.
 inline void list_shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const auto id_if_known = [](NodeId node) {
+  const auto node_id_if_known = [](NodeId node) {
     return node == NodeId{} ? std::nullopt : std::optional(node.value);
   };
   resp::Writer reply = call.reply();
@@ -274,10 +276,10 @@ inline void list_shards(const LocalCall& call) {
     reply.bulk("databases");
     reply.array(databases.size());
     for (const std::uint32_t database : databases) reply.integer(database);
-    detail::write_optional_number_field(reply, "leader",
-                                        id_if_known(shard.has_leader ? shard.leader : NodeId{}));
+    detail::write_optional_number_field(
+        reply, "leader", node_id_if_known(shard.has_leader ? shard.leader : NodeId{}));
     detail::write_optional_number_field(reply, "preferred-leader",
-                                        id_if_known(shard.preferred_leader));
+                                        node_id_if_known(shard.preferred_leader));
     reply.bulk("replicas");
     reply.array(shard.replicas.size());
     for (const NodeId node : shard.replicas) reply.integer(node.value);
@@ -286,13 +288,13 @@ inline void list_shards(const LocalCall& call) {
     for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
     const bool is_usage_known =
         shard.has_leader || std::ranges::count(shard.replicas, topology.self) != 0;
-    const auto value_if_known = [&](std::uint64_t value) {
+    const auto usage_if_known = [&](std::uint64_t value) {
       return is_usage_known ? std::optional(value) : std::nullopt;
     };
-    detail::write_optional_number_field(reply, "keys", value_if_known(usage.keys));
-    detail::write_optional_number_field(reply, "bytes", value_if_known(usage.size_bytes));
+    detail::write_optional_number_field(reply, "keys", usage_if_known(usage.key_count));
+    detail::write_optional_number_field(reply, "bytes", usage_if_known(usage.size_bytes));
     detail::write_optional_number_field(reply, "writes-per-sec",
-                                        value_if_known(usage.writes_per_sec));
+                                        usage_if_known(usage.writes_per_sec));
     reply.bulk("slots");  // the first and the last slot of each range
     reply.array(2 * shard.slots.size());
     for (const auto [first, last] : shard.slots) {
@@ -304,7 +306,7 @@ inline void list_shards(const LocalCall& call) {
 
 // Replies with the progress of the last SESHAT.RESHARD or SESHAT.MOVE; see MoveStatus.
 inline void show_moves(const LocalCall& call) {
-  const MoveStatus status = call.server.topology().moves;
+  const MoveStatus status = call.server.topology().move_status;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("plan", status.plan_number);
@@ -377,10 +379,10 @@ inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request
                        ? AdminAction::kCancelMoves
                        : AdminAction::kReshard;
   if (request.action == AdminAction::kCancelMoves) return std::nullopt;
-  request.shards = parse_number<std::uint32_t>(args[1]).value_or(0);
-  for (const std::string_view word : args.subspan(2)) {
-    const bool is_force_option = equals_ignoring_case(word, "force");
-    if (!is_force_option && !equals_ignoring_case(word, "keepdb0"))
+  request.shard_count = parse_number<std::uint32_t>(args[1]).value_or(0);
+  for (const std::string_view option : args.subspan(2)) {
+    const bool is_force_option = equals_ignoring_case(option, "force");
+    if (!is_force_option && !equals_ignoring_case(option, "keepdb0"))
       return "ERR syntax error: SESHAT.RESHARD shards [KEEPDB0] [FORCE] | CANCEL";
     (is_force_option ? request.force : request.keeps_database_0) = true;
   }
@@ -399,13 +401,12 @@ inline std::optional<std::string> parse_move(Args args, AdminRequest& request) {
   if (request.shard == GroupId{} && !equals_ignoring_case(args[3], "new"))
     return "ERR invalid shard " + quote_for_error(args[3]) + ": must be its number, or new";
   const std::size_t dash_position = moves_slots ? args[2].find('-') : std::string_view::npos;
-  const Slot first_number =
+  const Slot first_slot_or_database =
       parse_number<Slot>(args[2].substr(0, dash_position)).value_or(kSlotCount);
-  const Slot last_number =
-      parse_number<Slot>(args[2].substr(dash_position + 1)).value_or(kSlotCount);
-  request.keys = moves_slots         ? KeySet{{{first_number, last_number}}}
-                 : first_number == 0 ? KeySet{{{0, kSlotCount - 1}}}
-                                     : KeySet{{}, {first_number}};
+  const Slot last_slot = parse_number<Slot>(args[2].substr(dash_position + 1)).value_or(kSlotCount);
+  request.keys = moves_slots                   ? KeySet{{{first_slot_or_database, last_slot}}}
+                 : first_slot_or_database == 0 ? KeySet{{{0, kSlotCount - 1}}}
+                                               : KeySet{{}, {first_slot_or_database}};
   if (request.keys->is_valid()) return std::nullopt;
   return moves_slots ? "ERR invalid slots " + quote_for_error(args[2]) +
                            ": must be one, or a range within 0-16383"
@@ -458,11 +459,11 @@ inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& repl
   if (info.has_databases_above_15) detail::write_boolean_field(reply, "high-databases", true);
   if (has_sql) detail::write_boolean_field(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
-  reply.field("index", info.index);
-  reply.field("term", info.term);
+  reply.field("index", info.last_included_index);
+  reply.field("term", info.last_included_term);
   reply.field("taken-at-ms", info.taken_at_ms);
   reply.field("keys", info.key_count);
-  reply.field("version", info.version);
+  reply.field("version", info.server_version);
   if (info.shard_log_positions.empty()) return;
   detail::write_boolean_field(reply, "keep-database-0", info.is_database_0_unsharded);
   reply.bulk("shards");
@@ -547,19 +548,21 @@ inline void trace_next(const LocalCall& call) {
 
 // Implements SESHAT.TRACE GET [id].
 inline void get_traces(const LocalCall& call) {
-  std::optional<std::int64_t> id;
+  std::optional<std::int64_t> trace_id;
   if (call.args.size() > 3) return call.reply().error("ERR syntax error");
   if (call.args.size() == 3) {
-    id = resp::parse_integer(call.args[2]);
-    if (!id) return call.reply().error("ERR value is not an integer or out of range");
+    trace_id = resp::parse_integer(call.args[2]);
+    if (!trace_id) return call.reply().error("ERR value is not an integer or out of range");
   }
   const RequestTracer& tracer = call.server.tracer;
   std::vector<const RequestTrace*> matching_traces;
   for (const RequestTrace& trace : tracer.recent_traces()) {
-    if (!id || trace.id == static_cast<std::uint64_t>(*id)) matching_traces.push_back(&trace);
+    if (!trace_id || trace.id == static_cast<std::uint64_t>(*trace_id))
+      matching_traces.push_back(&trace);
   }
   resp::Writer reply = call.reply();
-  if (id && matching_traces.empty() && !tracer.is_trace_pending(static_cast<std::uint64_t>(*id))) {
+  if (trace_id && matching_traces.empty() &&
+      !tracer.is_trace_pending(static_cast<std::uint64_t>(*trace_id))) {
     return reply.null();
   }
   reply.array(matching_traces.size());
@@ -574,7 +577,7 @@ inline constexpr std::uint32_t kClusterAdminFlags = kDangerous | kNoScript | kAd
 inline constexpr auto kTraceSubcommands = std::to_array<Command>({
     {.name = "seshat.trace|get", .local = &get_traces, .arity = -2, .flags = kAdminCommandFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of traces",
-     .summary = "Lists the latest traces of requests, or one of them", .arguments = "[trace-id]"},
+     .summary = "Lists the latest traces of requests, or one of them", .syntax = "[trace-id]"},
     {.name = "seshat.trace|next", .local = &trace_next, .arity = 2, .flags = kAdminCommandFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
@@ -584,7 +587,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .flags = kClusterAdminFlags | kNoMulti, .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
-     .arguments = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
+     .syntax = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
     {.name = "seshat.compact", .admin = &parse_compact, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
@@ -596,7 +599,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "seshat.leave", .admin = &parse_leave, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
-     .summary = "Removes a member from the cluster", .arguments = "node-id [FORCE]"},
+     .summary = "Removes a member from the cluster", .syntax = "node-id [FORCE]"},
     {.name = "seshat.members", .local = &list_members, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0", .complexity = "O(N) where N is the number of members",
      .summary = "Lists the members of the cluster"},
@@ -604,19 +607,19 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to move slots or a database to another shard",
-     .arguments = "(keys: SLOTS range | DATABASE db) (to: shard=integer | NEW) [FORCE]"},
+     .syntax = "(keys: SLOTS range | DATABASE db) (to: shard=integer | NEW) [FORCE]"},
     {.name = "seshat.moves", .local = &show_moves, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the progress of the last SESHAT.RESHARD or SESHAT.MOVE"},
     {.name = "seshat.promote", .admin = &parse_promote, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
-     .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
+     .summary = "Makes a learner a voter", .syntax = "node-id [FORCE]"},
     {.name = "seshat.reshard", .admin = &parse_reshard, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to change the number of shards, or cancels all moves",
-     .arguments = "(goal: shards=integer | CANCEL) [KEEPDB0] [FORCE]"},
+     .syntax = "(goal: shards=integer | CANCEL) [KEEPDB0] [FORCE]"},
     {.name = "seshat.shards", .local = &list_shards, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of shards",
      .summary = "Lists the shards with their leaders, sizes and load"},
@@ -627,7 +630,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "seshat.sql", .arity = -2, .flags = kClusterAdminFlags | kNoMulti | kSkipSlowlog,
      .group = "server", .since = "1.0.0", .complexity = "Depends on the action",
      .summary = "Shows and administers the PostgreSQL servers of the cluster",
-     .arguments = "action [argument...]", .kind = CommandKind::kSql},
+     .syntax = "action [argument...]", .kind = CommandKind::kSql},
     {.name = "seshat.status", .local = &show_status, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of members and groups",
@@ -640,7 +643,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .flags = kClusterAdminFlags, .group = "server", .since = "0.2.0",
      .complexity = "Waits for an election in each group",
      .summary = "Makes a member the leader, or that of one of many shards",
-     .arguments = "node-id [SHARD shard=integer]"},
+     .syntax = "node-id [SHARD shard=integer]"},
 });
 // clang-format on
 

@@ -59,17 +59,17 @@ inline std::string unknown_client_type_error(std::string_view type) {
 // Handles CLIENT LIST [TYPE type | ID id [id ...]].
 inline void list(const LocalCall& call) {
   const Args options = call.args.subspan(2);
-  std::optional<std::set<std::uint64_t>> ids;
-  std::optional<detail::ClientType> type;
+  std::optional<std::set<std::uint64_t>> client_id_filter;
+  std::optional<detail::ClientType> type_filter;
   if (options.size() == 2 && equals_ignoring_case(options[0], "type")) {
-    type = detail::parse_client_type(options[1]);
-    if (!type) return call.reply().error(detail::unknown_client_type_error(options[1]));
+    type_filter = detail::parse_client_type(options[1]);
+    if (!type_filter) return call.reply().error(detail::unknown_client_type_error(options[1]));
   } else if (options.size() > 1 && equals_ignoring_case(options[0], "id")) {
-    ids.emplace();
-    for (const std::string_view text : options.subspan(1)) {
-      const auto id = resp::parse_integer(text);
+    client_id_filter.emplace();
+    for (const std::string_view id_text : options.subspan(1)) {
+      const auto id = resp::parse_integer(id_text);
       if (!id) return call.reply().error("ERR Invalid client ID");
-      if (*id > 0) ids->insert(static_cast<std::uint64_t>(*id));
+      if (*id > 0) client_id_filter->insert(static_cast<std::uint64_t>(*id));
     }
   } else if (!options.empty()) {
     return call.reply().error("ERR syntax error");
@@ -77,8 +77,8 @@ inline void list(const LocalCall& call) {
   std::string lines;
   const std::uint64_t now_ms = call.server.now_ms();
   call.server.for_each_session([&](const Session& session) {
-    if (ids && !ids->contains(session.id)) return;
-    if (type && detail::client_type_of(session) != *type) return;
+    if (client_id_filter && !client_id_filter->contains(session.id)) return;
+    if (type_filter && detail::client_type_of(session) != *type_filter) return;
     lines += connection_commands::format_client_list_line(session, now_ms);
   });
   call.reply().verbatim("txt", lines);
@@ -287,8 +287,8 @@ inline void set_info(const LocalCall& call) {
     return call.reply().error("ERR Unrecognized option '" + std::string(attribute.substr(0, 128)) +
                               "'");
   }
-  const std::string_view attribute_name = is_lib_name ? "lib-name" : "lib-ver";
-  if (const auto error = connection_commands::check_client_name(attribute_name, call.args[3]);
+  const std::string_view canonical_attribute = is_lib_name ? "lib-name" : "lib-ver";
+  if (const auto error = connection_commands::check_client_name(canonical_attribute, call.args[3]);
       !error.empty()) {
     return call.reply().error(error);
   }
@@ -303,26 +303,26 @@ namespace detail {
 struct TrackingOptions {
   // The client that gets the invalidation messages; 0 without REDIRECT.
   std::uint64_t redirect_client_id = 0;
-  bool has_broadcast = false;
-  bool has_opt_in = false;
-  bool has_opt_out = false;
-  bool has_no_loop = false;
+  bool has_bcast_option = false;
+  bool has_optin_option = false;
+  bool has_optout_option = false;
+  bool has_noloop_option = false;
   std::vector<std::string_view> prefixes;
 
   [[nodiscard]] ClientTracking::Mode mode() const {
     using Mode = ClientTracking::Mode;
-    if (has_broadcast) return Mode::kBroadcast;
-    if (has_opt_in) return Mode::kOptIn;
-    return has_opt_out ? Mode::kOptOut : Mode::kReads;
+    if (has_bcast_option) return Mode::kBroadcast;
+    if (has_optin_option) return Mode::kOptIn;
+    return has_optout_option ? Mode::kOptOut : Mode::kReads;
   }
 };
 
 // Parses the client id after REDIRECT. Returns an error text, or "" on success.
-inline std::string parse_redirect_client_id(const LocalCall& call, std::string_view text,
+inline std::string parse_redirect_client_id(const LocalCall& call, std::string_view id_text,
                                             TrackingOptions& options) {
   if (options.redirect_client_id != 0)
     return "ERR A client can only redirect to a single other client";
-  const auto id = resp::parse_integer(text);
+  const auto id = resp::parse_integer(id_text);
   if (!id) return "ERR value is not an integer or out of range";
   bool client_exists = false;
   call.server.for_each_session([&](const Session& session) {
@@ -347,13 +347,13 @@ inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions
     } else if (is_option("prefix") && has_next_argument) {
       options.prefixes.push_back(args[++i]);
     } else if (is_option("bcast")) {
-      options.has_broadcast = true;
+      options.has_bcast_option = true;
     } else if (is_option("optin")) {
-      options.has_opt_in = true;
+      options.has_optin_option = true;
     } else if (is_option("optout")) {
-      options.has_opt_out = true;
+      options.has_optout_option = true;
     } else if (is_option("noloop")) {
-      options.has_no_loop = true;
+      options.has_noloop_option = true;
     } else {
       return "ERR syntax error";
     }
@@ -366,22 +366,23 @@ inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions
 inline std::string_view check_tracking_options(const TrackingOptions& options,
                                                const ClientTracking& current_tracking) {
   using Mode = ClientTracking::Mode;
-  if (!options.prefixes.empty() && !options.has_broadcast) {
+  if (!options.prefixes.empty() && !options.has_bcast_option) {
     return "ERR PREFIX option requires BCAST mode to be enabled";
   }
   if (current_tracking.is_on() &&
-      (current_tracking.mode == Mode::kBroadcast) != options.has_broadcast) {
+      (current_tracking.mode == Mode::kBroadcast) != options.has_bcast_option) {
     return "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and "
            "then re-enabling it with a different mode.";
   }
-  if (options.has_broadcast && (options.has_opt_in || options.has_opt_out)) {
+  if (options.has_bcast_option && (options.has_optin_option || options.has_optout_option)) {
     return "ERR OPTIN and OPTOUT are not compatible with BCAST";
   }
-  if (options.has_opt_in && options.has_opt_out) {
+  if (options.has_optin_option && options.has_optout_option) {
     return "ERR You can't specify both OPTIN mode and OPTOUT mode";
   }
-  const bool switches_opt_mode = (options.has_opt_in && current_tracking.mode == Mode::kOptOut) ||
-                                 (options.has_opt_out && current_tracking.mode == Mode::kOptIn);
+  const bool switches_opt_mode =
+      (options.has_optin_option && current_tracking.mode == Mode::kOptOut) ||
+      (options.has_optout_option && current_tracking.mode == Mode::kOptIn);
   return switches_opt_mode
              ? "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this "
                "client, and then re-enabling it with a different mode."
@@ -405,15 +406,15 @@ inline void tracking(const LocalCall& call) {
   if (!session.can_subscribe) {
     return call.reply().error("ERR messages can't be received here; connect to the node instead");
   }
-  const std::string_view conflict = detail::check_tracking_options(options, session.tracking);
-  if (!conflict.empty()) return call.reply().error(conflict);
+  const std::string_view conflict_error = detail::check_tracking_options(options, session.tracking);
+  if (!conflict_error.empty()) return call.reply().error(conflict_error);
   ClientTracking new_tracking;
   new_tracking.mode = options.mode();
-  new_tracking.skips_own_writes = options.has_no_loop;
+  new_tracking.skips_own_writes = options.has_noloop_option;
   new_tracking.redirect_client_id = options.redirect_client_id;
   new_tracking.prefixes = session.tracking.prefixes;
   new_tracking.memory_bytes = session.tracking.memory_bytes;
-  if (options.has_broadcast) {
+  if (options.has_bcast_option) {
     const std::string overlap_error = try_add_bcast_prefixes(options.prefixes, new_tracking);
     if (!overlap_error.empty()) return call.reply().error(overlap_error);
   }
@@ -484,10 +485,10 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
     {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Says whether the client caches what its next command reads",
-     .arguments = "(mode: YES | NO)"},
+     .syntax = "(mode: YES | NO)"},
     {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClientCommandFlags,
      .group = "connection", .since = "8.0.0", .complexity = "O(1)",
-     .summary = "Has no effect; clients of Valkey send it", .arguments = "capability ..."},
+     .summary = "Has no effect; clients of Valkey send it", .syntax = "capability ..."},
     {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClientCommandFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Gets the name of the connection"},
@@ -504,7 +505,7 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Closes connections of this node",
-     .arguments = "(filter: ip:port | (new-format: [ID@2.8.12 client-id] | [TYPE@2.8.12 "
+     .syntax = "(filter: ip:port | (new-format: [ID@2.8.12 client-id] | [TYPE@2.8.12 "
          "normal_master_slave_pubsub: NORMAL | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB] | "
          "[USER username] | [ADDR ip:port] | [LADDR@6.2.0 ip:port] | [SKIPME skipme: YES | NO] | "
          "[MAXAGE@7.4.0 maxage]) ...)"},
@@ -512,36 +513,36 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Lists the connections of this node",
-     .arguments = "[TYPE@5.0.0 normal_master_replica_pubsub: NORMAL | MASTER | REPLICA | PUBSUB] "
+     .syntax = "[TYPE@5.0.0 normal_master_replica_pubsub: NORMAL | MASTER | REPLICA | PUBSUB] "
          "[ID@6.2.0 client-id ...]"},
     {.name = "client|no-evict", .local = &set_session_flag<&Session::no_evict>, .arity = 3,
      .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "7.0.0", .complexity = "O(1)",
-     .summary = "Has no effect, except on CLIENT LIST", .arguments = "(enabled: ON | OFF)"},
+     .summary = "Has no effect, except on CLIENT LIST", .syntax = "(enabled: ON | OFF)"},
     {.name = "client|no-touch", .local = &set_session_flag<&Session::no_touch>, .arity = 3,
      .flags = kClientCommandFlags, .group = "connection", .since = "7.2.0", .complexity = "O(1)",
      .summary = "Keeps the reads of this connection from changing OBJECT IDLETIME",
-     .arguments = "(enabled: ON | OFF)"},
+     .syntax = "(enabled: ON | OFF)"},
     {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Delays the commands of all clients, or only their writes",
-     .arguments = "timeout [mode@6.2.0: WRITE | ALL]"},
+     .syntax = "timeout [mode@6.2.0: WRITE | ALL]"},
     {.name = "client|reply", .local = &set_reply_mode, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "3.2.0", .complexity = "O(1)",
      .summary = "Turns replies on or off, or skips one",
-     .arguments = "(on_off_skip: ON | OFF | SKIP)"},
+     .syntax = "(on_off_skip: ON | OFF | SKIP)"},
     {.name = "client|setinfo", .local = &set_info, .arity = 4, .flags = kClientCommandFlags,
      .group = "connection", .since = "7.2.0", .complexity = "O(1)",
      .summary = "Sets the name or version of the client library",
-     .arguments = "(attr: LIB-NAME libname | LIB-VER libver)"},
+     .syntax = "(attr: LIB-NAME libname | LIB-VER libver)"},
     {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
-     .summary = "Sets the name of the connection", .arguments = "connection-name"},
+     .summary = "Sets the name of the connection", .syntax = "connection-name"},
     {.name = "client|tracking", .local = &tracking, .arity = -3,
      .flags = kClientCommandFlags | kNoMulti | kNeedsChangeReports, .group = "connection",
      .since = "6.0.0", .complexity = "O(1)",
      .summary = "Tells the client when keys have changed that it caches",
-     .arguments = "(status: ON | OFF) [REDIRECT client-id] [(PREFIX prefix) ...] [BCAST] [OPTIN] "
+     .syntax = "(status: ON | OFF) [REDIRECT client-id] [(PREFIX prefix) ...] [BCAST] [OPTIN] "
          "[OPTOUT] [NOLOOP]"},
     {.name = "client|trackinginfo", .local = &tracking_info, .arity = 2,
      .flags = kClientCommandFlags, .group = "connection", .since = "6.2.0", .complexity = "O(1)",
@@ -549,7 +550,7 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
     {.name = "client|unblock", .local = &unblock, .arity = -3,
      .flags = kClientCommandFlags | kAdmin, .group = "connection", .since = "5.0.0",
      .complexity = "O(1)", .summary = "Ends the wait of another connection for keys",
-     .arguments = "client-id [timeout_error: TIMEOUT | ERROR]"},
+     .syntax = "client-id [timeout_error: TIMEOUT | ERROR]"},
     {.name = "client|unpause", .local = &unpause, .arity = 2, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "6.2.0",
      .complexity = "O(N) where N is the number of connections", .summary = "Ends a pause"},

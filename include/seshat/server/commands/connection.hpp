@@ -53,8 +53,8 @@ inline std::string format_client_flags(const Session& session) {
 
 // Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
 inline std::string format_client_list_line(const Session& session, std::uint64_t now_ms) {
-  const auto format_secs_since = [&](std::uint64_t since_ms) {
-    return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
+  const auto format_secs_since = [&](std::uint64_t start_ms) {
+    return std::to_string((now_ms - std::min(start_ms, now_ms)) / 1000);
   };
   const auto format_subscription_count = [&](SubscriptionKind kind) {
     return std::to_string(session.subscriber.subscription_count(kind));
@@ -70,7 +70,7 @@ inline std::string format_client_list_line(const Session& session, std::uint64_t
          " ssub=" + format_subscription_count(SubscriptionKind::kShardChannel) +
          " multi=-1 watch=" + std::to_string(session.transaction.watched_keys().size()) +
          " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
-         " events=r cmd=" + std::string(session.last_command) + " user=" + session.user +
+         " events=r cmd=" + std::string(session.last_command_name) + " user=" + session.user +
          " redir=" + std::to_string(reported_redirect_id(session.tracking)) +
          " resp=" + (session.protocol == resp::Protocol::kResp3 ? "3" : "2") +
          " lib-name=" + session.lib_name + " lib-ver=" + session.lib_version + "\n";
@@ -113,12 +113,12 @@ inline bool try_refresh_permissions(Session& session, const AccessControl& acces
 // client.requirepass.
 inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
-  const bool knows_password = session.has_sent_correct_password &&
-                              !access.default_user_password.empty() &&
-                              access.users.default_account().user.is_enabled;
+  const bool has_sent_requirepass = session.has_sent_correct_password &&
+                                    !access.default_user_password.empty() &&
+                                    access.users.default_account().user.is_enabled;
   reset_to_default_user(session, access);
-  session.authenticated = session.authenticated || knows_password;
-  session.has_sent_correct_password = knows_password;
+  session.authenticated = session.authenticated || has_sent_requirepass;
+  session.has_sent_correct_password = has_sent_requirepass;
 }
 
 // ---- AUTH, HELLO --------------------------------------------------------------------------------
@@ -170,15 +170,16 @@ inline void auth(const LocalCall& call) {
 inline constexpr std::size_t kMaxClientNameBytes = 1024;
 
 // Validates a client or library name. Returns an error text, or "" if the name is valid. The
-// parameter `label` is a label for the error text, such as "lib-name". As in Redis, names must be
+// parameter `error_subject` is a label for the error text, such as "lib-name". As in Redis, names must be
 // printable and have no spaces.
-inline std::string check_client_name(std::string_view label, std::string_view name) {
+inline std::string check_client_name(std::string_view error_subject, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), is_printable)) {
-    return "ERR " + std::string(label) + " cannot contain spaces, newlines or special characters.";
+    return "ERR " + std::string(error_subject) +
+           " cannot contain spaces, newlines or special characters.";
   }
   if (name.size() <= kMaxClientNameBytes) return {};
-  return "ERR " + std::string(label) + " cannot be longer than " +
+  return "ERR " + std::string(error_subject) + " cannot be longer than " +
          std::to_string(kMaxClientNameBytes) + " bytes";
 }
 
@@ -195,10 +196,11 @@ struct HelloOptions {
 inline std::string parse_hello(const LocalCall& call, HelloOptions& options) {
   const Args args = call.args;
   if (args.size() < 2) return {};
-  const auto version = resp::parse_integer(args[1]);
-  if (!version) return "ERR Protocol version is not an integer or out of range";
-  if (*version != 2 && *version != 3) return "NOPROTO unsupported protocol version";
-  options.protocol = *version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
+  const auto protocol_version = resp::parse_integer(args[1]);
+  if (!protocol_version) return "ERR Protocol version is not an integer or out of range";
+  if (*protocol_version != 2 && *protocol_version != 3)
+    return "NOPROTO unsupported protocol version";
+  options.protocol = *protocol_version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
   for (std::size_t i = 2; i < args.size(); ++i) {
     if (equals_ignoring_case(args[i], "setname") && i + 1 < args.size()) {
       options.name = args[++i];
@@ -367,14 +369,14 @@ inline constexpr auto kTable = std::to_array<Command>({
      .summary = "Announces that the next command follows an ASK"},
     {.name = "auth", .local = &auth, .arity = -2, .flags = kNoAuthCommandFlags,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Authenticates the connection", .arguments = "[username@6.0.0] password"},
+     .summary = "Authenticates the connection", .syntax = "[username@6.0.0] password"},
     {.name = "discard", .local = &discard, .arity = 1,
      .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kNotQueuedInMulti | kClearsWatches,
      .group = "transactions", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Discards the queued commands"},
     {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionCommandFlags | kFast,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Returns its argument", .arguments = "message"},
+     .summary = "Returns its argument", .syntax = "message"},
     {.name = "exec", .local = &exec, .arity = 1,
      .flags = kNoScriptLoadingStaleFlags | kSkipSlowlog | kNotQueuedInMulti,
      .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
@@ -382,7 +384,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Chooses the protocol version, and authenticates",
-     .arguments = "[arguments: protover [AUTH username_password: username password] [SETNAME "
+     .syntax = "[arguments: protover [AUTH username_password: username password] [SETNAME "
          "clientname]]"},
     {.name = "multi", .local = &multi, .arity = 1,
      .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kNotQueuedInMulti,
@@ -391,7 +393,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "ping", .local = &ping, .arity = -1,
      .flags = kFast | kConnectionCategory | kAllowedWhileSubscribed, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns PONG, or its argument",
-     .arguments = "[message]"},
+     .syntax = "[message]"},
     {.name = "quit", .local = &quit, .arity = -1,
      .flags = kNoAuthCommandFlags | kNotQueuedInMulti | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
@@ -409,7 +411,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "select", .local = &select, .arity = 2,
      .flags = kConnectionCommandFlags | kFast | kSelectsDatabase, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Chooses the database for the commands that follow", .arguments = "index"},
+     .summary = "Chooses the database for the commands that follow", .syntax = "index"},
     {.name = "unwatch", .local = &unwatch, .arity = 1,
      .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kClearsWatches,
      .group = "transactions", .since = "2.2.0", .complexity = "O(1)",

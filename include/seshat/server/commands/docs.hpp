@@ -60,7 +60,7 @@ inline void write_argument_docs(const std::vector<ArgumentSpec>& arguments, resp
 
 // Writes one entry of the COMMAND DOCS map: the command's name and its documentation.
 inline void write_command_docs(const Command& command, resp::Writer& reply) {
-  const std::vector<ArgumentSpec> arguments = parse_syntax(command.arguments);
+  const std::vector<ArgumentSpec> arguments = parse_syntax(command.syntax);
   reply.bulk(command.name);
   reply.map(4 + (arguments.empty() ? 0U : 1U) + (command.subcommands.empty() ? 0U : 1U));
   reply.field("summary", command.summary);
@@ -84,7 +84,7 @@ inline void write_help(const Command& parent_command, resp::Writer& reply) {
   reply.simple_string(to_upper(parent_command.name) +
                       " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
   for (const Command& subcommand : parent_command.subcommands) {
-    const std::string usage = format_usage(parse_syntax(subcommand.arguments));
+    const std::string usage = format_usage(parse_syntax(subcommand.syntax));
     reply.simple_string(to_upper(subcommand.short_name) + (usage.empty() ? "" : " ") + usage);
     reply.simple_string("    " + std::string(subcommand.summary) + ".");
   }
@@ -152,26 +152,26 @@ inline constexpr auto kCommandSubcommands = std::to_array<Command>({
      .since = "2.8.13", .complexity = "O(1)", .summary = "Counts the commands"},
     {.name = "command|docs", .local = &docs, .arity = -2, .flags = kConnectionCommandFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
-     .summary = "Documents commands", .arguments = "[command-name ...]"},
+     .summary = "Documents commands", .syntax = "[command-name ...]"},
     {.name = "command|getkeys", .local = &run_command_info_handler<command_info::get_keys>,
      .arity = -3, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of arguments",
-     .summary = "Finds the keys in a command", .arguments = "command [arg ...]"},
+     .summary = "Finds the keys in a command", .syntax = "command [arg ...]"},
     {.name = "command|getkeysandflags",
      .local = &run_command_info_handler<command_info::get_keys_and_flags>, .arity = -3,
      .flags = kConnectionCommandFlags, .group = "server", .since = "7.0.0",
      .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command and what it does with them",
-     .arguments = "command [arg ...]"},
+     .syntax = "command [arg ...]"},
     {.name = "command|info", .local = &run_command_info_handler<command_info::info>,
      .arity = -2, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
-     .summary = "Describes commands", .arguments = "[command-name ...]"},
+     .summary = "Describes commands", .syntax = "[command-name ...]"},
     {.name = "command|list", .local = &run_command_info_handler<command_info::list>,
      .arity = -2, .flags = kConnectionCommandFlags, .group = "server",
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the names of the commands",
-     .arguments = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
+     .syntax = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "command", .local = &run_command_info_handler<command_info::write_all_command_info>,

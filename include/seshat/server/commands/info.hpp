@@ -123,10 +123,10 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t expi
                stats.command_rate.rate_per_sec(now_ms, stats.commands_processed));
   append_field(
       out, "instantaneous_input_kbps",
-      process_info::format_kilobytes(stats.input_rate.rate_per_sec(now_ms, stats.bytes_read)));
-  append_field(
-      out, "instantaneous_output_kbps",
-      process_info::format_kilobytes(stats.output_rate.rate_per_sec(now_ms, stats.bytes_written)));
+      process_info::format_kilobytes(stats.input_byte_rate.rate_per_sec(now_ms, stats.bytes_read)));
+  append_field(out, "instantaneous_output_kbps",
+               process_info::format_kilobytes(
+                   stats.output_byte_rate.rate_per_sec(now_ms, stats.bytes_written)));
   append_field(out, "eventloop_max_duration_us", stats.longest_iteration_us);
 }
 
@@ -152,26 +152,26 @@ inline void cluster_info(const LocalCall& call) {
   if (call.server.acts_as_standalone(call.session))
     return call.reply().error("ERR This instance has cluster support disabled");
   const Topology topology = call.server.topology();
-  const std::string epoch = std::to_string(topology.epoch.value);
-  std::size_t slots_with_leader = 0;
-  std::size_t slots_without_leader = 0;
+  const std::string epoch_text = std::to_string(topology.epoch.value);
+  std::size_t ok_slot_count = 0;
+  std::size_t failed_slot_count = 0;
   for (const ClusterShard& shard : topology.shards) {
     for (const SlotRange& range : shard.slots) {
-      (shard.has_leader ? slots_with_leader : slots_without_leader) +=
-          range.last - range.first + 1U;
+      (shard.has_leader ? ok_slot_count : failed_slot_count) += range.last - range.first + 1U;
     }
   }
-  const std::string assigned_slot_count = std::to_string(slots_with_leader + slots_without_leader);
-  const std::string size = std::to_string(redis_cluster_view(topology).shards.size());
+  const std::string assigned_slot_count_text = std::to_string(ok_slot_count + failed_slot_count);
+  const std::string shard_count_text = std::to_string(redis_cluster_view(topology).shards.size());
   call.reply().verbatim(
       "txt", "cluster_state:" + std::string(topology.has_any_leader ? "ok" : "fail") +
-                 "\r\ncluster_slots_assigned:" + assigned_slot_count + "\r\ncluster_slots_ok:" +
-                 std::to_string(slots_with_leader) + "\r\ncluster_slots_pfail:0\r\n" +
-                 "cluster_slots_fail:" + std::to_string(slots_without_leader) +
+                 "\r\ncluster_slots_assigned:" + assigned_slot_count_text +
+                 "\r\ncluster_slots_ok:" + std::to_string(ok_slot_count) +
+                 "\r\ncluster_slots_pfail:0\r\n" +
+                 "cluster_slots_fail:" + std::to_string(failed_slot_count) +
                  "\r\ncluster_known_nodes:" + std::to_string(topology.nodes.size()) +
-                 "\r\ncluster_size:" + size + "\r\ncluster_current_epoch:" + epoch +
-                 "\r\ncluster_my_epoch:" + epoch + "\r\ncluster_stats_messages_sent:0\r\n" +
-                 "cluster_stats_messages_received:0\r\n" +
+                 "\r\ncluster_size:" + shard_count_text +
+                 "\r\ncluster_current_epoch:" + epoch_text + "\r\ncluster_my_epoch:" + epoch_text +
+                 "\r\ncluster_stats_messages_sent:0\r\n" + "cluster_stats_messages_received:0\r\n" +
                  "total_cluster_links_buffer_limit_exceeded:0\r\n");
 }
 
@@ -181,13 +181,13 @@ inline void cluster_key_slot(const LocalCall& call) { call.reply().integer(slot_
 // "direction" and "node".
 inline void cluster_links(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  std::vector<NodeId> connected;
+  std::vector<NodeId> connected_node_ids;
   for (const ClusterNode& node : topology.nodes) {
-    if (node.connected && node.id != topology.self) connected.push_back(node.id);
+    if (node.connected && node.id != topology.self) connected_node_ids.push_back(node.id);
   }
   resp::Writer reply = call.reply();
-  reply.array(connected.size());
-  for (const NodeId node : connected) {
+  reply.array(connected_node_ids.size());
+  for (const NodeId node : connected_node_ids) {
     reply.map(2);
     reply.field("direction", "to");
     reply.field("node", redis_cluster_node_name(node));
@@ -198,9 +198,9 @@ inline void cluster_links(const LocalCall& call) {
 // replicas, so each node has its own shard id. Otherwise clients see one master with replicas, and
 // all nodes share one shard id.
 inline void cluster_my_shard_id(const LocalCall& call) {
-  const NodeId master =
+  const NodeId master_node_id =
       call.server.routing().is_database_sharded(0) ? call.server.topology().self : NodeId{};
-  call.reply().bulk(redis_cluster_node_name(master));
+  call.reply().bulk(redis_cluster_node_name(master_node_id));
 }
 
 inline void cluster_my_id(const LocalCall& call) {
@@ -237,15 +237,15 @@ inline std::string format_slots_led_by(const Topology& topology, NodeId node) {
 inline std::string format_cluster_nodes_line(const Topology& topology, const ClusterNode& node,
                                              const Session& session) {
   const ClusterShard* shard = first_shard_on_node(topology, node.id);
-  const std::string slots = format_slots_led_by(topology, node.id);
-  const bool is_master =
-      !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_on_selected_nodes);
-  const bool self = node.id == topology.self;
-  const bool is_up = self || node.connected;
+  const std::string slot_ranges_text = format_slots_led_by(topology, node.id);
+  const bool is_master = !slot_ranges_text.empty() ||
+                         std::ranges::any_of(topology.shards, &ClusterShard::is_on_selected_nodes);
+  const bool is_self = node.id == topology.self;
+  const bool is_up = is_self || node.connected;
   std::string line = redis_cluster_node_name(node.id) + " " + node.host + ":" +
                      std::to_string(node.client_port(session.uses_tls)) + "@" +
                      std::to_string(node.peer_port) + " ";
-  line += self ? "myself," : "";
+  line += is_self ? "myself," : "";
   line += is_master ? "master" : "slave";
   line += is_up ? " " : ",fail? ";
   line += is_master || shard == nullptr || shard->leader == NodeId{}
@@ -253,7 +253,7 @@ inline std::string format_cluster_nodes_line(const Topology& topology, const Clu
               : redis_cluster_node_name(shard->leader);
   line += " 0 0 " + std::to_string(topology.epoch.value);
   line += is_up ? " connected" : " disconnected";
-  return line + slots + "\n";
+  return line + slot_ranges_text + "\n";
 }
 
 inline void write_node_for_cluster_slots(const ClusterNode& node, const Session& session,
@@ -323,16 +323,16 @@ inline void cluster_nodes(const LocalCall& call) {
 
 inline void cluster_slots(const LocalCall& call) {
   const Topology topology = detail::prepare_topology_for_client(call);
-  std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
+  std::vector<std::pair<SlotRange, const ClusterShard*>> ranges_with_shards;
   for (const ClusterShard& shard : topology.shards) {
     if (!detail::has_client_address(topology, shard.leader)) continue;
-    for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
+    for (const SlotRange& range : shard.slots) ranges_with_shards.emplace_back(range, &shard);
   }
-  std::ranges::sort(ranges, {},
+  std::ranges::sort(ranges_with_shards, {},
                     [](const auto& range_and_shard) { return range_and_shard.first.first; });
   resp::Writer reply = call.reply();
-  reply.array(ranges.size());
-  for (const auto& [range, shard] : ranges) {
+  reply.array(ranges_with_shards.size());
+  for (const auto& [range, shard] : ranges_with_shards) {
     auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
     // List the master again as a replica, because phpredis waits forever if it finds no replica to
     // read from. The duplicate confuses node-redis, so it is left out for newer libraries. These
@@ -378,19 +378,19 @@ inline constexpr auto kClusterSubcommands = std::to_array<Command>({
     {.name = "cluster|countkeysinslot", .read = &key_commands::count_keys_in_slot, .arity = 3,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys in the slot",
-     .summary = "Counts the keys in a slot", .arguments = "slot", .kind = CommandKind::kScan,
+     .summary = "Counts the keys in a slot", .syntax = "slot", .kind = CommandKind::kScan,
      .access_scope = AccessScope::kSlot},
     {.name = "cluster|getkeysinslot", .read = &key_commands::get_keys_in_slot, .arity = 4,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys asked for",
-     .summary = "Lists keys in a slot", .arguments = "slot count", .kind = CommandKind::kScan,
+     .summary = "Lists keys in a slot", .syntax = "slot count", .kind = CommandKind::kScan,
      .access_scope = AccessScope::kSlot},
     {.name = "cluster|info", .local = &cluster_info, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Describes the state of the cluster"},
     {.name = "cluster|keyslot", .local = &cluster_key_slot, .arity = 3, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the length of the key",
-     .summary = "Gets the hash slot of a key", .arguments = "key=string"},
+     .summary = "Gets the hash slot of a key", .syntax = "key=string"},
     {.name = "cluster|links", .local = &cluster_links, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "7.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the nodes that this node is connected to"},
@@ -416,7 +416,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .subcommands = kClusterSubcommands},
     {.name = "info", .local = &info, .arity = -1, .flags = kLoading | kStale | kDangerous,
      .group = "server", .since = "1.0.0", .complexity = "O(1)", .summary = "Describes the node",
-     .arguments = "[section ...]"},
+     .syntax = "[section ...]"},
 });
 // clang-format on
 

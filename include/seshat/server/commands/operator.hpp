@@ -30,16 +30,16 @@ namespace seshat::operator_commands {
 
 inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> matching_settings;
-  GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
+  GlobMatcher glob_matcher(GlobMatcher::kMaxStepsOnEventLoop);
   for (auto& setting : call.server.settings()) {
     const bool is_standalone = call.server.acts_as_standalone(call.session);
     if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
-      if (!glob.matches(pattern, setting.first, CaseSensitivity::kInsensitive)) continue;
+      if (!glob_matcher.matches(pattern, setting.first, CaseSensitivity::kInsensitive)) continue;
       matching_settings.push_back(std::move(setting));
       break;
     }
-    if (glob.is_over_step_limit()) return call.reply().error(kPatternTooSlowError);
+    if (glob_matcher.is_over_step_limit()) return call.reply().error(kPatternTooSlowError);
   }
   resp::Writer reply = call.reply();
   reply.map(matching_settings.size());
@@ -114,24 +114,24 @@ inline void slow_log_reset(const LocalCall& call) {
 // Handles LATENCY LATEST: replies with one entry per event. An entry has the event's name, the last
 // sample's time and duration, and the maximum duration. Durations are in milliseconds.
 inline void latency_latest(const LocalCall& call) {
-  const auto& events = call.server.stats.latency_monitor.history_by_event();
+  const auto& history_by_event = call.server.stats.latency_monitor.history_by_event();
   resp::Writer reply = call.reply();
-  reply.array(events.size());
-  for (const auto& [name, event] : events) {
+  reply.array(history_by_event.size());
+  for (const auto& [name, history] : history_by_event) {
     reply.array(4);
     reply.bulk(name);
-    reply.integer(event.samples.back().at_secs);
-    reply.integer(event.samples.back().took_ms);
-    reply.integer(event.max_ms);
+    reply.integer(history.samples.back().at_secs);
+    reply.integer(history.samples.back().took_ms);
+    reply.integer(history.max_ms);
   }
 }
 
 inline void latency_history(const LocalCall& call) {
-  const auto& events = call.server.stats.latency_monitor.history_by_event();
-  const auto found = events.find(call.args[2]);
+  const auto& history_by_event = call.server.stats.latency_monitor.history_by_event();
+  const auto found = history_by_event.find(call.args[2]);
   resp::Writer reply = call.reply();
-  reply.array(found == events.end() ? 0 : found->second.samples.size());
-  if (found == events.end()) return;
+  reply.array(found == history_by_event.end() ? 0 : found->second.samples.size());
+  if (found == history_by_event.end()) return;
   for (const LatencyMonitor::Sample& sample : found->second.samples) {
     reply.array(2);
     reply.integer(sample.at_secs);
@@ -161,11 +161,11 @@ inline void latency_histogram(const LocalCall& call) {
   reply.map(histograms.size());
   for (const auto& [name, latencies] : histograms) {
     // For each bucket: its upper bound in µs, and the cumulative count.
-    std::vector<std::pair<std::uint64_t, std::uint64_t>> buckets;
+    std::vector<std::pair<std::uint64_t, std::uint64_t>> cumulative_buckets;
     for (std::size_t exponent = 0; exponent < Histogram::kBucketCount; ++exponent) {
       const std::uint64_t cumulative_count = latencies->count_below_pow2(exponent);
-      if (cumulative_count > (buckets.empty() ? 0 : buckets.back().second)) {
-        buckets.emplace_back(std::uint64_t{1} << exponent, cumulative_count);
+      if (cumulative_count > (cumulative_buckets.empty() ? 0 : cumulative_buckets.back().second)) {
+        cumulative_buckets.emplace_back(std::uint64_t{1} << exponent, cumulative_count);
       }
     }
     reply.bulk(name);
@@ -173,8 +173,8 @@ inline void latency_histogram(const LocalCall& call) {
     reply.bulk("calls");
     reply.integer(latencies->count());
     reply.bulk("histogram_usec");
-    reply.map(buckets.size());
-    for (const auto& [upper_bound_us, cumulative_count] : buckets) {
+    reply.map(cumulative_buckets.size());
+    for (const auto& [upper_bound_us, cumulative_count] : cumulative_buckets) {
       reply.integer(upper_bound_us);
       reply.integer(cumulative_count);
     }
@@ -184,13 +184,14 @@ inline void latency_histogram(const LocalCall& call) {
 // Handles LATENCY RESET [event ...]: replies with the number of events that were reset.
 inline void latency_reset(const LocalCall& call) {
   LatencyMonitor& latency_monitor = call.server.stats.latency_monitor;
-  std::vector<std::string> names(call.args.begin() + 2, call.args.end());
-  if (names.empty()) {
-    for (const auto& [name, event] : latency_monitor.history_by_event()) names.push_back(name);
+  std::vector<std::string> event_names(call.args.begin() + 2, call.args.end());
+  if (event_names.empty()) {
+    for (const auto& [name, history] : latency_monitor.history_by_event())
+      event_names.push_back(name);
   }
   resp::Writer reply = call.reply();
   reply.integer(static_cast<std::uint64_t>(std::count_if(
-      names.begin(), names.end(),
+      event_names.begin(), event_names.end(),
       [&](const std::string& name) { return latency_monitor.reset_event_history(name); })));
 }
 
@@ -204,12 +205,12 @@ inline void latency_doctor(const LocalCall& call) {
   } else if (latency_monitor.history_by_event().empty()) {
     text = "Nothing took " + std::to_string(latency_monitor.threshold_ms) + " ms or longer.\n";
   }
-  for (const auto& [name, event] : latency_monitor.history_by_event()) {
+  for (const auto& [name, history] : latency_monitor.history_by_event()) {
     std::uint64_t sum_ms = 0;
-    for (const LatencyMonitor::Sample& sample : event.samples) sum_ms += sample.took_ms;
-    text += name + ": " + std::to_string(event.samples.size()) + " seconds with a spike, mean " +
-            std::to_string(sum_ms / event.samples.size()) + " ms, longest ever " +
-            std::to_string(event.max_ms) + " ms.\n";
+    for (const LatencyMonitor::Sample& sample : history.samples) sum_ms += sample.took_ms;
+    text += name + ": " + std::to_string(history.samples.size()) + " seconds with a spike, mean " +
+            std::to_string(sum_ms / history.samples.size()) + " ms, longest ever " +
+            std::to_string(history.max_ms) + " ms.\n";
   }
   call.reply().verbatim("txt", text);
 }
@@ -247,12 +248,12 @@ inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call
   for (const ClusterShard& shard : call.server.topology().shards) {
     if (call.server.routing().is_unsharded_cluster())
       return call.server.caught_up_replica_count(shard.id);
-    const bool is_relevant =
+    const bool should_count_shard =
         written_shards_mask == 0 || (call.session.written_groups_mask >> shard.id.value & 1) != 0;
-    if (!is_relevant) continue;
-    const std::size_t count =
+    if (!should_count_shard) continue;
+    const std::size_t replica_count =
         call.server.caught_up_replica_count(shard.id).value_or(shard.replicas.size() / 2);
-    min_replica_count = std::min(min_replica_count.value_or(count), count);
+    min_replica_count = std::min(min_replica_count.value_or(replica_count), replica_count);
   }
   return min_replica_count;
 }
@@ -303,24 +304,24 @@ inline void module_list(const LocalCall& call) { call.reply().array(0); }
 // no effect, because acknowledged writes are already on disk and requests in flight are always
 // finished. As in Redis, success has no reply: the connection closes when the node stops.
 inline void shutdown(const LocalCall& call) {
-  bool has_save = false;
-  bool has_no_save = false;
-  bool has_abort = false;
+  bool has_save_option = false;
+  bool has_nosave_option = false;
+  bool has_abort_option = false;
   for (const std::string_view option : call.args.subspan(1)) {
     const auto is_option = [&](std::string_view name) {
       return equals_ignoring_case(option, name);
     };
-    has_save = has_save || is_option("save");
-    has_no_save = has_no_save || is_option("nosave");
-    has_abort = has_abort || is_option("abort");
+    has_save_option = has_save_option || is_option("save");
+    has_nosave_option = has_nosave_option || is_option("nosave");
+    has_abort_option = has_abort_option || is_option("abort");
     const bool is_known_option = is_option("save") || is_option("nosave") || is_option("now") ||
                                  is_option("force") || is_option("abort");
     if (!is_known_option) return call.reply().error("ERR syntax error");
   }
-  if ((has_save && has_no_save) || (has_abort && call.args.size() > 2)) {
+  if ((has_save_option && has_nosave_option) || (has_abort_option && call.args.size() > 2)) {
     return call.reply().error("ERR syntax error");
   }
-  if (!has_abort) {
+  if (!has_abort_option) {
     call.session.has_sent_shutdown = true;
     return call.server.shut_down();
   }
@@ -341,7 +342,7 @@ inline void save_in_background(const LocalCall& call) {
   if (call.server.save_status().is_running) {
     return call.reply().error("ERR Background save already in progress");
   }
-  call.server.begin_save();
+  call.server.start_bgsave();
   const BgsaveStatus& status = call.server.save_status();
   if (!status.is_running && !status.last_error.empty())
     return call.reply().error(status.last_error);
@@ -383,7 +384,7 @@ inline constexpr auto kConfigSubcommands = std::to_array<Command>({
     {.name = "config|get", .local = &config_get, .arity = -3,
      .flags = kNoScript | kLoading | kStale | kAdmin, .group = "server", .since = "2.0.0",
      .complexity = "O(N) where N is the number of settings", .summary = "Gets settings by pattern",
-     .arguments = "parameter ..."},
+     .syntax = "parameter ..."},
     {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0",
      .complexity = "O(1)", .summary = "Resets the statistics of INFO"},
@@ -395,7 +396,7 @@ inline constexpr auto kConfigSubcommands = std::to_array<Command>({
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0",
      .complexity = "O(N) where N is the number of settings",
      .summary = "Changes settings until this node ends",
-     .arguments = "(parameter_value: parameter value) ..."},
+     .syntax = "(parameter_value: parameter value) ..."},
 });
 inline constexpr auto kLatencySubcommands = std::to_array<Command>({
     {.name = "latency|doctor", .local = &latency_doctor, .arity = 2,
@@ -404,17 +405,17 @@ inline constexpr auto kLatencySubcommands = std::to_array<Command>({
     {.name = "latency|histogram", .local = &latency_histogram, .arity = -2,
      .flags = kAdminCommandFlags | kNoScript, .group = "server", .since = "7.0.0",
      .complexity = "O(N) where N is the number of commands",
-     .summary = "Shows how long the calls of commands took", .arguments = "[command ...]"},
+     .summary = "Shows how long the calls of commands took", .syntax = "[command ...]"},
     {.name = "latency|history", .local = &latency_history, .arity = 3,
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
      .complexity = "O(1)", .summary = "Lists the slow occurrences of an event",
-     .arguments = "event"},
+     .syntax = "event"},
     {.name = "latency|latest", .local = &latency_latest, .arity = 2,
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
      .complexity = "O(1)", .summary = "Lists the latest slow occurrence of each event"},
     {.name = "latency|reset", .local = &latency_reset, .arity = -2,
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
-     .complexity = "O(1)", .summary = "Removes slow events", .arguments = "[event ...]"},
+     .complexity = "O(1)", .summary = "Removes slow events", .syntax = "[event ...]"},
 });
 inline constexpr auto kModuleSubcommands = std::to_array<Command>({
     {.name = "module|list", .local = &module_list, .arity = 2, .flags = kAdmin | kNoScript,
@@ -424,7 +425,7 @@ inline constexpr auto kModuleSubcommands = std::to_array<Command>({
 inline constexpr auto kSlowLogSubcommands = std::to_array<Command>({
     {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kAdminCommandFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
-     .summary = "Lists the latest slow commands", .arguments = "[count]"},
+     .summary = "Lists the latest slow commands", .syntax = "[count]"},
     {.name = "slowlog|len", .local = &slow_log_len, .arity = 2, .flags = kAdminCommandFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(1)",
      .summary = "Counts the entries of the slow log"},
@@ -437,7 +438,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, in the background",
      .summary = "Writes all keys to dump.rdb in the data directory of the node",
-     .arguments = "[SCHEDULE@3.2.2]"},
+     .syntax = "[SCHEDULE@3.2.2]"},
     {.name = "config", .arity = -2, .group = "server", .since = "2.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for configuration commands",
      .subcommands = kConfigSubcommands},
@@ -459,26 +460,26 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "shutdown", .local = &shutdown, .arity = -1,
      .flags = kNoScript | kAdminCommandFlags | kNoMulti | kAllowBusy, .group = "server",
      .since = "1.0.0", .complexity = "Waits for work in progress", .summary = "Stops this node",
-     .arguments = "[nosave_save: NOSAVE | SAVE] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]"},
+     .syntax = "[nosave_save: NOSAVE | SAVE] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]"},
     {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about the slow log", .subcommands = kSlowLogSubcommands},
     {.name = "sync", .local = &sync, .arity = 1,
-     .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForReplies, .group = "server",
+     .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForEarlierReplies, .group = "server",
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Sends all keys as an RDB file, to redis-cli --rdb", .kind = CommandKind::kSync},
+     .summary = "Sends all keys as an RDB file, to redis-cli --rdb", .kind = CommandKind::kRdbSync},
     {.name = "time", .local = &time, .arity = 1, .flags = kLoading | kStale | kFast,
      .group = "server", .since = "2.6.0", .complexity = "O(1)",
      .summary = "Returns the time of this machine"},
     {.name = "wait", .local = &wait, .arity = 3,
-     .flags = kConnectionCategory | kWaitsForReplies, .group = "generic", .since = "3.0.0",
+     .flags = kConnectionCategory | kWaitsForEarlierReplies, .group = "generic", .since = "3.0.0",
      .complexity = "O(1)", .summary = "Counts the other voters that have all acknowledged writes",
-     .arguments = "numreplicas timeout"},
+     .syntax = "numreplicas timeout"},
     {.name = "waitaof", .local = &wait_aof, .arity = 4,
-     .flags = kConnectionCategory | kWaitsForReplies, .group = "generic",
+     .flags = kConnectionCategory | kWaitsForEarlierReplies, .group = "generic",
      .since = "7.2.0", .complexity = "O(1)",
      .summary = "Counts the disks that have all acknowledged writes",
-     .arguments = "numlocal numreplicas timeout"},
+     .syntax = "numlocal numreplicas timeout"},
 });
 // clang-format on
 

@@ -51,14 +51,14 @@ inline std::int64_t subscription_count(const Subscriber& subscriber, Subscriptio
   return static_cast<std::int64_t>(count);
 }
 
-// Writes the confirmation for subscribing to or unsubscribing from `name`. `name` is nullopt if the
+// Writes the confirmation for subscribing to or unsubscribing from `channel_or_pattern`. `channel_or_pattern` is nullopt if the
 // client unsubscribes from everything but has no subscriptions.
 inline void write_subscription_reply(const LocalCall& call, SubscriptionKind kind,
-                                     std::optional<std::string_view> name) {
+                                     std::optional<std::string_view> channel_or_pattern) {
   resp::Writer reply = call.reply();
   reply.push(3);
   reply.bulk(call.command.name);
-  name ? reply.bulk(*name) : reply.null();
+  channel_or_pattern ? reply.bulk(*channel_or_pattern) : reply.null();
   reply.integer(subscription_count(call.session.subscriber, kind));
 }
 
@@ -113,10 +113,10 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
   for (const std::string& name : names) unsubscribe_from(name);
 }
 
-inline void publish(const LocalCall& call, bool is_sharded) {
+inline void publish(const LocalCall& call, bool is_shard_channel) {
   if (call.args[1].size() > kMaxChannelNameBytes) return call.reply().error(kChannelTooLargeError);
-  const std::size_t receiver_count =
-      call.server.publish({call.args[1], call.args[2], is_sharded, {}, call.session.database});
+  const std::size_t receiver_count = call.server.publish(
+      {call.args[1], call.args[2], is_shard_channel, {}, call.session.database});
   call.reply().integer(receiver_count);
 }
 
@@ -143,17 +143,17 @@ inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
   return found == kSubcommandSpecs.end() ? nullptr : &*found;
 }
 
-// Adds another node's subscriber counts to `counts`. `text` is the result of
+// Adds another node's subscriber counts to `counts`. `remote_reply` is the result of
 // handle_subscriber_count_rpc() on that node. Malformed text is ignored, because that node may run
 // a different release.
-inline void add_remote_subscriber_counts(std::string_view text, SubscriberCounts& counts) {
+inline void add_remote_subscriber_counts(std::string_view remote_reply, SubscriberCounts& counts) {
   resp::ReplyParser parser;
-  if (parser.parse(text) != resp::Status::kComplete) return;
-  const resp::Value value = parser.take();
-  for (std::size_t i = 0; i + 1 < value.elements.size(); i += 2) {
-    const std::int64_t subscriber_count = value.elements[i + 1].integer;
+  if (parser.parse(remote_reply) != resp::Status::kComplete) return;
+  const resp::Value counts_array = parser.take();
+  for (std::size_t i = 0; i + 1 < counts_array.elements.size(); i += 2) {
+    const std::int64_t subscriber_count = counts_array.elements[i + 1].integer;
     if (subscriber_count > 0) {
-      counts[value.elements[i].text] += static_cast<std::uint64_t>(subscriber_count);
+      counts[counts_array.elements[i].text] += static_cast<std::uint64_t>(subscriber_count);
     }
   }
 }
@@ -205,11 +205,12 @@ inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptio
     // Allow the glob matcher this many extra steps for each subscribed name. That is about the cost
     // of listing the name anyway.
     constexpr std::uint64_t kGlobStepsPerName = 128;
-    GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
-                     kGlobStepsPerName * subscriptions.subscribed_name_count(subcommand->kind));
+    GlobMatcher glob_matcher(GlobMatcher::kMaxStepsOnEventLoop +
+                             kGlobStepsPerName *
+                                 subscriptions.subscribed_name_count(subcommand->kind));
     const std::vector<std::string_view> names =
-        subscriptions.subscribed_names(subcommand->kind, pattern, glob);
-    if (glob.is_over_step_limit()) return std::nullopt;
+        subscriptions.subscribed_names(subcommand->kind, pattern, glob_matcher);
+    if (glob_matcher.is_over_step_limit()) return std::nullopt;
     std::ranges::for_each(names, add_subscriber_count);
   } else {
     std::ranges::for_each(args.subspan(2), add_subscriber_count);
@@ -223,7 +224,8 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
                                     resp::Writer reply) {
   if (!local_counts) return reply.error(kPatternTooSlowError);
   SubscriberCounts& counts = *local_counts;
-  for (const std::string& text : remote_replies) detail::add_remote_subscriber_counts(text, counts);
+  for (const std::string& remote_reply : remote_replies)
+    detail::add_remote_subscriber_counts(remote_reply, counts);
   const detail::PubSubSubcommand& subcommand = *detail::find_pubsub_subcommand(args);
   if (subcommand.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
@@ -257,17 +259,17 @@ inline std::string handle_subscriber_count_rpc(const Subscriptions& subscription
   const resp::Value request = parser.take();
   std::vector<std::string_view> args;
   args.reserve(request.elements.size());
-  for (const resp::Value& word : request.elements) args.push_back(word.text);
+  for (const resp::Value& argument : request.elements) args.push_back(argument.text);
   const SubscriberCounts counts =
       count_local_subscribers(subscriptions, args).value_or(SubscriberCounts());
-  std::string text;
-  resp::Writer writer(text, resp::Protocol::kResp2);
+  std::string encoded_reply;
+  resp::Writer writer(encoded_reply, resp::Protocol::kResp2);
   writer.array(2 * counts.size());
   for (const auto& [name, subscriber_count] : counts) {
     writer.bulk(name);
     writer.integer(subscriber_count);
   }
-  return text;
+  return encoded_reply;
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
@@ -281,7 +283,7 @@ inline constexpr std::uint32_t kSubscribeFlags = kUnsubscribeFlags | kSubscribes
 inline constexpr auto kPubSubSubcommands = std::to_array<Command>({
     {.name = "pubsub|channels", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0", .complexity = "O(N) where N is the number of channels",
-     .summary = "Lists the channels that have subscribers", .arguments = "[pattern]",
+     .summary = "Lists the channels that have subscribers", .syntax = "[pattern]",
      .kind = CommandKind::kCountSubscribers},
     {.name = "pubsub|numpat", .local = &pubsub, .arity = 2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0", .complexity = "O(1)",
@@ -290,55 +292,55 @@ inline constexpr auto kPubSubSubcommands = std::to_array<Command>({
     {.name = "pubsub|numsub", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0",
      .complexity = "O(N) where N is the number of channels asked for",
-     .summary = "Counts the subscribers of channels", .arguments = "[channel ...]",
+     .summary = "Counts the subscribers of channels", .syntax = "[channel ...]",
      .kind = CommandKind::kCountSubscribers},
     {.name = "pubsub|shardchannels", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of shard channels",
-     .summary = "Lists the shard channels that have subscribers", .arguments = "[pattern]",
+     .summary = "Lists the shard channels that have subscribers", .syntax = "[pattern]",
      .kind = CommandKind::kCountSubscribers},
     {.name = "pubsub|shardnumsub", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of shard channels asked for",
-     .summary = "Counts the subscribers of shard channels", .arguments = "[shardchannel ...]",
+     .summary = "Counts the subscribers of shard channels", .syntax = "[shardchannel ...]",
      .kind = CommandKind::kCountSubscribers},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "psubscribe", .local = &psubscribe, .arity = -2, .flags = kSubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
      .summary = "Receives the messages of all channels whose names match patterns",
-     .arguments = "pattern ..."},
+     .syntax = "pattern ..."},
     {.name = "publish", .local = &publish, .arity = 3, .flags = kPublishFlags, .group = "pubsub",
      .since = "2.0.0",
      .complexity = "O(N+M) where N is the number of subscribers and M the number of patterns",
      .summary = "Sends a message to the subscribers of a channel on all nodes",
-     .arguments = "channel message"},
+     .syntax = "channel message"},
     {.name = "pubsub", .arity = -2, .group = "pubsub", .since = "2.8.0",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about subscriptions", .subcommands = kPubSubSubcommands},
     {.name = "punsubscribe", .local = &punsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
-     .summary = "Ends subscriptions to patterns, or to all of them", .arguments = "[pattern ...]"},
+     .summary = "Ends subscriptions to patterns, or to all of them", .syntax = "[pattern ...]"},
     {.name = "spublish", .local = &spublish, .arity = 3, .flags = kPublishFlags,
      .keys = {1, 1, 1, "not_key"}, .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of subscribers",
      .summary = "Sends a message to the subscribers of a shard channel",
-     .arguments = "shardchannel message"},
+     .syntax = "shardchannel message"},
     {.name = "ssubscribe", .local = &ssubscribe, .arity = -2, .flags = kSubscribeFlags,
      .keys = {1, -1, 1, "not_key"}, .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of shard channels",
-     .summary = "Receives the messages of shard channels", .arguments = "shardchannel ..."},
+     .summary = "Receives the messages of shard channels", .syntax = "shardchannel ..."},
     {.name = "subscribe", .local = &subscribe, .arity = -2, .flags = kSubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of channels",
-     .summary = "Receives the messages of channels", .arguments = "channel ..."},
+     .summary = "Receives the messages of channels", .syntax = "channel ..."},
     {.name = "sunsubscribe", .local = &sunsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
      .keys = {1, -1, 1, "not_key"}, .group = "pubsub", .since = "7.0.0",
      .complexity = "O(N) where N is the number of shard channels",
      .summary = "Ends subscriptions to shard channels, or to all of them",
-     .arguments = "[shardchannel ...]"},
+     .syntax = "[shardchannel ...]"},
     {.name = "unsubscribe", .local = &unsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of channels",
-     .summary = "Ends subscriptions to channels, or to all of them", .arguments = "[channel ...]"},
+     .summary = "Ends subscriptions to channels, or to all of them", .syntax = "[channel ...]"},
 });
 // clang-format on
 

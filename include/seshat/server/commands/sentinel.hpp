@@ -41,13 +41,14 @@ namespace seshat::sentinel_commands {
 
 namespace detail {
 
-using Fields = std::vector<std::pair<std::string_view, std::string>>;
+using ReplyFields = std::vector<std::pair<std::string_view, std::string>>;
 
 // Returns the shard for a master name such as "mymaster" or "db3".
 inline const ClusterShard& shard_for_master_name(const LocalCall& call, const Topology& topology,
-                                                 std::string_view name) {
+                                                 std::string_view master_name) {
   static const ClusterShard kUnknownShard;
-  const GroupId id = SwitchMasterAnnouncer::shard_for_master_name(call.server.routing(), name);
+  const GroupId id =
+      SwitchMasterAnnouncer::shard_for_master_name(call.server.routing(), master_name);
   const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
   return found == topology.shards.end() ? kUnknownShard : *found;
 }
@@ -78,7 +79,7 @@ inline std::vector<const ClusterNode*> addressable_nodes_except(const Topology& 
   return nodes;
 }
 
-inline void write_field_map(const Fields& fields, resp::Writer& reply) {
+inline void write_field_map(const ReplyFields& fields, resp::Writer& reply) {
   reply.map(fields.size());
   for (const auto& [name, value] : fields) {
     reply.field(name, value);
@@ -86,8 +87,8 @@ inline void write_field_map(const Fields& fields, resp::Writer& reply) {
 }
 
 // Returns the reply fields that masters, replicas and Sentinels have in common.
-inline Fields common_instance_fields(const LocalCall& call, const ClusterNode* node,
-                                     std::string name, std::string flags) {
+inline ReplyFields common_instance_fields(const LocalCall& call, const ClusterNode* node,
+                                          std::string name, std::string flags) {
   const std::string port =
       std::to_string(node == nullptr ? 0 : node->client_port(call.session.uses_tls));
   return {{"name", std::move(name)},
@@ -103,21 +104,21 @@ inline Fields common_instance_fields(const LocalCall& call, const ClusterNode* n
           {"down-after-milliseconds", "0"}};
 }
 
-inline void append_fields(Fields& fields, Fields extra_fields) {
+inline void append_fields(ReplyFields& fields, ReplyFields extra_fields) {
   std::ranges::move(extra_fields, std::back_inserter(fields));
 }
 
-// Writes the fields that SENTINEL MASTER reports for the master `name`.
+// Writes the fields that SENTINEL MASTER reports for the master `master_name`.
 inline void write_master_info(const LocalCall& call, const Topology& topology,
-                              std::string_view name, resp::Writer& reply) {
-  const ClusterShard& shard = shard_for_master_name(call, topology, name);
+                              std::string_view master_name, resp::Writer& reply) {
+  const ClusterShard& shard = shard_for_master_name(call, topology, master_name);
   const ClusterNode* leader = last_known_leader(topology, shard);
   const std::size_t follower_count =
       addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id).size();
   const std::size_t other_sentinel_count = addressable_nodes_except(topology, topology.self).size();
   const bool has_leader = current_leader(topology, shard) != nullptr;
-  Fields fields = common_instance_fields(call, leader, std::string(name),
-                                         has_leader ? "master" : "master,s_down,o_down");
+  ReplyFields fields = common_instance_fields(call, leader, std::string(master_name),
+                                              has_leader ? "master" : "master,s_down,o_down");
   append_fields(fields, {{"info-refresh", "0"},
                          {"role-reported", "master"},
                          {"role-reported-time", "0"},
@@ -141,7 +142,7 @@ inline void role(const LocalCall& call) {
   const ClusterShard& shard =
       led_shard != nullptr ? *led_shard : detail::shard_for_master_name(call, topology, {});
   const ClusterNode* leader = detail::current_leader(topology, shard);
-  const auto offset =
+  const auto own_replication_offset =
       static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
   resp::Writer reply = call.reply();
   if (leader == nullptr || leader->id != topology.self) {
@@ -150,13 +151,13 @@ inline void role(const LocalCall& call) {
     reply.bulk(leader == nullptr ? "" : leader->host);
     reply.integer(leader == nullptr ? 0 : leader->client_port(call.session.uses_tls));
     reply.bulk(leader == nullptr ? "connect" : "connected");
-    return reply.integer(offset);
+    return reply.integer(own_replication_offset);
   }
   auto followers = detail::addressable_nodes_except(topology, topology.self);
   std::erase_if(followers, [](const ClusterNode* node) { return !node->connected; });
   reply.array(3);
   reply.bulk("master");
-  reply.integer(offset);
+  reply.integer(own_replication_offset);
   reply.array(followers.size());
   for (const ClusterNode* follower : followers) {
     reply.array(3);
@@ -189,7 +190,8 @@ inline void master(const LocalCall& call) {
 // Handles SENTINEL MASTERS.
 inline void masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const std::vector<std::string_view> configured_names = split(call.server.master_names, ", ");
+  const std::vector<std::string_view> configured_names =
+      split(call.server.sentinel_master_names, ", ");
   std::vector<std::string> names(configured_names.begin(), configured_names.end());
   for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
     if (call.server.routing().key_scope_in_database(i) == KeyScope::Kind::kDatabase)
@@ -197,7 +199,8 @@ inline void masters(const LocalCall& call) {
   }
   resp::Writer reply = call.reply();
   reply.array(names.size());
-  for (const std::string_view name : names) detail::write_master_info(call, topology, name, reply);
+  for (const std::string_view master_name : names)
+    detail::write_master_info(call, topology, master_name, reply);
 }
 
 // Handles SENTINEL REPLICAS: lists all nodes except the shard's leader.
@@ -215,7 +218,7 @@ inline void replicas(const LocalCall& call) {
   for (const ClusterNode* node : nodes) {
     const bool is_up = detail::is_node_reachable(topology, *node);
     const std::string port = std::to_string(node->client_port(call.session.uses_tls));
-    detail::Fields fields = detail::common_instance_fields(
+    detail::ReplyFields fields = detail::common_instance_fields(
         call, node, node->host + ":" + port, is_up ? "slave" : "s_down,slave,disconnected");
     detail::append_fields(
         fields,
@@ -241,7 +244,7 @@ inline void sentinels(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
-    detail::Fields fields = detail::common_instance_fields(
+    detail::ReplyFields fields = detail::common_instance_fields(
         call, node, redis_cluster_node_name(node->id),
         node->connected ? "sentinel" : "s_down,sentinel,disconnected");
     detail::append_fields(
@@ -257,13 +260,13 @@ inline void check_quorum(const LocalCall& call) {
       static_cast<std::size_t>(std::ranges::count_if(topology.nodes, [&](const ClusterNode& node) {
         return detail::is_node_reachable(topology, node);
       }));
-  const std::string count_text = std::to_string(reachable_count) + " usable Sentinels. ";
+  const std::string usable_sentinels_text = std::to_string(reachable_count) + " usable Sentinels. ";
   if (reachable_count > topology.nodes.size() / 2) {
-    return call.reply().simple_string("OK " + count_text +
+    return call.reply().simple_string("OK " + usable_sentinels_text +
                                       "Quorum and failover authorization can be reached");
   }
   call.reply().error(
-      "NOQUORUM " + count_text +
+      "NOQUORUM " + usable_sentinels_text +
       "Not enough available Sentinels to reach the majority and authorize a failover");
 }
 
@@ -279,14 +282,14 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
     {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3,
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
-     .summary = "Checks whether a majority of the nodes is connected", .arguments = "master-name"},
+     .summary = "Checks whether a majority of the nodes is connected", .syntax = "master-name"},
     {.name = "sentinel|get-master-addr-by-name", .local = &get_master_address, .arity = 3,
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
-     .summary = "Gets the address of the leader", .arguments = "master-name"},
+     .summary = "Gets the address of the leader", .syntax = "master-name"},
     {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
-     .summary = "Describes the leader", .arguments = "master-name"},
+     .summary = "Describes the leader", .syntax = "master-name"},
     {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
@@ -296,15 +299,15 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
     {.name = "sentinel|replicas", .local = &replicas, .arity = 3,
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "5.0.0",
      .complexity = "O(N) where N is the number of nodes", .summary = "Lists the followers",
-     .arguments = "master-name"},
+     .syntax = "master-name"},
     {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3,
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the other nodes, because each node is a Sentinel",
-     .arguments = "master-name"},
+     .syntax = "master-name"},
     {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
-     .summary = "Lists the followers", .arguments = "master-name"},
+     .summary = "Lists the followers", .syntax = "master-name"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "role", .local = &role, .arity = 1,

@@ -74,8 +74,8 @@ namespace detail {
 
 // Returns the type of the command argument called `name`. The default type is "string".
 inline std::string_view argument_type_of(std::string_view name) {
-  for (const auto& [type, names] : kArgumentNamesByType) {
-    const std::vector<std::string_view> argument_names = split(names, " ");
+  for (const auto& [type, space_separated_names] : kArgumentNamesByType) {
+    const std::vector<std::string_view> argument_names = split(space_separated_names, " ");
     if (std::ranges::find(argument_names, name) != argument_names.end()) return type;
   }
   return "string";
@@ -98,7 +98,7 @@ class SyntaxParser {
 
  private:
   [[nodiscard]] bool next_word_is(std::string_view word) const { return next_word_ == word; }
-  [[nodiscard]] bool is_next_char_between(char first, char last) const {
+  [[nodiscard]] bool next_word_starts_in_range(char first, char last) const {
     return !next_word_.empty() && next_word_.front() >= first && next_word_.front() <= last;
   }
 
@@ -106,16 +106,17 @@ class SyntaxParser {
   void advance_to_next_word() {
     unparsed_text_.remove_prefix(
         std::min(unparsed_text_.find_first_not_of(' '), unparsed_text_.size()));
-    const std::size_t end = std::min(unparsed_text_.find_first_of(" []()"), unparsed_text_.size());
-    next_word_ = unparsed_text_.substr(0, end == 0 ? 1 : end);
+    const std::size_t word_length =
+        std::min(unparsed_text_.find_first_of(" []()"), unparsed_text_.size());
+    next_word_ = unparsed_text_.substr(0, word_length == 0 ? 1 : word_length);
     unparsed_text_.remove_prefix(next_word_.size());
   }
 
   // Parses the next argument of the syntax text, including any enclosing brackets.
   ArgumentSpec parse_argument() {
     ArgumentSpec argument;
-    const bool is_group = next_word_is("(");
-    if (next_word_is("[") || is_group) {
+    const bool is_parenthesized = next_word_is("(");
+    if (next_word_is("[") || is_parenthesized) {
       const bool is_optional = next_word_is("[");
       advance_to_next_word();
       argument = parse_argument();
@@ -126,7 +127,7 @@ class SyntaxParser {
     }
     if (next_word_is("...")) {
       argument.is_repeatable = true;
-      argument.repeats_token = is_group && !argument.token.empty();
+      argument.repeats_token = is_parenthesized && !argument.token.empty();
       advance_to_next_word();
     }
     return argument;
@@ -134,17 +135,17 @@ class SyntaxParser {
 
   ArgumentSpec parse_unbracketed_argument() {
     ArgumentSpec argument;
-    if (is_next_char_between('A', 'Z')) {
+    if (next_word_starts_in_range('A', 'Z')) {
       argument.token = take_word_and_version(argument);
-      if (!is_next_char_between('a', 'z')) {
+      if (!next_word_starts_in_range('a', 'z')) {
         for (const char c : argument.token) argument.name += to_lower(c);
         argument.type = "pure-token";
         return argument;
       }
     }
-    const bool is_group = next_word_.ends_with(':');
+    const bool has_nested_arguments = next_word_.ends_with(':');
     const std::string_view word = take_word_and_version(argument);
-    if (is_group) {
+    if (has_nested_arguments) {
       argument.name = word;
       parse_nested_arguments(argument);
       return argument;
@@ -208,14 +209,14 @@ inline std::string format_usage(const ArgumentSpec& argument) {
   const bool can_omit_parentheses =
       argument.is_optional && !argument.is_repeatable && argument.token.empty();
   if (is_choice && !can_omit_parentheses) text = "(" + text + ")";
-  const auto append_repetition = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
-  if (argument.is_repeatable && !argument.repeats_token) append_repetition();
+  const auto append_ellipsis = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
+  if (argument.is_repeatable && !argument.repeats_token) append_ellipsis();
   if (argument.type == "pure-token") {
     text = argument.token;
   } else if (!argument.token.empty()) {
     text = std::string(argument.token) + " " + text;
   }
-  if (argument.repeats_token) append_repetition();
+  if (argument.repeats_token) append_ellipsis();
   return argument.is_optional ? "[" + text + "]" : text;
 }
 

@@ -130,7 +130,7 @@ class AdmissionControl {
       if (may_write || command.has_flag(kClearsWatches) || follows_watch)
         return DelayReason::kEarlierReads;
     }
-    if (command.has_flag(kWaitsForReplies) && !requests_.replies.empty())
+    if (command.has_flag(kWaitsForEarlierReplies) && !requests_.replies.empty())
       return DelayReason::kEarlierReplies;
     if (may_write && !requests_.slow_write_limiter.can_start(command) &&
         !session_.should_queue(command)) {
@@ -164,9 +164,9 @@ class AdmissionControl {
   }
   // The stages of a request at which it may publish Pub/Sub messages.
   struct PublishStages {
-    bool on_apply = false;  // when the log entry is applied (PUBLISH in a script)
-    bool on_reply = false;  // when the reply is built (PUBLISH in a transaction)
-    bool on_start = false;  // as soon as the request runs (plain PUBLISH)
+    bool publishes_on_apply = false;  // when the log entry is applied (PUBLISH in a script)
+    bool publishes_on_reply = false;  // when the reply is built (PUBLISH in a transaction)
+    bool publishes_on_start = false;  // as soon as the request runs (plain PUBLISH)
   };
   // Returns at which stages of its execution `command` may publish Pub/Sub messages.
   [[nodiscard]] PublishStages publish_stages_of(const Command& command) const {
@@ -190,12 +190,15 @@ class AdmissionControl {
   [[nodiscard]] DelayReason enforce_publish_order(const Command& command) {
     if (requests_.replies.empty()) pending_publish_stages_ = {};
     const PublishStages command_stages = publish_stages_of(command);
-    const bool would_overtake = (command_stages.on_start && (pending_publish_stages_.on_apply ||
-                                                             pending_publish_stages_.on_reply)) ||
-                                (command_stages.on_apply && pending_publish_stages_.on_reply);
+    const bool would_overtake =
+        (command_stages.publishes_on_start && (pending_publish_stages_.publishes_on_apply ||
+                                               pending_publish_stages_.publishes_on_reply)) ||
+        (command_stages.publishes_on_apply && pending_publish_stages_.publishes_on_reply);
     if (would_overtake) return DelayReason::kEarlierReplies;
-    pending_publish_stages_.on_apply = pending_publish_stages_.on_apply || command_stages.on_apply;
-    pending_publish_stages_.on_reply = pending_publish_stages_.on_reply || command_stages.on_reply;
+    pending_publish_stages_.publishes_on_apply =
+        pending_publish_stages_.publishes_on_apply || command_stages.publishes_on_apply;
+    pending_publish_stages_.publishes_on_reply =
+        pending_publish_stages_.publishes_on_reply || command_stages.publishes_on_reply;
     return DelayReason::kNone;
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
@@ -229,9 +232,9 @@ class AdmissionControl {
   // report the new leader.
   [[nodiscard]] bool must_wait_for_leader(const Command& command, const Route& route) const {
     if (command.group == "sentinel") return true;
-    const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
+    const bool needs_leader = command.is_write() || command.kind == CommandKind::kExec ||
                               (command.is_read() && !session_.read_only);
-    return touches_keys && !session_.should_queue(command) && requests_.should_forward(route);
+    return needs_leader && !session_.should_queue(command) && requests_.should_forward(route);
   }
   // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard is
   // not reporting yet. Such a shard must first finish the log entries that it is applying.
@@ -270,11 +273,11 @@ class AdmissionControl {
   // Returns the error for a request that arrives before this node has loaded the cluster's ACL
   // users. If the cluster has no leader, returns the error about the missing leader instead.
   [[nodiscard]] std::string acl_not_loaded_error() const {
-    std::string refusal_text =
+    std::string no_quorum_error =
         store_.format_refusal_error(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.uses_tls);
-    return refusal_text.starts_with("MOVED ")
+    return no_quorum_error.starts_with("MOVED ")
                ? std::string(connection_commands::kUsersNotLoadedError)
-               : refusal_text;
+               : no_quorum_error;
   }
 
   InFlightRequests& requests_;

@@ -43,17 +43,18 @@ class SyncRdbEncoder {
   SyncRdbEncoder(const SyncRdbEncoder&) = delete;
   SyncRdbEncoder& operator=(const SyncRdbEncoder&) = delete;
 
-  // Converts `records` and returns the next bytes to send. Pass an empty string to end the file.
-  [[nodiscard]] Result<std::string> encode_records(std::string_view records) {
-    const bool is_end_of_file = records.empty();
-    for (backup::Record record; !records.empty();) {
-      if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
+  // Converts `encoded_records` and returns the next bytes to send. Pass an empty string to end the file.
+  [[nodiscard]] Result<std::string> encode_records(std::string_view encoded_records) {
+    const bool is_end_of_file = encoded_records.empty();
+    for (backup::Record record; !encoded_records.empty();) {
+      if (backup::take_record(encoded_records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
-      if (Result<void> added = rdb_writer_.add(record); !added) return added.error();
+      if (Result<void> add_result = rdb_writer_.add(record); !add_result) return add_result.error();
     }
     if (is_end_of_file) {
-      if (Result<void> finished = rdb_writer_.finish(); !finished) return finished.error();
+      if (Result<void> finish_result = rdb_writer_.finish(); !finish_result)
+        return finish_result.error();
       pending_output_ += eof_marker_;
     }
     return std::exchange(pending_output_, {});
@@ -166,19 +167,20 @@ class BackupSession {
   // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the
   // backup was taken.
   void record_completed_backup(QueuedReply& reply, const DoneCallback& on_done) {
-    const auto write_reply = [&reply, on_done](const CallReply& response) {
+    const auto reply_and_finish = [&reply, on_done](const CallReply& response) {
       resp::Writer writer = reply.writer();
       admin_commands::write_admin_reply(response, writer);
       on_done();
     };
     if (backup_taken_at_ms_ == 0)
-      return write_reply({CallStatus::kRefused, "this connection has begun no backup"});
+      return reply_and_finish({CallStatus::kRefused, "this connection has begun no backup"});
     end_backup();
     if (store_.cluster_version() < ClusterVersion::k1_1)
-      return write_reply({CallStatus::kAccepted});
-    store_.send_admin_request(
-        {.action = AdminAction::kRecordBackup, .node = {}, .backup_ms = backup_taken_at_ms_},
-        write_reply);
+      return reply_and_finish({CallStatus::kAccepted});
+    store_.send_admin_request({.action = AdminAction::kRecordBackup,
+                               .node = {},
+                               .backup_taken_at_ms = backup_taken_at_ms_},
+                              reply_and_finish);
   }
 
   // Ends this connection's current backup, if there is one.

@@ -94,7 +94,7 @@ class RequestExecutor {
   // Executes a request that AdmissionControl has accepted. After MULTI, queues the request instead.
   void execute(const Command& command, Args args) {
     Session& session = requests_.session;
-    session.last_command = command.name;
+    session.last_command_name = command.name;
     if (command.min_cluster_version != ClusterVersion::k1_0 &&
         command.min_cluster_version > requests_.host.store().cluster_version())
       return send_refusal_reply(args, "-" + command_too_new_error(command) + "\r\n");
@@ -123,7 +123,7 @@ class RequestExecutor {
         if (const auto subcommand = admin_commands::parse_backup_subcommand(args))
           return run_backup_subcommand(command, *subcommand);
         break;
-      case CommandKind::kSync:
+      case CommandKind::kRdbSync:
         if (session.wants_rdb_only) return run_sync_command(command);
         break;
       case CommandKind::kCountSubscribers:
@@ -239,8 +239,8 @@ class RequestExecutor {
       return;
     const std::optional<Route> route = requests_.route_or_reply_error(command, args);
     if (route)
-      route->group_mask != 0 ? run_multi_shard(command, args)
-                             : read_executor_.run(command, args, *route);
+      route->multi_shard_mask != 0 ? run_multi_shard(command, args)
+                                   : read_executor_.run(command, args, *route);
   }
   void run_write(const Command& command, Args args) {
     if (const Command* read_variant = kv::read_only_variant(command, args))
@@ -347,13 +347,13 @@ class RequestExecutor {
   }
   void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;
-    std::vector<std::string> arguments;
+    std::vector<std::string> user_change_args;
     const std::string error_text =
-        acl_commands::try_build_user_change_args(args, users, all_commands(), arguments);
+        acl_commands::try_build_user_change_args(args, users, all_commands(), user_change_args);
     if (!error_text.empty()) return requests_.reply_error(error_text);
     Operation operation;
     operation.type = OperationType::kChangeAclUsers;
-    operation.arguments.assign(arguments.begin(), arguments.end());
+    operation.arguments.assign(user_change_args.begin(), user_change_args.end());
     auto& request =
         requests_.add<AclChangeRequest>(&command, TransactionQueue::command_size_bytes(args));
     request.route = {.group = kFirstDataGroup,

@@ -47,10 +47,11 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
  public:
   // A callback that starts the sub-request for one shard. The callback must add exactly one request
   // to the reply queue.
-  using RunSubRequest = std::function<void(const Command& command, Args args, const Route& route)>;
+  using SubRequestRunner =
+      std::function<void(const Command& command, Args args, const Route& route)>;
 
   MultiShardRequest(InFlightRequests& connection_requests, const Command* request_command,
-                    RunSubRequest run_sub_request)
+                    SubRequestRunner run_sub_request)
       : Request(connection_requests, request_command),
         run_sub_request_(std::move(run_sub_request)) {
     if (is_read()) ++requests.running_read_count;
@@ -118,7 +119,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // Returns whether each shard must also return a version of the keys that it reads. The version
   // reveals concurrent changes (kv/shards/versioned_read.hpp).
   [[nodiscard]] bool is_versioned_read() const {
-    return command->access_scope == AccessScope::kEachKey;
+    return command->access_scope == AccessScope::kIndependentKeys;
   }
   // Splits the command by shard, using the current shard map, and runs the sub-requests.
   void run();
@@ -144,7 +145,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   }
   // Returns the Raft groups to which the request is broadcast.
   [[nodiscard]] std::vector<GroupId> broadcast_groups() const;
-  [[nodiscard]] std::vector<GroupId> remaining_groups() const;
+  [[nodiscard]] std::vector<GroupId> groups_yet_to_execute() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
   [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit first_slot) const;
   // Drops the keys beyond the current slot range from a SCAN reply, and corrects its cursor.
@@ -156,14 +157,14 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // the most severe refusal.
   void on_sub_request_done();
   // Handles refused sub-requests. Either queues the whole request for a retry, or fails it.
-  // `worst_refused` is the sub-request with the most severe refusal.
-  void retry_or_refuse(const SubRequest& worst_refused);
+  // `worst_sub_request` is the sub-request with the most severe refusal.
+  void retry_or_refuse(const SubRequest& worst_sub_request);
   // Checks that no shard has changed between the two rounds of a multi-shard read.
   void continue_versioned_read();
   // Merges the replies of all shards, and finishes the request.
   void merge_and_finish(SplitCommand::Replies replies);
 
-  const RunSubRequest run_sub_request_;
+  const SubRequestRunner run_sub_request_;
   // The single-shard request that this request replaces, or null. A request is replaced when its
   // keys have moved and now span several shards.
   Request* replaced_request_ = nullptr;
@@ -175,7 +176,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
   // The keys that each shard owned when it executed this write.
-  std::map<GroupId, KeySet> keys_by_written_shard_;
+  std::map<GroupId, KeySet> owned_keys_by_written_shard_;
   std::size_t pending_sub_request_count_ = 0;
   std::size_t total_shard_reply_bytes_ = 0;
   KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
@@ -191,7 +192,7 @@ inline void MultiShardRequest::begin(Args command_args, Request* replaced_reques
     replaced_request_ = replaced_request;
 
     protocol = replaced_request->protocol;
-    reply_receiver = this;
+    sub_request_receiver = this;
   }
   // The request may use a shard several times, and a later request must not come in between.
   requests.delay_later_requests(*this);
@@ -217,13 +218,13 @@ inline void MultiShardRequest::run() {
   } else {
     const std::vector<GroupId> groups = command->reply_merge_policy == ReplyMergePolicy::kCursor
                                             ? choose_shard_to_scan()
-                                            : remaining_groups();
+                                            : groups_yet_to_execute();
     split_command_.emplace(*command, make_arg_views(), groups);
   }
   for (const auto& [group, shard_args] : split_command_->commands_by_shard()) {
     SubRequest& sub_request = sub_requests_.emplace_back(*this, group);
     if (command->is_write()) sub_request.owned_keys = routing().find_group(group)->owned_keys();
-    route.group_mask |= std::uint64_t{1} << group.value;
+    route.multi_shard_mask |= std::uint64_t{1} << group.value;
   }
   run_sub_requests();
 }
@@ -254,12 +255,13 @@ inline void MultiShardRequest::run_sub_requests() {
 
 // Returns the shards that still have to execute the request. A retried write skips the shards that
 // have already executed it, unless keys have moved into such a shard since then.
-inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
+inline std::vector<GroupId> MultiShardRequest::groups_yet_to_execute() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
-    return keys_by_written_shard_.contains(group) &&
+    return owned_keys_by_written_shard_.contains(group) &&
            (command->has_flag(kScripting) ||
-            (routing().find_group(group)->owned_keys() - keys_by_written_shard_.at(group)).empty());
+            (routing().find_group(group)->owned_keys() - owned_keys_by_written_shard_.at(group))
+                .empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -279,7 +281,7 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   std::erase_if(shards, [&](GroupId shard) {
     return store.is_leader_of(shard) != true &&
            !(command->reply_merge_policy == ReplyMergePolicy::kCursor &&
-             store.was_announced_master_within(shard, slot_map_age_ms));
+             store.may_have_led_within(shard, slot_map_age_ms));
   });
   return shards;
 }
@@ -290,7 +292,7 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> cursor = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t cursor_slot =
-      key_commands::decode_cursor(cursor.value_or(0)).position >> key_commands::kKeyHashBits;
+      key_commands::decode_cursor(cursor.value_or(0)).scan_position >> key_commands::kKeyHashBits;
   const std::optional<Slot> slot =
       cursor == 0U ? next_slot_to_scan(0)
                    : static_cast<Slot>(std::min<std::uint64_t>(cursor_slot, kSlotCount - 1));
@@ -322,8 +324,8 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
                 "the reply of a part is incomplete");
   resp::Value scan_reply = parser.take();
   const std::uint64_t cursor = parse_number<std::uint64_t>(scan_reply.elements[0].text).value_or(0);
-  if (cursor != 0 &&
-      key_commands::decode_cursor(cursor).position >> key_commands::kKeyHashBits < scan_end_slot_)
+  if (cursor != 0 && key_commands::decode_cursor(cursor).scan_position >>
+                         key_commands::kKeyHashBits < scan_end_slot_)
     return;
   std::erase_if(scan_reply.elements[1].elements,
                 [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_slot_; });
@@ -340,7 +342,7 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 inline void MultiShardRequest::record_shard_reply(SubRequest& sub_request,
                                                   std::string shard_reply) {
   if (command->is_write() && !shard_reply.starts_with('-'))
-    keys_by_written_shard_[sub_request.group] = sub_request.owned_keys;
+    owned_keys_by_written_shard_[sub_request.group] = sub_request.owned_keys;
   total_shard_reply_bytes_ += shard_reply.size();
   if (total_shard_reply_bytes_ <= requests.host.max_reply_bytes()) {
     sub_request.reply = std::move(shard_reply);
@@ -362,9 +364,9 @@ inline void MultiShardRequest::on_sub_request_done() {
     if (sub_request.refusal == Refusal::kNotLeader) return 2;
     return is_outcome_unknown(*sub_request.refusal) ? 4 : 3;
   };
-  const auto worst_refused = std::ranges::max_element(sub_requests_, {}, refusal_severity);
-  if (worst_refused != sub_requests_.end() && worst_refused->refusal)
-    return retry_or_refuse(*worst_refused);
+  const auto worst_sub_request = std::ranges::max_element(sub_requests_, {}, refusal_severity);
+  if (worst_sub_request != sub_requests_.end() && worst_sub_request->refusal)
+    return retry_or_refuse(*worst_sub_request);
   SplitCommand::Replies replies;
   for (const SubRequest& sub_request : sub_requests_)
     replies[sub_request.group] = sub_request.reply;
@@ -376,15 +378,16 @@ inline void MultiShardRequest::on_sub_request_done() {
   merge_and_finish(std::move(replies));
 }
 
-inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_refused) {
-  route.group = worst_refused.group;
-  if (worst_refused.refusal == Refusal::kRetry &&
+inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_sub_request) {
+  route.group = worst_sub_request.group;
+  if (worst_sub_request.refusal == Refusal::kRetry &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kKeyLockedOrMoved))
     return;
-  if (worst_refused.refusal == Refusal::kNotLeader &&
+  if (worst_sub_request.refusal == Refusal::kNotLeader &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
-  refuse(keys_by_written_shard_.empty() ? *worst_refused.refusal : Refusal::kOutcomeUnknown);
+  refuse(owned_keys_by_written_shard_.empty() ? *worst_sub_request.refusal
+                                              : Refusal::kOutcomeUnknown);
 }
 
 // Continues a read such as MGET after all shards have replied. The read has two rounds:
@@ -407,11 +410,12 @@ inline void MultiShardRequest::continue_versioned_read() {
     return run_sub_requests();
   }
   SplitCommand::Replies value_replies(first_round_replies_.begin(), first_round_replies_.end());
-  bool is_unchanged = !value_replies.empty();
+  bool are_versions_unchanged = !value_replies.empty();
   for (const SubRequest& sub_request : sub_requests_)
-    is_unchanged = is_unchanged &&
-                   take_version(value_replies.at(sub_request.group)) == version_of(sub_request);
-  if (is_unchanged) return merge_and_finish(std::move(value_replies));
+    are_versions_unchanged =
+        are_versions_unchanged &&
+        take_version(value_replies.at(sub_request.group)) == version_of(sub_request);
+  if (are_versions_unchanged) return merge_and_finish(std::move(value_replies));
   if (fits_in_log_entry_) return propose_read_through_log(*this);
   if (unversioned_sub_request == sub_requests_.end())
     return retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
@@ -429,9 +433,9 @@ inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
     clamp_scan_to_slot_range();
   if (command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
       SplitCommand::is_library_not_found_reply(reply) &&
-      (!requests.should_forward() || !keys_by_written_shard_.empty()))
+      (!requests.should_forward() || !owned_keys_by_written_shard_.empty()))
     reply = "+OK\r\n";
-  if (reply.starts_with('-') && !keys_by_written_shard_.empty())
+  if (reply.starts_with('-') && !owned_keys_by_written_shard_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();

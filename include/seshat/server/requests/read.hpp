@@ -47,43 +47,44 @@ namespace seshat {
 
 // A read that a node forwards to the shard's leader, because the node has no replica of the shard.
 struct RemoteRead {
-  std::string command;  // full name of the command
+  std::string command_name;  // full name of the command
   std::vector<std::string> args;
   bool is_resp3 = false;
   std::uint32_t database = 0;
   Slot slot = 0;
   // The keys that a script may use.
   KeyScope scope;
-  std::string permissions;  // the user's ACL rules; set only for scripts
-  bool may_wait = false;    // the command may block, like XREAD BLOCK
-  bool has_waited = false;  // this is a retry of a blocked read
+  std::string acl_rules;             // the user's ACL rules; set only for scripts
+  bool is_blocking_command = false;  // the command may block, like XREAD BLOCK
+  bool is_blocking_retry = false;    // this is a retry of a blocked read
   // The version of the routing table with which the read was routed.
   std::uint64_t routing_epoch = 0;
   // Whether to report the keys that a script reads, for CLIENT TRACKING.
-  bool tracks_keys = false;
+  bool reports_read_keys = false;
 };
 // The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
 // nothing. `args` then holds the arguments for the next attempt.
 struct RemoteReply {
   std::string reply;
   std::vector<std::string> args;
-  std::string called = {};  // commands and keys that a script used; see RemoteRead::tracks_keys
+  // Commands and keys that a script used; see RemoteRead::reports_read_keys.
+  std::string script_call_report = {};
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
 // `call_report` comes from ScriptCallRecorder. `writing_session` is the client's session if the script may write.
 inline void record_script_calls(ServerControl& server, std::string_view call_report,
                                 const Session* writing_session = nullptr) {
-  const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_count) {
-    if (call_count.command == ScriptCallRecorder::kCrossSlotMarker)
+  const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_stats) {
+    if (call_stats.command == ScriptCallRecorder::kCrossSlotMarker)
       ++server.stats.cross_slot_commands;
-    if (call_count.command == ScriptCallRecorder::kCrossDatabaseMarker)
+    if (call_stats.command == ScriptCallRecorder::kCrossDatabaseMarker)
       ++server.stats.cross_database_commands;
     const Command* command = script_commands::commands_for_scripts(ClusterVersion::kNewest)
-                                 .find(split(call_count.command, "|"));
+                                 .find(split(call_stats.command, "|"));
     if (command == nullptr) return;
-    server.stats.record_nested_calls(command->name, call_count.call_count,
-                                     call_count.failure_count);
+    server.stats.record_nested_calls(command->name, call_stats.call_count,
+                                     call_stats.failure_count);
     if (writing_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
       log_if_audited(server, *writing_session, writing_session->database, *command, {});
   };
@@ -103,28 +104,29 @@ class ReadExecutor {
   void run(const Command& command, Args args, const Route& route);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because running it on the event loop would delay heartbeats.
-  //   retry_args  may receive the arguments for the next attempt of a blocking command
-  //   has_waited  true if the command has already blocked
-  //   has_clock_advanced    true if a log entry has advanced the shard's clock since the request arrived
-  //   max_lock_index   the read ignores locks that were taken after this log index
-  //   report      receives the commands that a script calls, and their keys
-  [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
-                                            resp::Writer& reply,
-                                            std::vector<std::string>* retry_args = nullptr,
-                                            bool has_waited = false,
-                                            bool has_clock_advanced = false,
-                                            Index max_lock_index = ShardAccessState::kMaxLogIndex,
-                                            std::string* report = nullptr);
+  //   retry_args               may receive the arguments for the next attempt of a blocking command
+  //   is_blocking_retry        true if the command has already blocked
+  //   has_clock_advanced       true if a log entry has advanced the shard's clock since the request
+  //                            arrived
+  //   max_relevant_lock_index  the read ignores locks that were taken after this log index
+  //   call_report              receives the commands that a script calls, and their keys
+  [[nodiscard]] Lookup try_read_from_memory(
+      const Command& command, const Route& route, Args args, resp::Writer& reply,
+      std::vector<std::string>* retry_args = nullptr, bool is_blocking_retry = false,
+      bool has_clock_advanced = false,
+      Index max_relevant_lock_index = ShardAccessState::kMaxLogIndex,
+      std::string* call_report = nullptr);
   // Calls try_read_from_memory() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
                                              Args args) {
     resp::Writer reply(requests_.replies.output_buffer(), requests_.session.protocol);
-    const ScriptTrackingEpoch submit_epoch = requests_.script_tracking_epoch(command);
-    if (!submit_epoch) return try_read_from_memory(command, route, args, reply);
-    std::string report;
+    const ScriptTrackingEpoch tracking_epoch_at_submit = requests_.script_tracking_epoch(command);
+    if (!tracking_epoch_at_submit) return try_read_from_memory(command, route, args, reply);
+    std::string call_report;
     const Lookup lookup = try_read_from_memory(command, route, args, reply, nullptr, false, false,
-                                               ShardAccessState::kMaxLogIndex, &report);
-    if (lookup == Lookup::kFound) requests_.track_script_keys(submit_epoch, report);
+                                               ShardAccessState::kMaxLogIndex, &call_report);
+    if (lookup == Lookup::kFound)
+      requests_.track_script_keys(tracking_epoch_at_submit, call_report);
     return lookup;
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
@@ -277,7 +279,7 @@ class ReadRequest : public Request {
     TransactionQueue& transaction = requests.session.transaction;
     // A WATCH over several shards needs no work here in two cases: it already has its OK reply, or
     // it is a refused sub-request. The MultiShardRequest handles both.
-    if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
+    if (reply.starts_with('+') || (sub_request_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
     for (WatchedKey& watched_key : parse_watch_tokens_reply(args, reply, route.database)) {
       watched_key.group = route.group;
@@ -292,14 +294,14 @@ class ReadRequest : public Request {
   // Detects whether the local replica was replaced during a disk read. Holds the value of
   // replica_generation() from the start of that read.
   std::uint64_t replica_generation_at_read_ = 0;
-  // InFlightRequests::leader_read_count, as this read has last seen it.
-  std::uint64_t last_seen_leader_read_count_ = requests.leader_read_count;
+  // InFlightRequests::leader_served_read_count, as this read has last seen it.
+  std::uint64_t seen_leader_served_read_count_ = requests.leader_served_read_count;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
   // The id of a key migration whose target shard was not serving the keys yet when this read
   // checked, or 0. See try_read_migrating_keys().
-  std::uint64_t unfinished_move_id_ = 0;
+  std::uint64_t probed_move_number_ = 0;
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
   // The read ignores locks taken after this log index.
@@ -340,21 +342,21 @@ inline int first_key_position(const Command& command) {
 // Returns whether the read must see several keys atomically. Such a read must be repeated if a
 // transaction locks one of its keys during the read. Otherwise it could mix values from before and
 // after the transaction.
-inline bool needs_atomic_view(const Command& command, const ReadWriteSet& read_write_set) {
+inline bool needs_atomic_read(const Command& command, const ReadWriteSet& read_write_set) {
   return !read_write_set.uses_exactly_one_key() && !read_write_set.uses_all_keys &&
-         command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
+         command.kind != CommandKind::kWatch && command.block_timeout_of == nullptr &&
          &command != &versioned_read::kVersionedReadCommand;
 }
 
-// Returns whether a read must be repeated because keys were moved or locked while it ran. `access_before`
+// Returns whether a read must be repeated because keys were moved or locked while it ran. `access_state_before`
 // holds the shard's key ownership and locks from before the read.
 inline bool is_read_outdated(const PublishedAccessState& published_access,
-                             const ShardAccessState& access_before, const Command& command,
+                             const ShardAccessState& access_state_before, const Command& command,
                              Args args, const Route& route) {
-  if (published_access.have_keys_moved_since(access_before)) return true;
+  if (published_access.have_keys_moved_since(access_state_before)) return true;
   const ReadWriteSet read_write_set = read_write_set_of(command, args, route.database, route.scope);
-  return needs_atomic_view(command, read_write_set) &&
-         published_access.was_any_key_locked_since(access_before, read_write_set);
+  return needs_atomic_read(command, read_write_set) &&
+         published_access.was_any_key_locked_since(access_state_before, read_write_set);
 }
 
 }  // namespace read_detail
@@ -432,21 +434,22 @@ inline bool ReadExecutor::check_watch_or_reply_error(std::size_t new_key_count) 
 inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const Route& route,
                                                  Args args, resp::Writer& reply,
                                                  std::vector<std::string>* retry_args,
-                                                 bool has_waited, bool has_clock_advanced,
-                                                 Index max_lock_index, std::string* report) {
+                                                 bool is_blocking_retry, bool has_clock_advanced,
+                                                 Index max_relevant_lock_index,
+                                                 std::string* call_report) {
   ConnectionHost& host = requests_.host;
-  const LazyReadTimes expiry_times{host.store(), route.group, requests_.session.read_only,
-                                   has_clock_advanced};
+  const LazyExpiryCheckTimes expiry_times{host.store(), route.group, requests_.session.read_only,
+                                          has_clock_advanced};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_budget_exceeded = false;
   const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
   const std::uint64_t seqlock_version = storage_numbers.seqlock_version();
   const std::uint32_t storage_number = storage_numbers.storage_number(route.database);
-  const ShardAccessState& access_before = *published_access_state_->current();
-  if (!access_before.can_skip_key_checks(route.routing_epoch) &&
-      access_before.check_access(read_write_set_of(command, args, route.database, route.scope),
-                                 route.routing_epoch,
-                                 max_lock_index) != ShardAccessState::AccessDecision::kAllowed)
+  const ShardAccessState& access_state_before = *published_access_state_->current();
+  if (!access_state_before.can_skip_key_checks(route.routing_epoch) &&
+      access_state_before.check_access(
+          read_write_set_of(command, args, route.database, route.scope), route.routing_epoch,
+          max_relevant_lock_index) != ShardAccessState::AccessDecision::kAllowed)
     return Lookup::kLockedOrMoved;
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
@@ -454,28 +457,28 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
     record_key_accesses(key_access_times_, command, args, storage_number);
   const std::size_t reply_start_offset = reply.size();
   constexpr std::size_t kMaxReadBytes = read_detail::kMaxEventLoopReadBytes;
-  const BudgetedMap budgeted_map(host.store().cached_rows(route.group), kMaxReadBytes);
-  ReadCall call{budgeted_map, args, route.slot, scratch_, expiry_times};
+  const BudgetedMap budgeted_rows(host.store().cached_rows(route.group), kMaxReadBytes);
+  ReadCall call{budgeted_rows, args, route.slot, scratch_, expiry_times};
   call.first_key_position = read_detail::first_key_position(command);
   call.budget = {std::min(kMaxReadBytes, host.max_reply_bytes()), kMaxReadBytes, true};
   call.database = route.database;
   call.database_storage_number = storage_number;
   call.retry_args = retry_args;
-  call.has_waited = has_waited;
+  call.is_blocking_retry = is_blocking_retry;
   call.key_access_times = key_access_times_;
   call.database_storage_numbers = &storage_numbers;
   std::unique_ptr<ScriptCallRecorder> call_recorder;
   if (command.has_flag(kScripting)) {
     call_recorder = std::make_unique<ScriptCallRecorder>(host.control().monitor_feed.has_clients(),
-                                                         report != nullptr);
+                                                         call_report != nullptr);
     call.call_recorder = call_recorder.get();
     call.permissions = requests_.acl_rules_text();
     call.scope = route.scope;
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
-  if (published_access_state_->has_changed_since(access_before) &&
-      read_detail::is_read_outdated(*published_access_state_, access_before, command, args,
+  if (published_access_state_->has_changed_since(access_state_before) &&
+      read_detail::is_read_outdated(*published_access_state_, access_state_before, command, args,
                                     route)) {
     reply.cut_back(reply_start_offset);
     lookup = Lookup::kLockedOrMoved;
@@ -488,7 +491,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
     if (call_recorder) record_script_calls(host.control(), call_recorder->encode_report());
-    if (call_recorder && report != nullptr) *report = call_recorder->encode_report();
+    if (call_recorder && call_report != nullptr) *call_report = call_recorder->encode_report();
   }
   read_detail::free_large_buffer(scratch_);
   return lookup;
@@ -500,8 +503,8 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
   if (keys.size() > kMaxKeysToCheck) return false;
   const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
   const std::uint64_t seqlock_version = storage_numbers.seqlock_version();
-  const ShardAccessState& access_before = *published_access_state_->current();
-  if (!access_before.can_skip_key_checks(route.routing_epoch)) return false;
+  const ShardAccessState& access_state_before = *published_access_state_->current();
+  if (!access_state_before.can_skip_key_checks(route.routing_epoch)) return false;
   StoredValue value;
   for (const std::string& key : keys) {
     const Lookup lookup = read_value(requests_.host.store().cached_rows(route.group),
@@ -510,7 +513,7 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
     if (lookup != Lookup::kAbsent) return false;
   }
   return storage_numbers.is_unchanged_since(seqlock_version) &&
-         !published_access_state_->has_changed_since(access_before);
+         !published_access_state_->has_changed_since(access_state_before);
 }
 
 inline const DatabaseStorageNumbers& ReadExecutor::select_shard_and_get_storage_numbers(
@@ -534,15 +537,15 @@ inline void ReadRequest::on_done(const Outcome& outcome) {
       may_have_missed_wakeup_ = false;
       return wait_until_readable();
     case PendingOperation::kRemoteRead:
-      ++requests.leader_read_count;
+      ++requests.leader_served_read_count;
       has_shard_clock_advanced_ = false;
       return handle_remote_reply(outcome.reply);
     case PendingOperation::kReadThroughLog:
-      ++requests.leader_read_count;
+      ++requests.leader_served_read_count;
       return finish_read_through_log(*this, outcome);
     case PendingOperation::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return on_failed(Refusal::kRetry);
-      unfinished_move_id_ = access_state_->ownership->move;
+      probed_move_number_ = access_state_->ownership->move_number;
       return on_read_allowed();
   }
 }
@@ -554,8 +557,8 @@ inline void ReadRequest::on_read_allowed() {
   if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
   // The leader may have shown an earlier read newer data than the local replica has. So ask the
   // leader again how recent the replica must be.
-  if (std::exchange(last_seen_leader_read_count_, requests.leader_read_count) !=
-      requests.leader_read_count)
+  if (std::exchange(seen_leader_served_read_count_, requests.leader_served_read_count) !=
+      requests.leader_served_read_count)
     return wait_until_readable();
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
@@ -598,7 +601,7 @@ inline bool ReadRequest::check_keys_available() {
   const ReadWriteSet read_write_set =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
-  if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, read_write_set))
+  if (lock_wait_count_ == 0 && !read_detail::needs_atomic_read(*command, read_write_set))
     max_relevant_lock_index_ = access_state_->last_prepare_log_index();
   const ShardAccessState::AccessDecision access_decision =
       access_state_->check_access(read_write_set, route.routing_epoch, max_relevant_lock_index_);
@@ -621,22 +624,24 @@ inline bool ReadRequest::check_keys_available() {
 // still receiving the keys, so the local copies are current.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& read_write_set) {
   const Ownership& ownership = *access_state_->ownership;
-  const auto is_moving = [&](ReadWriteSet::LockId key) {
-    return ownership.keys.contains(key.unit);
+  const auto is_moving = [&](ReadWriteSet::LockId lock_id) {
+    return ownership.keys.contains(lock_id.unit);
   };
   if (!is_blocking_command() || has_ever_blocked() || !ownership.is_closed ||
       !std::ranges::all_of(read_write_set.keys, is_moving))
     return false;
   const bool is_move_target = ownership.role == Ownership::Role::kReceiving;
-  if (is_move_target ? route.routing_epoch > ownership.move
-                     : unfinished_move_id_ == ownership.move) {
+  if (is_move_target ? route.routing_epoch > ownership.move_number
+                     : probed_move_number_ == ownership.move_number) {
     read_from_disk();
     return true;
   }
   const std::optional<Move>& move = requests.routing.shard_map().move;
-  if (is_move_target || !move || move->number != ownership.move) return false;
-  const std::string encoded_probe = protobuf::encode<proto::MoveStep>(
-      MoveStep{.kind = MoveStep::Kind::kRows, .move = ownership.move, .token = ownership.token});
+  if (is_move_target || !move || move->number != ownership.move_number) return false;
+  const std::string encoded_probe =
+      protobuf::encode<proto::MoveStep>(MoveStep{.kind = MoveStep::Kind::kRows,
+                                                 .move_number = ownership.move_number,
+                                                 .sender_token = ownership.sender_token});
   pending_operation_ = PendingOperation::kMoveTargetProbe;
   route.must_forward = true;
   (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {encoded_probe}},
@@ -649,14 +654,14 @@ inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& read_write_
 // kept short, because reads from other nodes may be queued behind this read
 // (cluster/forwarding.hpp).
 inline void ReadRequest::wait_for_available_keys() {
-  constexpr std::uint64_t kMaxWaitMs = 100;
+  constexpr std::uint64_t kMaxLockWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
-  if (lock_wait_count_++ == 0) lock_wait_deadline_ms_ = now_ms + kMaxWaitMs;
+  if (lock_wait_count_++ == 0) lock_wait_deadline_ms_ = now_ms + kMaxLockWaitMs;
   const ReadWriteSet read_write_set =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
   const bool should_read_through_log =
-      lock_wait_count_ > 1 && read_detail::needs_atomic_view(*command, read_write_set) &&
+      lock_wait_count_ > 1 && read_detail::needs_atomic_read(*command, read_write_set) &&
       (command->flags & (kNoMulti | kScripting)) == 0 && command->kind != CommandKind::kScan;
   if (should_read_through_log) {
     pending_operation_ = PendingOperation::kReadThroughLog;
@@ -674,7 +679,7 @@ inline void ReadRequest::restart() {
   max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
   replica_generation_at_read_ = 0;
   has_shard_clock_advanced_ = false;
-  if (route.group_mask != 0 ||
+  if (route.multi_shard_mask != 0 ||
       RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
     if (!is_retried_alone()) return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
     set_state(State::kReplaced);
@@ -690,9 +695,9 @@ inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
     return {max_reply_bytes,
             std::max(read_detail::kMaxThreadPoolReadBytes,
                      requests.host.limits().max_steps_per_read * kWorkPerLuaInstruction)};
-  const std::uint64_t small_read_bytes =
+  const std::uint64_t max_small_read_bytes =
       read_detail::kMaxEventLoopReadBytes + requests.host.limits().max_value_size_bytes;
-  return {std::min(max_reply_bytes, small_read_bytes), small_read_bytes, true};
+  return {std::min(max_reply_bytes, max_small_read_bytes), max_small_read_bytes, true};
 }
 
 // Executes the read on the store's thread pool. The read is repeated in these cases:
@@ -717,14 +722,14 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
        access_times = read_executor_.key_access_times(),
        is_monitored = requests.host.control().monitor_feed.has_clients(),
        limits = requests.host.limits(),
-       permissions = std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
-          const OrderedMap& map) {
+       acl_rules = std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
+          const OrderedMap& stored_rows) {
         resp::Writer reply_writer = writer();
         const std::size_t reply_start_offset = reply_writer.size();
         const std::vector<std::string_view> arg_views(args.begin(), args.end());
         ReadScratch scratch;
-        const BudgetedMap budgeted_map(map, budget.max_work_units);
-        ReadCall call{budgeted_map, arg_views, route.slot, scratch,
+        const BudgetedMap budgeted_rows(stored_rows, budget.max_work_units);
+        ReadCall call{budgeted_rows, arg_views, route.slot, scratch,
                       ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
                                        has_shard_clock_advanced_}};
         ScriptCallRecorder call_recorder(is_monitored, script_tracking_epoch.has_value());
@@ -735,15 +740,15 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
         call.database = route.database;
         call.database_storage_number = storage_numbers.storage_number(route.database);
         call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
-        call.has_waited = has_ever_blocked();
+        call.is_blocking_retry = has_ever_blocked();
         call.key_access_times = access_times;
         call.database_storage_numbers = &storage_numbers;
-        call.permissions = permissions;
+        call.permissions = acl_rules;
         call.scope = route.scope;
         call.max_memory_bytes = limits.max_memory_bytes;
         call.max_steps = limits.max_steps_per_read;
         call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
-        call.unowned_keys = &access_state_->ownership->absent;
+        call.unowned_keys = &access_state_->ownership->unowned_keys;
         const Lookup lookup = command->read(call, reply_writer);
         if (!is_scan && !storage_numbers.is_unchanged_since(seqlock_version)) {
           reply_writer.cut_back(reply_start_offset);
@@ -758,12 +763,12 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
         if (lookup == Lookup::kExpiryPending)
           return store.post([this] { propose_entry_and_retry(); });
         if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
-            !budgeted_map.is_over_budget()) {
+            !budgeted_rows.is_over_budget()) {
           return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
         }
         if (lookup != Lookup::kFound) {
-          reply_writer.error(budgeted_map.is_over_budget() ? kv::kReadTooLargeError
-                                                           : "ERR storage failure");
+          reply_writer.error(budgeted_rows.is_over_budget() ? kv::kReadTooLargeError
+                                                            : "ERR storage failure");
         }
         post_disk_read_result(store, scratch, call_recorder.encode_report());
       };
@@ -788,7 +793,7 @@ inline bool ReadRequest::validate_disk_read_or_restart() {
 
 inline void ReadRequest::propose_entry_and_retry(OperationType type) {
   if (++clock_advance_count_ > kMaxClockAdvances) return on_failed(Refusal::kNotLeader);
-  requests.record_trace_event(*this, RequestEvent::Kind::kExpire);
+  requests.record_trace_event(*this, RequestEvent::Kind::kAwaitExpiry);
   Operation operation;
   operation.type = type;
   pending_operation_ = PendingOperation::kClockAdvance;
@@ -819,7 +824,7 @@ inline void ReadRequest::handle_remote_reply(std::string_view encoded_reply) {
     return on_failed(Refusal::kNotLeader);
   if (!remote_reply.reply.empty()) {
     reply = std::move(remote_reply.reply);
-    script_call_report_ = std::move(remote_reply.called);
+    script_call_report_ = std::move(remote_reply.script_call_report);
     return finish_or_block();
   }
   if (!is_blocking_command() || !has_valid_arity(*command, remote_reply.args.size()))
@@ -860,7 +865,7 @@ inline void ReadRequest::on_finish() {
 inline bool ReadRequest::maybe_start_tracking_deletions() {
   if (!reply.starts_with('*') || clock_advance_count_ >= kMaxClockAdvances) return false;
   const auto needs_deletion_tracking = [](const WatchedKey& watched_key) {
-    return !watched_key.token.is_present && watched_key.token.watch_index == Index{};
+    return !watched_key.token.key_existed && watched_key.token.applied_index_at_watch == Index{};
   };
   if (std::ranges::none_of(parse_watch_tokens_reply(args, reply), needs_deletion_tracking))
     return false;

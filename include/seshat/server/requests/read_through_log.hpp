@@ -28,16 +28,16 @@ namespace seshat {
 inline void propose_read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   // Owns the numeric strings that the operation's arguments point to.
-  std::vector<std::string> number_texts;
-  Operation operation{
-      .type = OperationType::kTransaction,
-      .arguments = encode_transaction({}, {{request.route.database, &request.args}}, number_texts),
-      .max_transaction_size_bytes =
-          std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
-      .routing_epoch = request.route.routing_epoch,
-      .awaits_locks = true};
+  std::vector<std::string> number_arg_storage;
+  Operation operation{.type = OperationType::kTransaction,
+                      .arguments = encode_transaction({}, {{request.route.database, &request.args}},
+                                                      number_arg_storage),
+                      .max_transaction_size_bytes = std::min<std::uint64_t>(
+                          host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
+                      .routing_epoch = request.route.routing_epoch,
+                      .awaits_locks = true};
   request.route.must_forward = true;
-  if (request.route.group_mask != 0)
+  if (request.route.multi_shard_mask != 0)
     return host.store().propose_multi_shard(operation, request.retry_wait_ms(), request);
   (void)host.store().propose(request.route.group, std::move(operation), request);
 }

@@ -34,7 +34,7 @@ namespace seshat {
 // Executes the reads that other nodes forward because they have no replica of the shard.
 class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHost {
  public:
-  explicit RemoteReadExecutor(ConnectionHost& server) : server_(server) {}
+  explicit RemoteReadExecutor(ConnectionHost& parent_host) : parent_host_(parent_host) {}
 
   // Executes the encoded read request `encoded_read`, and passes the reply to `waiter`.
   void execute_read(GroupId group, const std::string& encoded_read, Waiter& waiter) override {
@@ -42,8 +42,8 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     const bool is_valid_read =
         protobuf::decode<proto::RemoteRead>(encoded_read, read) && read.database < kMaxDatabases;
     const Command* command =
-        is_valid_read ? find_command_by_full_name(all_commands(), read.command) : nullptr;
-    if (is_valid_read && read.command == versioned_read::kVersionedReadCommand.name)
+        is_valid_read ? find_command_by_full_name(all_commands(), read.command_name) : nullptr;
+    if (is_valid_read && read.command_name == versioned_read::kVersionedReadCommand.name)
       command = &versioned_read::kVersionedReadCommand;
     if (command == nullptr || !command->is_read() || !has_valid_arity(*command, read.args.size())) {
       return waiter.on_failed(Refusal::kNotLeader);
@@ -51,17 +51,17 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     ConnectionHost& host = *this;
     const std::uint64_t id = ++last_client_id_;
     RemoteClientProxy& client =
-        clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
+        client_proxies_.try_emplace(id, host, id, std::move(read), waiter).first->second;
     auto& request = client.requests.add<ForwardedReadRequest>(command, 0, 0, client);
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
-    if (client.read.tracks_keys) request.script_tracking_epoch = 0;
+    if (client.read.reports_read_keys) request.script_tracking_epoch = 0;
     request.on_read_allowed();
   }
   // Frees the state of answered reads. Call it in each iteration of the event loop.
   void free_answered_reads() {
-    for (const std::uint64_t id : answered_client_ids_) clients_.erase(id);
+    for (const std::uint64_t id : answered_client_ids_) client_proxies_.erase(id);
     answered_client_ids_.clear();
   }
 
@@ -74,7 +74,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
       session.id = id;
       session.protocol = read.is_resp3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
       session.database = read.database;
-      requests.remote_acl_rules = read.permissions;
+      requests.forwarded_acl_rules = read.acl_rules;
     }
 
     RemoteRead read;
@@ -92,8 +92,10 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
                          RemoteClientProxy& client)
         : ReadRequest(client_requests, request_command, client.read_executor), client_(client) {}
 
-    [[nodiscard]] bool is_blocking_command() const override { return client_.read.may_wait; }
-    [[nodiscard]] bool has_ever_blocked() const override { return client_.read.has_waited; }
+    [[nodiscard]] bool is_blocking_command() const override {
+      return client_.read.is_blocking_command;
+    }
+    [[nodiscard]] bool has_ever_blocked() const override { return client_.read.is_blocking_retry; }
     void block_on_keys() override { requests.finish(*this); }
     void on_failed(Refusal refusal) override {
       refusal_ = refusal;
@@ -116,17 +118,19 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     std::optional<Refusal> refusal_;
   };
 
-  [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
-  [[nodiscard]] ServerControl& control() override { return server_.control(); }
-  [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
+  [[nodiscard]] ReplicatedStore& store() override { return parent_host_.store(); }
+  [[nodiscard]] ServerControl& control() override { return parent_host_.control(); }
+  [[nodiscard]] const kv::Limits& limits() const override { return parent_host_.limits(); }
   [[nodiscard]] bool is_under_client_memory_limit() const override {
-    return server_.is_under_client_memory_limit();
+    return parent_host_.is_under_client_memory_limit();
   }
-  [[nodiscard]] std::size_t max_reply_bytes() const override { return server_.max_reply_bytes(); }
+  [[nodiscard]] std::size_t max_reply_bytes() const override {
+    return parent_host_.max_reply_bytes();
+  }
   void schedule_connection(std::uint64_t id) override { answered_client_ids_.push_back(id); }
 
-  ConnectionHost& server_;
-  std::map<std::uint64_t, RemoteClientProxy> clients_;
+  ConnectionHost& parent_host_;
+  std::map<std::uint64_t, RemoteClientProxy> client_proxies_;
   std::uint64_t last_client_id_ = 0;
   std::vector<std::uint64_t> answered_client_ids_;
 };

@@ -44,15 +44,15 @@ struct Route {
   Slot slot = 0;               // slot of the first key
   std::uint32_t database = 0;  // database that was selected when the request arrived
   KeyScope scope = {};
-  bool must_forward = false;        // whether a follower must forward instead of redirecting
-  std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
-  std::uint64_t group_mask = 0;     // bit mask of the request's shards, or 0 if it uses only one
+  bool must_forward = false;           // whether a follower must forward instead of redirecting
+  std::uint64_t routing_epoch = 0;     // version of the routing table that gave this route
+  std::uint64_t multi_shard_mask = 0;  // bit mask of the request's shards, or 0 if it uses only one
 
   // Returns whether `predicate` is true for any Raft group that the request is routed to.
   template <class Predicate>
   [[nodiscard]] bool any_group_matches(Predicate predicate) const {
-    if (group_mask == 0) return predicate(group);
-    for (std::uint64_t remaining_mask = group_mask; remaining_mask != 0;
+    if (multi_shard_mask == 0) return predicate(group);
+    for (std::uint64_t remaining_mask = multi_shard_mask; remaining_mask != 0;
          remaining_mask &= remaining_mask - 1) {
       if (predicate(GroupId{static_cast<std::uint64_t>(std::countr_zero(remaining_mask))}))
         return true;
@@ -90,7 +90,7 @@ class RouteBuilder {
     Route broadcast_route{kFirstDataGroup,         0,    0,
                           {KeyScope::Kind::kNone}, true, store.routing_table().routing_epoch()};
     for (const GroupId group : store.routing_table().data_groups())
-      broadcast_route.group_mask |= std::uint64_t{1} << group.value;
+      broadcast_route.multi_shard_mask |= std::uint64_t{1} << group.value;
     return broadcast_route;
   }
 
@@ -117,7 +117,7 @@ class RouteBuilder {
     return *this;
   }
   RouteBuilder& add(const DecodedTransaction& transaction) {
-    for (const auto& [key, token] : transaction.watched) add_watched_key(key, token);
+    for (const auto& [key, token] : transaction.watched_keys) add_watched_key(key, token);
     for (const auto& [database, args] : transaction.commands)
       add_queued_command(database, *kv::find(args), args);
     return *this;
@@ -149,17 +149,17 @@ class RouteBuilder {
     // Forward requests for a migrating slot instead of redirecting them. Nodes learn of a migration
     // at different times, so they would redirect the client to each other.
     const std::optional<Move>& move = routing_.shard_map().move;
-    if (database_ != 0 || !first_slot_ || other_shards_mask_ != 0 ||
+    if (database_ != 0 || !first_slot_ || other_slots_shard_mask_ != 0 ||
         (move && move->keys.contains(slot)))
       result.must_forward = true;
     if (result.scope.kind == Kind::kDatabase) return result;
     if (!first_slot_) result.group = kFirstDataGroup;
-    result.scope = !first_slot_              ? KeyScope{Kind::kNone}
-                   : other_shards_mask_ != 0 ? KeyScope{Kind::kEachSlot}
-                                             : KeyScope{Kind::kSlot, slot};
-    const std::uint64_t all_shards_mask = other_shards_mask_ | std::uint64_t{1}
-                                                                   << result.group.value;
-    if (!std::has_single_bit(all_shards_mask)) result.group_mask = all_shards_mask;
+    result.scope = !first_slot_                   ? KeyScope{Kind::kNone}
+                   : other_slots_shard_mask_ != 0 ? KeyScope{Kind::kSlotPerScript}
+                                                  : KeyScope{Kind::kSlot, slot};
+    const std::uint64_t all_shards_mask = other_slots_shard_mask_ | std::uint64_t{1}
+                                                                        << result.group.value;
+    if (!std::has_single_bit(all_shards_mask)) result.multi_shard_mask = all_shards_mask;
     return result;
   }
 
@@ -203,9 +203,9 @@ class RouteBuilder {
   // Records that the request uses `database`. In a cluster with several shards, a request may use
   // only one database.
   void add_database(std::uint32_t database) {
-    if (has_database_ && database != database_)
+    if (has_added_database_ && database != database_)
       cross_database_error_ = key_scope::kCrossDatabaseError;
-    has_database_ = true;
+    has_added_database_ = true;
     database_ = database;
   }
   // Records that the request uses `slot`. For any slot other than the first, also records the
@@ -213,12 +213,12 @@ class RouteBuilder {
   void add_slot(Slot slot) {
     if (!first_slot_) first_slot_ = slot;
     if (slot != *first_slot_)
-      other_shards_mask_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
+      other_slots_shard_mask_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
-  // Adds the slot whose number is `text`. Ignores an invalid number, because the command itself
+  // Adds the slot whose number is `slot_text`. Ignores an invalid number, because the command itself
   // reports that error.
-  void add_slot_from_text(std::string_view text) {
-    const std::int64_t slot = resp::parse_integer(text).value_or(-1);
+  void add_slot_from_text(std::string_view slot_text) {
+    const std::int64_t slot = resp::parse_integer(slot_text).value_or(-1);
     if (slot >= 0 && slot < kSlotCount) add_slot(static_cast<Slot>(slot));
   }
 
@@ -227,8 +227,8 @@ class RouteBuilder {
   std::uint32_t database_;
   std::optional<Slot> first_slot_;
   // Whether add_database() has been called.
-  bool has_database_ = false;
-  std::uint64_t other_shards_mask_ = 0;  // shards of all slots other than first_slot_
+  bool has_added_database_ = false;
+  std::uint64_t other_slots_shard_mask_ = 0;  // shards of all slots other than first_slot_
   // The error that the request gets if database 0 is sharded, or an empty string.
   std::string_view cross_slot_error_;
   // The error that the request gets if the cluster has several shards, or an empty string.

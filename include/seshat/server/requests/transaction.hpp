@@ -59,8 +59,8 @@ class TransactionRequest final : public ReplicatedRequest {
       watched_key_shards_.emplace_back(key_unit_of(token.database, slot_of(key)), group);
   }
   [[nodiscard]] bool has_watched_key_moved() const {
-    return std::ranges::any_of(watched_key_shards_, [this](const auto& key_and_shard) {
-      return requests.routing.shard_of(key_and_shard.first) != key_and_shard.second;
+    return std::ranges::any_of(watched_key_shards_, [this](const auto& key_unit_and_shard) {
+      return requests.routing.shard_of(key_unit_and_shard.first) != key_unit_and_shard.second;
     });
   }
   // Retries the transaction, or aborts it if a watched key has moved to another shard.
@@ -113,19 +113,19 @@ class TransactionRequest final : public ReplicatedRequest {
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(key_command_replies.size() + kArrayHeaderBytes);
     writer().array(commands_.size());
-    std::size_t local_reply_bytes = 0;
+    std::size_t local_command_cost_bytes = 0;
     for (const auto& [queued_command, queued_args] : commands_) {
       const std::size_t reply_start_offset = reply.size();
       resp::Writer reply_writer = writer();
       if (queued_command->accesses_keys()) {
         kv::reply_resp3(take_first_reply(key_command_replies), queued_command, reply_writer);
-      } else if (local_reply_bytes > kMaxLocalCommandReplyBytes) {
+      } else if (local_command_cost_bytes > kMaxLocalCommandReplyBytes) {
         reply_writer.error("ERR transaction too large: this command was not run");
       } else {
         run_local_command(*queued_command, queued_args);
-        local_reply_bytes += reply.size() - reply_start_offset;
+        local_command_cost_bytes += reply.size() - reply_start_offset;
         if (!queued_command->has_flag(kFast) && !queued_command->has_flag(kRepliesWithPush))
-          local_reply_bytes += kSlowCommandCostBytes;
+          local_command_cost_bytes += kSlowCommandCostBytes;
       }
       const std::string_view command_reply = std::string_view(reply).substr(reply_start_offset);
       requests.host.control().stats.record_nested_calls(queued_command->name, 1,
@@ -210,8 +210,8 @@ class TransactionExecutor {
     const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
     const bool needs_log_entry = !transaction.watched_keys().empty() ||
                                  std::ranges::any_of(transaction.commands(), accesses_keys);
-    std::vector<std::string> number_texts;
-    Operation operation = build_log_operation(transaction, *route, number_texts);
+    std::vector<std::string> number_arg_storage;
+    Operation operation = build_log_operation(transaction, *route, number_arg_storage);
     if (needs_log_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
     const std::size_t queued_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
@@ -243,8 +243,8 @@ class TransactionExecutor {
     }
     TransactionQueue script_transaction;
     script_transaction.queue_command(command, args);
-    std::vector<std::string> number_texts;
-    Operation operation = build_log_operation(script_transaction, route, number_texts);
+    std::vector<std::string> number_arg_storage;
+    Operation operation = build_log_operation(script_transaction, route, number_arg_storage);
     if (!requests_.require_lua_on_all_nodes(operation.type)) return;
     auto& request =
         requests_.add<WriteRequest>(&command, script_transaction.queued_commands_bytes(), 1);
@@ -271,11 +271,11 @@ class TransactionExecutor {
     }
     return {};
   }
-  // Builds the Raft log operation for a transaction. `number_texts` receives the text of numeric
-  // arguments. The result points into `transaction` and `number_texts`, so both must outlive it.
+  // Builds the Raft log operation for a transaction. `number_arg_storage` receives the text of numeric
+  // arguments. The result points into `transaction` and `number_arg_storage`, so both must outlive it.
   [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction,
                                               const Route& route,
-                                              std::vector<std::string>& number_texts) const {
+                                              std::vector<std::string>& number_arg_storage) const {
     const kv::Limits& limits = requests_.host.limits();
     std::vector<CommandInDatabase> commands;
     std::uint32_t database = requests_.session.database;
@@ -302,7 +302,8 @@ class TransactionExecutor {
       operation.tracks_keys = requests_.session.tracking.should_track_read_keys() &&
                               requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
     }
-    operation.arguments = encode_transaction(transaction.watched_keys(), commands, number_texts);
+    operation.arguments =
+        encode_transaction(transaction.watched_keys(), commands, number_arg_storage);
     return operation;
   }
   // Returns how many stored values the replies may contain. Stops counting when these values would

@@ -18,9 +18,9 @@ namespace seshat {
 // block.
 [[nodiscard]] inline std::optional<std::uint64_t> blocking_timeout_ms(
     const InFlightRequests& requests, const Command& command, Args args) {
-  if (requests.host.blocked_clients() == nullptr || command.block_timeout == nullptr)
+  if (requests.host.blocked_clients() == nullptr || command.block_timeout_of == nullptr)
     return std::nullopt;
-  return command.block_timeout(args);
+  return command.block_timeout_of(args);
 }
 
 // A request that waits if it finds nothing, such as BLPOP.
@@ -45,10 +45,10 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
     AwaitedKeys awaited_keys{route.group, route.database, keys_to_block_on(*command, arg_views)};
     if (timeout_ms != 0) awaited_keys.deadline_ms = requests.host.control().now_ms() + timeout_ms;
     awaited_keys.takes_elements = !this->is_read();
-    awaited_keys.competition_label = command->group;
+    awaited_keys.wait_queue_name = command->group;
     if (command->consumer_group_of != nullptr)
-      awaited_keys.competition_label += command->consumer_group_of(arg_views);
-    if (pushes_to_destination(*command)) awaited_keys.destination = arg_views[2];
+      awaited_keys.wait_queue_name += command->consumer_group_of(arg_views);
+    if (pushes_to_destination(*command)) awaited_keys.destination_key = arg_views[2];
     blocked_client_id_ = blocked_clients().add(*this, std::move(awaited_keys));
     requests.blocking_request = this;
     if (requests.has_input_ended) unblock_as_timed_out();

@@ -51,7 +51,7 @@ class ReplicatedRequest : public Request {
         !try_keep_pipeline_order(operation))
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     maybe_save_for_retry(operation);
-    if (route.group_mask != 0)
+    if (route.multi_shard_mask != 0)
       return connection_requests.host.store().propose_multi_shard(operation, retry_wait_ms(),
                                                                   *this);
     const WriteTicket ticket =
@@ -64,7 +64,7 @@ class ReplicatedRequest : public Request {
   // ---- Request
   void on_done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kRetry) return retry_after_shard_refusal(outcome);
-    if (route.group_mask != 0) record_multi_shard_commit();
+    if (route.multi_shard_mask != 0) record_multi_shard_commit();
     requests.slow_write_limiter.adjust_limit(may_be_slow_, outcome.was_slow);
     if (!outcome.called_commands.empty())
       record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
@@ -90,20 +90,20 @@ class ReplicatedRequest : public Request {
       requests.forget_last_write(route.group, write_ticket);
     }
     if (try_stay_blocked(refusal)) return;
-    if (refusal != Refusal::kNotLeader || operation_to_retry_.empty()) return refuse(refusal);
+    if (refusal != Refusal::kNotLeader || encoded_retry_operation_.empty()) return refuse(refusal);
     write_ticket = {};
     retry_later_or_refuse(RetryWaitReason::kLeader);
   }
 
   void on_finish() override {
     requests.slow_write_limiter.end_write(may_be_slow_);
-    std::string().swap(operation_to_retry_);
+    std::string().swap(encoded_retry_operation_);
   }
 
  protected:
   // Retries the write with its saved operation.
   void restart() override {
-    const std::string encoded_operation = operation_to_retry_;
+    const std::string encoded_operation = encoded_retry_operation_;
     reroute_and_propose(*codec::decode_operation(encoded_operation));
   }
 
@@ -133,7 +133,7 @@ class ReplicatedRequest : public Request {
       }
       route = *broadcast_route;
     }
-    if (route.group_mask != 0 && !is_retried_alone())
+    if (route.multi_shard_mask != 0 && !is_retried_alone())
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     if (has_scripts(operation.type)) operation.scope = route.scope;
     if (is_blocking_command())
@@ -162,8 +162,8 @@ class ReplicatedRequest : public Request {
   }
   void set_operation_to_retry(std::string encoded_operation) {
     requests.replies.set_memory_usage(
-        *this, memory_bytes - operation_to_retry_.size() + encoded_operation.size());
-    operation_to_retry_ = std::move(encoded_operation);
+        *this, memory_bytes - encoded_retry_operation_.size() + encoded_operation.size());
+    encoded_retry_operation_ = std::move(encoded_operation);
   }
 
   // ---- Many shards
@@ -173,20 +173,20 @@ class ReplicatedRequest : public Request {
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kChangeAclUsers) return true;
     const bool is_first_in_pipeline =
-        reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
+        sub_request_receiver != nullptr || requests.is_oldest_in_flight(*this);
     if (requests.has_earlier_queued_request(*this) ||
-        (route.group_mask != 0 && !is_first_in_pipeline))
+        (route.multi_shard_mask != 0 && !is_first_in_pipeline))
       return false;
     operation.routing_epoch = route.routing_epoch;
-    operation.awaits_locks = is_retried_alone() || reply_receiver != nullptr;
-    operation.ordered_since =
+    operation.awaits_locks = is_retried_alone() || sub_request_receiver != nullptr;
+    operation.order_check_from_index =
         is_first_in_pipeline ? Index{} : requests.last_refused_index_by_shard[route.group] + 1;
-    operation.pipeline =
-        operation.awaits_locks || route.group_mask != 0
+    operation.connection_bucket =
+        operation.awaits_locks || route.multi_shard_mask != 0
             ? 0
             : 1 + static_cast<std::uint32_t>(requests.session.id %
                                              ShardAccessState::kConnectionBucketCount);
-    if (route.group_mask == 0) return true;
+    if (route.multi_shard_mask == 0) return true;
     requests.delay_later_requests(*this);
     if (operation.max_transaction_size_bytes == 0)
       operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
@@ -198,7 +198,7 @@ class ReplicatedRequest : public Request {
     last_refused_index = std::max(last_refused_index, outcome.detail_as<Index>());
     retry_operation_later(outcome.reply, RetryWaitReason::kKeyLockedOrMoved);
   }
-  // Saves the encoded `encoded_operation`, and queues the request for a retry.
+  // Saves `encoded_operation`, and queues the request for a retry.
   void retry_operation_later(std::string encoded_operation, RetryWaitReason reason) {
     set_operation_to_retry(std::move(encoded_operation));
     write_ticket = {};
@@ -214,16 +214,16 @@ class ReplicatedRequest : public Request {
   }
   // Returns the command name and arguments of an operation that holds a single command.
   [[nodiscard]] std::vector<std::string_view> command_args_of(const Operation& operation) const {
-    const Args stored_args = has_scripts(operation.type)
-                                 ? decode_transaction(operation.arguments)->commands.at(0).args
-                                 : operation.arguments;
-    std::vector<std::string_view> command_args(stored_args.begin(), stored_args.end());
+    const Args operation_args = has_scripts(operation.type)
+                                    ? decode_transaction(operation.arguments)->commands.at(0).args
+                                    : operation.arguments;
+    std::vector<std::string_view> command_args(operation_args.begin(), operation_args.end());
     if (is_set_or_delete(operation.type)) command_args.insert(command_args.begin(), command->name);
     return command_args;
   }
 
   const bool may_be_slow_;
-  std::string operation_to_retry_;  // the encoded operation, kept for a retry
+  std::string encoded_retry_operation_;  // the encoded operation, kept for a retry
 };
 
 // A write that consists of a single command.
@@ -249,7 +249,7 @@ class WriteRequest : public ReplicatedRequest {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(
           kv::too_large_error_text(kv::OversizedArgument::kValue, requests.host.limits()));
-    } else if (route.group_mask != 0 &&
+    } else if (route.multi_shard_mask != 0 &&
                command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
                !requests.should_forward() &&
                SplitCommand::is_library_not_found_reply(outcome.reply)) {
@@ -314,12 +314,13 @@ class WriteExecutor {
   // If the command may add elements, wakes the clients that are blocked on its keys. String
   // commands are skipped, because the woken clients would only get WRONGTYPE.
   void wake_blocked_clients(const Command& command, Args args) {
-    BlockedClients* clients = requests_.host.blocked_clients();
-    if (clients == nullptr || clients->blocked_request_count() == 0 || !command.has_flag(kDenyOom))
+    BlockedClients* blocked_clients = requests_.host.blocked_clients();
+    if (blocked_clients == nullptr || blocked_clients->blocked_request_count() == 0 ||
+        !command.has_flag(kDenyOom))
       return;
     if (command.group == "string") return;
     for_each_key(command, args, [&](std::string_view key) {
-      clients->wake_for_proposed_write(requests_.session.database, key);
+      blocked_clients->wake_for_proposed_write(requests_.session.database, key);
     });
   }
 

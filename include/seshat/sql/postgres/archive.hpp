@@ -41,18 +41,18 @@ class WalArchiver {
   // How often the archiver's thread runs.
   static constexpr std::chrono::milliseconds kArchiveInterval{500};
 
-  // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables
+  // Creates an archiver that writes to `archive_dir` (sql.archive_dir). An empty path disables
   // archiving.
-  WalArchiver(std::string directory, sql::RaftGroup& group, Logger logger)
-      : directory_(std::move(directory)),
+  WalArchiver(std::string archive_dir, sql::RaftGroup& group, Logger logger)
+      : archive_dir_(std::move(archive_dir)),
         group_(group),
         logger_(std::move(logger)),
-        next_piece_to_archive_(directory_.empty() ? sql::PostgresReport::kNoWalNeeded : 0) {}
+        next_piece_to_archive_(archive_dir_.empty() ? sql::PostgresReport::kNoWalNeeded : 0) {}
 
   void archive_new_wal() {
     const sql::RaftGroupView view = group_.view();
     if (!view.wal_metadata.is_established || !view.recovery_id ||
-        view.wal_metadata.next <= next_piece_to_archive_)
+        view.wal_metadata.next_piece_number <= next_piece_to_archive_)
       return;
     if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();
     const Result<void> result = write_and_sync_wal(view);
@@ -81,36 +81,37 @@ class WalArchiver {
   // Writes all new WAL from the Raft log to the archive and syncs it. Opens the folder each time,
   // because its file system may have been remounted.
   [[nodiscard]] Result<void> write_and_sync_wal(const sql::RaftGroupView& view) {
-    Result<Directory> folder = Directory::open(directory_);
+    Result<Directory> folder = Directory::open(archive_dir_);
     for (const std::string& name :
          {view.database_history_id(), "node-" + std::to_string(view.self.value)}) {
       if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
-    // A new folder has no file "next-piece", so `next` is 0 there.
-    std::uint64_t next = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
-    const bool has_gap =
-        (next != 0 || next_piece_to_archive_ != 0) && next < view.wal_metadata.first;
+    // A new folder has no file "next-piece", so `next_piece` is 0 there.
+    std::uint64_t next_piece = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
+    const bool has_gap = (next_piece != 0 || next_piece_to_archive_ != 0) &&
+                         next_piece < view.wal_metadata.first_piece_number;
     std::string end_position_text;
     WalFiles wal_files(*folder, "");
-    for (next = std::max(next, view.wal_metadata.first); next < view.wal_metadata.next;) {
-      const auto pieces = group_.read_wal(next);
+    for (next_piece = std::max(next_piece, view.wal_metadata.first_piece_number);
+         next_piece < view.wal_metadata.next_piece_number;) {
+      const auto pieces = group_.read_wal(next_piece);
       if (!pieces) return pieces.error();
       if (pieces->empty()) break;
       for (const sql::WalPiece& piece : *pieces) {
         if (Result<void> written = wal_files.write(piece); !written) return written;
       }
-      next += pieces->size();
-      end_position_text =
-          std::to_string(pieces->back().timeline) + " " + format_lsn(pieces->back().end_lsn());
+      next_piece += pieces->size();
+      end_position_text = std::to_string(pieces->back().timeline_number) + " " +
+                          format_lsn(pieces->back().end_lsn());
     }
     Result<void> result = wal_files.sync_and_close_segment();
     if (result)
-      result =
-          folder->write_file_atomically("next-piece", std::to_string(next), Directory::Sync::kYes);
+      result = folder->write_file_atomically("next-piece", std::to_string(next_piece),
+                                             Directory::Sync::kYes);
     if (result && !end_position_text.empty())
       result = folder->write_file_atomically("end", end_position_text, Directory::Sync::kNo);
-    if (result) next_piece_to_archive_ = next;
+    if (result) next_piece_to_archive_ = next_piece;
     if (result && has_gap) {
       ++wal_gap_count_;
       logger_.warn(
@@ -120,7 +121,7 @@ class WalArchiver {
     return result;
   }
 
-  const std::string directory_;
+  const std::string archive_dir_;
   sql::RaftGroup& group_;
   const Logger logger_;
   std::atomic<std::uint64_t> next_piece_to_archive_;

@@ -55,8 +55,8 @@ class WalArchiveReader {
  public:
   // The position and kind of one WAL record.
   struct Record {
-    Lsn begin = 0;
-    Lsn next = 0;  // start of the next record, or of the page header preceding it
+    Lsn start_lsn = 0;
+    Lsn next_record_lsn = 0;  // start of the next record, or of the page header preceding it
     std::uint64_t committed_at_us = 0;  // Unix time of the commit; 0 if the record is not a commit
     bool is_prepare = false;            // the record is a PREPARE TRANSACTION
   };
@@ -73,9 +73,9 @@ class WalArchiveReader {
   // Assembles the WAL file that begins at `start_lsn`. Each record comes from the folder where
   // read_record() found it.
   [[nodiscard]] std::string assemble_segment(Lsn start_lsn);
-  // Returns the files that are damaged between `begin` and `end`. Each file is compared with the
+  // Returns the files that are damaged between `begin_lsn` and `end_lsn`. Each file is compared with the
   // valid records that read_record() found.
-  [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
+  [[nodiscard]] std::set<std::string> damaged_files(Lsn begin_lsn, Lsn end_lsn);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
     const auto found = std::ranges::find_if(timeline_switch_points_, [&](const auto& switch_point) {
@@ -104,11 +104,11 @@ class WalArchiveReader {
   // source_folders_ is not a real folder: each of its pages is merged from that page in all
   // folders. The merging recovers records that no single folder has in full.
   struct SourceFolder {
-    std::string folder;
-    std::string name = {};  // name of the open `file`
+    std::string path;
+    std::string open_file_name = {};  // name of the open `file`
     FileHandle file{};
     std::pair<std::uint32_t, Lsn> cached_page_position = {};
-    std::string page = {};
+    std::string cached_page = {};
   };
 
   // Returns the page that contains `position`. Missing bytes are zero.
@@ -119,8 +119,8 @@ class WalArchiveReader {
   [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn page_lsn) const;
   static void parse_record_head(std::string_view head, Record& record);
   [[nodiscard]] static std::uint64_t read_uint(std::string_view bytes, std::size_t offset,
-                                               std::size_t size) {
-    return read_little_endian(bytes.substr(std::min(offset, bytes.size()), size));
+                                               std::size_t size_bytes) {
+    return read_little_endian(bytes.substr(std::min(offset, bytes.size()), size_bytes));
   }
   // Rounds `position` up to a multiple of `alignment`.
   [[nodiscard]] static Lsn align_up(Lsn position, Lsn alignment = 8) {
@@ -187,24 +187,25 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
 inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn position) {
   const std::pair page_position(timeline_at(position), position - position % kWalPageBytes);
   if (std::exchange(source.cached_page_position, page_position) == page_position &&
-      !source.page.empty())
-    return source.page;
-  source.page.assign(kWalPageBytes, '\0');
-  if (source.folder.empty()) {
+      !source.cached_page.empty())
+    return source.cached_page;
+  source.cached_page.assign(kWalPageBytes, '\0');
+  if (source.path.empty()) {
     for (SourceFolder& other_source : std::span(source_folders_).first(source_folders_.size() - 1))
-      std::ranges::transform(source.page, read_page(other_source, position), source.page.begin(),
+      std::ranges::transform(source.cached_page, read_page(other_source, position),
+                             source.cached_page.begin(),
                              [](char a, char b) { return a != 0 ? a : b; });
-    return source.page;
+    return source.cached_page;
   }
-  if (const std::string name = segment_name_at(position); name != source.name) {
-    source.name = name;
-    source.file = FileHandle(::open((source.folder + "/" + name).c_str(),
-                                    O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
+  if (const std::string name = segment_name_at(position); name != source.open_file_name) {
+    source.open_file_name = name;
+    source.file = FileHandle(
+        ::open((source.path + "/" + name).c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
   }
-  if (::pread(source.file.fd(), source.page.data(), kWalPageBytes,
+  if (::pread(source.file.fd(), source.cached_page.data(), kWalPageBytes,
               static_cast<off_t>(page_position.second % kWalSegmentBytes)) < 0)
-    source.page.assign(kWalPageBytes, '\0');
-  return source.page;
+    source.cached_page.assign(kWalPageBytes, '\0');
+  return source.cached_page;
 }
 
 inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn page_lsn) const {
@@ -256,7 +257,7 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
   }
   if (crc32c(std::string_view(head).substr(0, 20), checksum) != read_uint(head, 20, 4))
     return std::nullopt;
-  if (page_magic_ == 0) page_magic_ = read_uint(source.page, 0, 2);
+  if (page_magic_ == 0) page_magic_ = read_uint(source.cached_page, 0, 2);
   Record record{skip_page_header(position), align_up(lsn)};
   parse_record_head(head, record);
   return record;
@@ -274,12 +275,12 @@ inline void WalArchiveReader::parse_record_head(std::string_view head, Record& r
     kSegmentSwitch = 0x40
   };
   enum : std::uint8_t { kTopLevelXidBlock = 252, kOriginBlock = 253, kShortDataBlock = 255 };
-  const std::uint64_t info = read_uint(head, 16, 1);
-  if (read_uint(head, 17, 1) == kXlogResourceManager && (info & 0xf0) == kSegmentSwitch)
-    record.next = align_up(record.next, kWalSegmentBytes);
+  const std::uint64_t info_flags = read_uint(head, 16, 1);
+  if (read_uint(head, 17, 1) == kXlogResourceManager && (info_flags & 0xf0) == kSegmentSwitch)
+    record.next_record_lsn = align_up(record.next_record_lsn, kWalSegmentBytes);
   if (read_uint(head, 17, 1) != kXactResourceManager) return;
-  record.is_prepare = (info & 0x70) == kPrepare;
-  if ((info & 0x70) != kCommit && (info & 0x70) != kCommitPrepared) return;
+  record.is_prepare = (info_flags & 0x70) == kPrepare;
+  if ((info_flags & 0x70) != kCommit && (info_flags & 0x70) != kCommitPrepared) return;
   std::size_t offset = kRecordHeaderBytes;
   if (read_uint(head, offset, 1) == kOriginBlock) offset += 3;
   if (read_uint(head, offset, 1) == kTopLevelXidBlock) offset += 5;
@@ -344,37 +345,39 @@ inline std::string WalArchiveReader::assemble_segment(Lsn start_lsn) {
   std::string segment;
   segment.reserve(kWalSegmentBytes);
   for (Lsn lsn = start_lsn; lsn < start_lsn + kWalSegmentBytes; lsn = start_lsn + segment.size()) {
-    const auto next = source_index_by_start_lsn_.upper_bound(lsn);
-    Lsn end = next == source_index_by_start_lsn_.end() ? lsn + kWalPageBytes : next->first;
+    const auto next_range = source_index_by_start_lsn_.upper_bound(lsn);
+    Lsn range_end_lsn =
+        next_range == source_index_by_start_lsn_.end() ? lsn + kWalPageBytes : next_range->first;
     if (const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
         switch_point != timeline_switch_points_.end())
-      end = std::min(end, switch_point->second);
-    segment += read_page(source_folders_[std::prev(next)->second], lsn)
-                   .substr(lsn % kWalPageBytes, end - lsn);
+      range_end_lsn = std::min(range_end_lsn, switch_point->second);
+    segment += read_page(source_folders_[std::prev(next_range)->second], lsn)
+                   .substr(lsn % kWalPageBytes, range_end_lsn - lsn);
   }
   return segment;
 }
 
-inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin, Lsn end) {
+inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin_lsn, Lsn end_lsn) {
   std::set<std::string> damaged_paths;
   std::string good_segment;
-  for (Lsn lsn = begin; lsn < end && source_folders_.size() > 2;) {
+  for (Lsn lsn = begin_lsn; lsn < end_lsn && source_folders_.size() > 2;) {
     if (good_segment.empty() || lsn % kWalSegmentBytes == 0)
       good_segment = assemble_segment(lsn - lsn % kWalSegmentBytes);
     const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
-    const Lsn size =
-        std::min({end, align_up(lsn + 1, kWalPageBytes),
-                  switch_point == timeline_switch_points_.end() ? end : switch_point->second}) -
+    const Lsn range_bytes =
+        std::min({end_lsn, align_up(lsn + 1, kWalPageBytes),
+                  switch_point == timeline_switch_points_.end() ? end_lsn : switch_point->second}) -
         lsn;
     const std::string_view expected =
-        std::string_view(good_segment).substr(lsn % kWalSegmentBytes, size);
+        std::string_view(good_segment).substr(lsn % kWalSegmentBytes, range_bytes);
     for (SourceFolder& source : std::span(source_folders_).first(source_folders_.size() - 1)) {
-      const std::string_view actual = read_page(source, lsn).substr(lsn % kWalPageBytes, size);
+      const std::string_view actual =
+          read_page(source, lsn).substr(lsn % kWalPageBytes, range_bytes);
       if (actual != expected &&
           !std::ranges::equal(actual, expected, [](char a, char b) { return a == 0 || a == b; }))
-        damaged_paths.insert(source.folder + "/" + segment_name_at(lsn));
+        damaged_paths.insert(source.path + "/" + segment_name_at(lsn));
     }
-    lsn += size;
+    lsn += range_bytes;
   }
   return damaged_paths;
 }

@@ -41,24 +41,27 @@ namespace seshat::postgres {
 // Produces a backup of the SQL database: pg_basebackup's archive, followed by the WAL.
 class BaseBackup {
  public:
-  // Starts a backup of the primary. `name` must be unique among backups, and consist of letters and
+  // Starts a backup of the primary. `backup_name` must be unique among backups, and consist of letters and
   // digits.
   [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const PostgresHome& home,
                                                                  const std::string& bin_dir,
-                                                                 const std::string& name,
+                                                                 const std::string& backup_name,
                                                                  const std::string& history_id) {
-    auto primary = Connection::open(home, {UnixSocketPort::kPrimary});
-    if (!primary) return primary.error();
-    const auto slot_row = (*primary)->query_row(
-        "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
-        "pg_create_physical_replication_slot('backup_" +
-            name + "', true, true)",
-        2);
+    auto primary_connection = Connection::open(home, {UnixSocketPort::kPrimary});
+    if (!primary_connection) return primary_connection.error();
+    const auto slot_row = (*primary_connection)
+                              ->query_row(
+                                  "SELECT pg_current_wal_flush_lsn(), "
+                                  "pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
+                                  "pg_create_physical_replication_slot('backup_" +
+                                      backup_name + "', true, true)",
+                                  2);
     if (!slot_row) return slot_row.error();
     std::array<int, 2> socket_fds{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return error_from_errno("no backup can begin");
-    auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(socket_fds[0]));
+    auto backup =
+        std::make_unique<BaseBackup>(*std::move(primary_connection), FileHandle(socket_fds[0]));
     const FileHandle child_socket(socket_fds[1]);
     backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot_row)[1].substr(0, 8)));
     backup->next_segment_start_lsn_ =
@@ -77,8 +80,8 @@ class BaseBackup {
     backup->pg_basebackup_->send_signal(0);  // waits until the child has inherited the socket
     return backup;
   }
-  BaseBackup(std::unique_ptr<Connection> primary, FileHandle tar_socket)
-      : primary_connection_(std::move(primary)), tar_socket_(std::move(tar_socket)) {}
+  BaseBackup(std::unique_ptr<Connection> primary_connection, FileHandle tar_socket)
+      : primary_connection_(std::move(primary_connection)), tar_socket_(std::move(tar_socket)) {}
 
   // Returns the next bytes of the backup. The backup has two parts, and an empty result marks the
   // end of each. Between the parts, call pause_outbox_and_mark_end() and resume_outbox().

@@ -132,22 +132,22 @@ class Connection {
     Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
     if (!socket) return socket.error();
     auto connection = std::make_unique<Connection>(*std::move(socket));
-    pgwire::Parameters parameters = {{"user", std::string(kSuperuserName)},
-                                     {"database", options.database},
-                                     {"application_name", "seshat"},
-                                     {"client_encoding", "SQL_ASCII"},
-                                     {"default_transaction_isolation", "read committed"},
-                                     {"default_transaction_read_only", "off"},
-                                     {"idle_in_transaction_session_timeout", "0"},
-                                     {"idle_session_timeout", "0"},
-                                     {"local_preload_libraries", ""},
-                                     {"lock_timeout", "0"},
-                                     {"post_auth_delay", "0"},
-                                     {"role", "none"},
-                                     {"search_path", "pg_catalog, pg_temp"},
-                                     {"standard_conforming_strings", "on"},
-                                     {"statement_timeout", "0"},
-                                     {"synchronous_commit", "on"}};
+    pgwire::StartupParameters parameters = {{"user", std::string(kSuperuserName)},
+                                            {"database", options.database},
+                                            {"application_name", "seshat"},
+                                            {"client_encoding", "SQL_ASCII"},
+                                            {"default_transaction_isolation", "read committed"},
+                                            {"default_transaction_read_only", "off"},
+                                            {"idle_in_transaction_session_timeout", "0"},
+                                            {"idle_session_timeout", "0"},
+                                            {"local_preload_libraries", ""},
+                                            {"lock_timeout", "0"},
+                                            {"post_auth_delay", "0"},
+                                            {"role", "none"},
+                                            {"search_path", "pg_catalog, pg_temp"},
+                                            {"standard_conforming_strings", "on"},
+                                            {"statement_timeout", "0"},
+                                            {"synchronous_commit", "on"}};
     if (options.is_for_replication) parameters["replication"] = "true";
     if (options.major_version >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kHandshakeTimeout{15};

@@ -52,9 +52,16 @@ namespace seshat::postgres {
 // Returns the tar command that unpacks a backup from standard input into `folder`.
 [[nodiscard]] inline std::vector<std::string> tar_extract_command(const PostgresHome& home,
                                                                   const std::string& folder) {
-  const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-  return {
-      tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.path_for_subprocess(folder)};
+  const char* tar_path = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
+  return {tar_path,
+          "-x",
+          "-m",
+          "-B",
+          "--ignore-zeros",
+          "-f",
+          "-",
+          "-C",
+          home.path_for_subprocess(folder)};
 }
 
 // Creates this node's copy of the PostgreSQL database, with initdb, pg_basebackup or pg_rewind.
@@ -67,7 +74,7 @@ class DataDirectoryBuilder {
     Installation installation;
     Logger logger;
     const sql::RaftGroup& group;
-    std::uint64_t reserve_bytes;  // disk space that must stay free
+    std::uint64_t min_free_disk_bytes;  // disk space that must stay free
   };
 
   DataDirectoryBuilder(Environment environment, const sql::Postgres::CopyPlan& plan)
@@ -140,10 +147,10 @@ class DataDirectoryBuilder {
            " port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)) +
            " dbname=postgres user=" + std::string(kSuperuserName);
   }
-  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `input_file`
+  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `stdin_file`
   // names the file for stdin, if any.
   [[nodiscard]] Result<void> run_program(const std::string& program, Arguments arguments,
-                                         std::string input_file = {}) {
+                                         std::string stdin_file = {}) {
     arguments.insert(arguments.begin(), program.starts_with('/')
                                             ? program
                                             : environment_.installation.bin_dir + "/" + program);
@@ -151,7 +158,7 @@ class DataDirectoryBuilder {
       environment_.logger.debug(program, {{"text", line}});
     };
     return postgres::run_program(
-        home_, {std::move(arguments), std::move(input_file), -1, log_output_line}, is_cancelled_);
+        home_, {std::move(arguments), std::move(stdin_file), -1, log_output_line}, is_cancelled_);
   }
 
   [[nodiscard]] Result<void> unpack_restored_backup() {
@@ -216,13 +223,13 @@ class DataDirectoryBuilder {
 
   // Waits until the Raft log has all WAL that the primary has written so far.
   [[nodiscard]] Result<void> await_wal_in_raft_log() {
-    const Result<Lsn> end = source_connection_->flush_wal_locally();
-    if (!end) return end.error();
+    const Result<Lsn> flushed_lsn = source_connection_->flush_wal_locally();
+    if (!flushed_lsn) return flushed_lsn.error();
     for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
       const sql::WalMetadata wal_metadata = environment_.group.view().wal_metadata;
       if (wal_metadata.current_timeline() != copy_plan_.timeline)
         return Error{"the primary has changed"};
-      if (wal_metadata.end >= *end) return {};
+      if (wal_metadata.end_lsn >= *flushed_lsn) return {};
       if (Result<void> ping_result = source_connection_->execute("SELECT"); !ping_result)
         return ping_result;
     }
@@ -239,7 +246,7 @@ class DataDirectoryBuilder {
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
         segment_suffix(read_recovery_start_lsn()) + " AND " +
-        segment_suffix(environment_.group.view().wal_metadata.end) + ")");
+        segment_suffix(environment_.group.view().wal_metadata.end_lsn) + ")");
     if (!name_rows) return name_rows.error();
     for (const Connection::Row& row : *name_rows) {
       const Result<std::string> bytes = source_connection_->read_wal_file(row.at(0));
@@ -260,8 +267,8 @@ class DataDirectoryBuilder {
     const auto size_row =
         source_connection_->query_row("SELECT sum(pg_database_size(oid)) FROM pg_database");
     if (!size_row) return size_row.error();
-    const std::uint64_t needed_bytes =
-        parse_uint_or_zero(size_row->front()) + 2 * kWalSegmentBytes + environment_.reserve_bytes;
+    const std::uint64_t needed_bytes = parse_uint_or_zero(size_row->front()) +
+                                       2 * kWalSegmentBytes + environment_.min_free_disk_bytes;
     if (home_.free_disk_bytes() >= needed_bytes) return {};
     if (!copy_plan_.may_delete_old_data_dir ||
         home_.free_disk_bytes() + home_.disk_usage_bytes("data") < needed_bytes) {
@@ -279,7 +286,8 @@ class DataDirectoryBuilder {
 
   // Copies the folder "data" to "next". Some file systems make this cheap with copy-on-write.
   [[nodiscard]] Result<void> duplicate_data_directory() {
-    if (home_.free_disk_bytes() < home_.disk_usage_bytes("data") + environment_.reserve_bytes) {
+    if (home_.free_disk_bytes() <
+        home_.disk_usage_bytes("data") + environment_.min_free_disk_bytes) {
       return Error{"the disk has no room for a duplicate"};
     }
     return run_program(

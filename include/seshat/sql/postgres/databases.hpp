@@ -32,16 +32,16 @@ namespace seshat::postgres {
   return control_connection;
 }
 
-// Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
+// Connects to the database `database_oid` and upgrades its schema if needed. Returns null if the database
 // was dropped. If the database forbids connections, this function allows them just long enough to
 // connect. Without a connection, the Redis commands that seshat.at_commit() has queued there would
 // never run.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
-    const PostgresHome& home, Connection& control_connection, std::uint64_t oid,
+    const PostgresHome& home, Connection& control_connection, std::uint64_t database_oid,
     std::uint32_t major_version) {
   const auto database_rows = control_connection.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datconnlimit <> -2 AND oid = " +
-      std::to_string(oid));
+      std::to_string(database_oid));
   if (!database_rows) return database_rows.error();
   if (database_rows->empty()) return std::unique_ptr<Connection>();
   const std::string& name = database_rows->front().at(0);
@@ -64,7 +64,7 @@ namespace seshat::postgres {
   const auto row =
       (*connection)->query_row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
   if (!row) return make_open_error(row.error());
-  if (parse_uint_or_zero((*row)[1]) != oid) return make_open_error({"it was renamed"});
+  if (parse_uint_or_zero((*row)[1]) != database_oid) return make_open_error({"it was renamed"});
   const std::uint64_t schema_version = parse_uint_or_zero((*row)[0]);
   if (schema_version > kSchemaVersion)
     return make_open_error({"a newer version of seshat has upgraded it: use that version"});

@@ -120,9 +120,10 @@ class Directory {
   [[nodiscard]] std::string read_file_or_empty(std::string_view file) const {
     const FileHandle in = open_file(file, O_RDONLY);
     const off_t file_size_bytes = ::lseek(in.fd(), 0, SEEK_END);
-    const off_t size = std::clamp<off_t>(file_size_bytes, 0, 16 << 20);
-    std::string bytes(static_cast<std::size_t>(size), '\0');
-    return ::pread(in.fd(), bytes.data(), bytes.size(), file_size_bytes - size) == size
+    const off_t bytes_to_read = std::clamp<off_t>(file_size_bytes, 0, 16 << 20);
+    std::string bytes(static_cast<std::size_t>(bytes_to_read), '\0');
+    return ::pread(in.fd(), bytes.data(), bytes.size(), file_size_bytes - bytes_to_read) ==
+                   bytes_to_read
                ? bytes
                : std::string();
   }

@@ -73,10 +73,11 @@ namespace detail {
   }
   FILE* version_pipe = ::popen(("'" + bin_dir + "/postgres' --version 2>/dev/null").c_str(), "r");
   if (version_pipe == nullptr) return std::nullopt;
-  std::array<char, 256> line{};
-  const std::size_t size = std::fread(line.data(), 1, line.size(), version_pipe);
+  std::array<char, 256> version_output{};
+  const std::size_t bytes_read =
+      std::fread(version_output.data(), 1, version_output.size(), version_pipe);
   ::pclose(version_pipe);
-  const std::vector<std::string_view> words = split({line.data(), size}, " \n");
+  const std::vector<std::string_view> words = split({version_output.data(), bytes_read}, " \n");
   if (words.size() < 3 || parse_leading_number(words[2]) == 0) return std::nullopt;
   return Installation{std::filesystem::absolute(bin_dir).string(), std::string(words[2]),
                       parse_leading_number(words[2])};
@@ -86,8 +87,9 @@ namespace detail {
 // of Debian, Red Hat and Homebrew.
 [[nodiscard]] inline std::vector<std::string> candidate_bin_directories() {
   std::vector<std::string> directories;
-  const char* path = std::getenv("PATH");
-  for (const std::string_view directory : split(path != nullptr ? path : "", ":")) {
+  const char* path_variable = std::getenv("PATH");
+  for (const std::string_view directory :
+       split(path_variable != nullptr ? path_variable : "", ":")) {
     if (directory.starts_with('/')) directories.emplace_back(directory);
   }
   for (int major = 40; major >= 10; --major) {
@@ -155,16 +157,16 @@ namespace detail {
 // directories. `required_major_version` is the required version; 0 accepts any that is new enough.
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin_dir,
                                                             std::uint32_t required_major_version) {
-  std::string first_reason;
+  std::string first_unsupported_reason;
   for (const std::string& directory :
        bin_dir.empty() ? detail::candidate_bin_directories() : std::vector{bin_dir}) {
     const std::optional<Installation> installation = detail::detect_installation_in(directory);
     if (!installation) continue;
     const std::string reason = detail::unsupported_reason(*installation, required_major_version);
     if (reason.empty()) return *installation;
-    if (first_reason.empty()) first_reason = reason;
+    if (first_unsupported_reason.empty()) first_unsupported_reason = reason;
   }
-  if (!first_reason.empty()) return Error{first_reason};
+  if (!first_unsupported_reason.empty()) return Error{first_unsupported_reason};
   if (!bin_dir.empty())
     return Error{"sql.postgres_dir " + bin_dir + " has no program `postgres` that runs"};
   return Error{
@@ -213,12 +215,12 @@ namespace detail {
   for (const std::string& candidate_name : user_name.empty()
                                                ? std::vector<std::string>{"postgres", "nobody"}
                                                : std::vector{user_name}) {
-    passwd entry{};
+    passwd passwd_entry{};
     passwd* found = nullptr;
     std::array<char, 4096> buffer{};
-    ::getpwnam_r(candidate_name.c_str(), &entry, buffer.data(), buffer.size(), &found);
-    if (found != nullptr && entry.pw_uid != 0)
-      return std::optional(OsAccount{entry.pw_uid, entry.pw_gid});
+    ::getpwnam_r(candidate_name.c_str(), &passwd_entry, buffer.data(), buffer.size(), &found);
+    if (found != nullptr && passwd_entry.pw_uid != 0)
+      return std::optional(OsAccount{passwd_entry.pw_uid, passwd_entry.pw_gid});
   }
   return Error{"PostgreSQL can't run as root: set sql.user to the name of another existing user"};
 }

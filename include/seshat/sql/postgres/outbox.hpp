@@ -63,7 +63,7 @@ class Outbox {
     sql::RedisBridge& redis_bridge;
     CommandCounts& command_counts;
     Logger logger;
-    sql::DatabaseIdentity database;
+    sql::DatabaseIdentity database_identity;
     // Identifies the SQL data since its last restore or recovery; see
     // sql::RaftGroupView::database_history_id().
     std::string database_history_id;
@@ -74,7 +74,8 @@ class Outbox {
     Oid database_oid = 0;  // the database in which the function was called
     Xid xid = 0;
     Pid pid = 0;
-    bool commit_waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
+    // Whether COMMIT waits for the command (the setting seshat.wait).
+    bool should_commit_wait = true;
   };
 
   Outbox(Environment environment, const std::set<Oid>& database_oids)
@@ -94,11 +95,11 @@ class Outbox {
   // `pid` of 0 means all sessions. Call this function when the session may have committed. Returns
   // a warning for the client, which is empty if all went well. Returns nullopt if the outbox has
   // stopped.
-  [[nodiscard]] std::optional<std::string> await_commands(Oid oid, Pid pid);
-  // Returns whether await_commands(oid, pid) would return at once, without a warning.
-  [[nodiscard]] bool are_session_commands_done(Oid oid, Pid pid) const {
+  [[nodiscard]] std::optional<std::string> await_commands(Oid database_oid, Pid pid);
+  // Returns whether await_commands(database_oid, pid) would return at once, without a warning.
+  [[nodiscard]] bool are_session_commands_done(Oid database_oid, Pid pid) const {
     const std::lock_guard lock(mutex_);
-    const auto found = workers_.find(oid);
+    const auto found = workers_.find(database_oid);
     return !is_stopping_ && (found == workers_.end() || !found->second->sessions.contains(pid));
   }
 
@@ -109,11 +110,12 @@ class Outbox {
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Makes a worker thread look for pending Redis commands in the database `oid`, and upgrade
+  // Makes a worker thread look for pending Redis commands in the database `database_oid`, and upgrade
   // Seshat's schema there. Does nothing if that database was already scanned.
-  [[nodiscard]] Result<void> scan_for_pending_commands(Oid oid) {
+  [[nodiscard]] Result<void> scan_for_pending_commands(Oid database_oid) {
     std::unique_lock lock(mutex_);
-    return unscanned_databases_.contains(oid) ? ensure_worker_connected(lock, oid) : Result<void>();
+    return unscanned_databases_.contains(database_oid) ? ensure_worker_connected(lock, database_oid)
+                                                       : Result<void>();
   }
 
   // Pauses command delivery, so that a backup sees no half-delivered command. Until resume(), each
@@ -134,14 +136,14 @@ class Outbox {
   void resume() {
     const std::lock_guard lock(mutex_);
     --pause_count_;
-    for (const auto& [oid, worker] : workers_) worker->wakeup->wake();
+    for (const auto& [database_oid, worker] : workers_) worker->wakeup->wake();
   }
 
   // Returns the number of committed transactions whose at_commit commands have not run yet.
   [[nodiscard]] std::uint64_t pending_transaction_count() const {
     const std::lock_guard lock(mutex_);
     std::uint64_t count = 0;
-    for (const auto& [oid, worker] : workers_) count += worker->committed_xids.size();
+    for (const auto& [database_oid, worker] : workers_) count += worker->committed_xids.size();
     return count;
   }
   // Returns the error of any failing worker, or "" if none is failing.
@@ -167,7 +169,7 @@ class Outbox {
   struct SessionState {
     // For each pending transaction of the session: true if COMMIT waits until the transaction's
     // Redis commands have run.
-    std::map<Xid, bool> commit_waits;
+    std::map<Xid, bool> should_wait_by_xid;
     std::string error;  // error of a failed command, to be reported to the session
   };
   // The thread that delivers the outbox of one database, and its state.
@@ -176,9 +178,9 @@ class Outbox {
     // shard makes progress whenever it completes a batch of commands.
     [[nodiscard]] std::uint64_t last_progress_at_ms(Xid xid) {
       std::uint64_t latest_ms = 0;
-      if (!pending_shards.contains(xid)) return latest_ms;
-      for (const raft::GroupId shard : pending_shards[xid])
-        latest_ms = std::max(latest_ms, last_batch_done_at_ms[shard]);
+      if (!pending_shards_by_xid.contains(xid)) return latest_ms;
+      for (const raft::GroupId shard : pending_shards_by_xid[xid])
+        latest_ms = std::max(latest_ms, last_progress_ms_by_shard[shard]);
       return latest_ms;
     }
 
@@ -186,14 +188,14 @@ class Outbox {
     std::set<Xid> committed_xids;  // ended transactions that still have commands to run
     std::map<Pid, SessionState> sessions;
     // For each committed transaction, the shards that still have to execute some of its commands.
-    std::map<Xid, std::set<raft::GroupId>> pending_shards;
-    std::map<raft::GroupId, std::uint64_t> last_batch_done_at_ms;
+    std::map<Xid, std::set<raft::GroupId>> pending_shards_by_xid;
+    std::map<raft::GroupId, std::uint64_t> last_progress_ms_by_shard;
     std::uint64_t last_used_at_ms = 0;
     // queue_ended_transactions() takes PostgreSQL snapshots to see which transactions have ended.
     // These fields count the snapshots, so that await_commands() can wait for one that was taken
     // after its call.
-    std::uint64_t last_requested_snapshot = 0;
-    std::uint64_t last_processed_snapshot = 0;
+    std::uint64_t requested_snapshot_count = 0;
+    std::uint64_t processed_snapshot_count = 0;
     std::uint64_t failure_count = 0;
     bool is_connected = false;
     bool may_have_batch_in_flight = false;  // a batch of commands may be in flight to a shard
@@ -206,13 +208,13 @@ class Outbox {
   };
 
   void scan_for_pending_commands();
-  // Starts a worker for the database `oid` if it has none, and waits until the worker is
+  // Starts a worker for the database `database_oid` if it has none, and waits until the worker is
   // connected. Also registers `call` with the worker, unless `call` is null.
-  [[nodiscard]] Result<void> ensure_worker_connected(Lock& lock, Oid oid,
+  [[nodiscard]] Result<void> ensure_worker_connected(Lock& lock, Oid database_oid,
                                                      const AtCommitCall* call = nullptr);
-  void run_worker(Oid oid, Worker& worker);
-  // Delivers the queued Redis commands of the database `oid` to their shards.
-  [[nodiscard]] Result<void> deliver_commands(Lock& lock, Oid oid, Worker& worker,
+  void run_worker(Oid database_oid, Worker& worker);
+  // Delivers the queued Redis commands of the database `database_oid` to their shards.
+  [[nodiscard]] Result<void> deliver_commands(Lock& lock, Oid database_oid, Worker& worker,
                                               Connection& connection);
   // Finds the SQL transactions that have ended, and queues their outbox rows for delivery.
   [[nodiscard]] Result<void> queue_ended_transactions(Lock& lock, Worker& worker,
@@ -251,7 +253,7 @@ class Outbox {
 inline void Outbox::stop() {
   Lock lock(mutex_);
   is_stopping_ = true;
-  for (const auto& [oid, worker] : workers_) {
+  for (const auto& [database_oid, worker] : workers_) {
     if (worker->socket) worker->socket->close();
     worker->wakeup->wake();
   }
@@ -268,8 +270,9 @@ inline void Outbox::stop() {
 inline void Outbox::scan_for_pending_commands() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
-    for (const Oid oid : std::set(unscanned_databases_)) {
-      if (unscanned_databases_.contains(oid)) (void)ensure_worker_connected(lock, oid);
+    for (const Oid database_oid : std::set(unscanned_databases_)) {
+      if (unscanned_databases_.contains(database_oid))
+        (void)ensure_worker_connected(lock, database_oid);
     }
     is_initial_scan_done_ = !is_stopping_;
     state_changed_.notify_all();
@@ -294,62 +297,64 @@ inline Result<void> Outbox::register_call(const AtCommitCall& call) {
   return ensure_worker_connected(lock, call.database_oid, &call);
 }
 
-inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid oid, const AtCommitCall* call) {
+inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid database_oid,
+                                                    const AtCommitCall* call) {
   if (is_stopping_) return Error{"the primary is changing"};
   for (const auto& ended_worker : std::exchange(ended_workers_, {})) ended_worker->thread.join();
-  if (!workers_.contains(oid)) {
+  if (!workers_.contains(database_oid)) {
     const auto new_worker = std::make_shared<Worker>();
     try {
-      new_worker->thread =
-          std::thread([this, oid, &worker = *new_worker] { run_worker(oid, worker); });
+      new_worker->thread = std::thread(
+          [this, database_oid, &worker = *new_worker] { run_worker(database_oid, worker); });
     } catch (const std::system_error&) {
       return Error{"the node can't start another thread"};
     }
-    workers_[oid] = new_worker;
+    workers_[database_oid] = new_worker;
   }
-  const std::shared_ptr<Worker> worker = workers_[oid];
+  const std::shared_ptr<Worker> worker = workers_[database_oid];
   if (call != nullptr) {
     worker->last_used_at_ms = clock_.now_ms();
     worker->open_xids.insert(call->xid);
     SessionState& session = worker->sessions[call->pid];
-    session.commit_waits[call->xid] |= call->commit_waits;
+    session.should_wait_by_xid[call->xid] |= call->should_commit_wait;
   }
   const std::uint64_t failure_count = worker->failure_count;
   state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
     return worker->is_connected || worker->has_ended || worker->failure_count != failure_count;
   });
   if (worker->is_connected) return {};
-  return Error{errors_by_database_.contains(oid) ? errors_by_database_[oid]
-                                                 : "the node can't connect to this database"};
+  return Error{errors_by_database_.contains(database_oid)
+                   ? errors_by_database_[database_oid]
+                   : "the node can't connect to this database"};
 }
 
 // Waits until the Redis commands from a session's committed transactions have run. Gives up with a
 // warning after kShardProgressTimeoutMs without progress.
-inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
+inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
-  const auto found = workers_.find(oid);
+  const auto found = workers_.find(database_oid);
   if (found == workers_.end()) return "";
   const std::shared_ptr<Worker> worker = found->second;
   if (pid != 0 && !worker->sessions.contains(pid)) return "";
   SessionState awaited_session = pid != 0 ? worker->sessions[pid] : SessionState();
   for (const auto* xids : {&worker->open_xids, &worker->committed_xids}) {
     for (auto it = xids->begin(); pid == 0 && it != xids->end(); ++it)
-      awaited_session.commit_waits[*it] = true;
+      awaited_session.should_wait_by_xid[*it] = true;
   }
   worker->wakeup->wake();
-  const std::uint64_t snapshot_count_at_call = worker->last_requested_snapshot;
+  const std::uint64_t snapshot_count_at_call = worker->requested_snapshot_count;
   const auto is_pending = [&](const auto& entry) {
     return entry.second && (worker->committed_xids.contains(entry.first) ||
-                            (worker->last_processed_snapshot <= snapshot_count_at_call &&
+                            (worker->processed_snapshot_count <= snapshot_count_at_call &&
                              worker->open_xids.contains(entry.first)));
   };
   std::string warning;
   for (std::uint64_t latest_progress_at_ms = clock_.now_ms();
-       warning.empty() && std::ranges::any_of(awaited_session.commit_waits, is_pending);) {
+       warning.empty() && std::ranges::any_of(awaited_session.should_wait_by_xid, is_pending);) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
-    for (const auto& [xid, commit_waits] : awaited_session.commit_waits)
+    for (const auto& [xid, should_wait] : awaited_session.should_wait_by_xid)
       latest_progress_at_ms = std::max(latest_progress_at_ms, worker->last_progress_at_ms(xid));
     if (clock_.now_ms() < latest_progress_at_ms + kShardProgressTimeoutMs) continue;
     warning =
@@ -358,9 +363,9 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   }
   SessionState& session_state = worker->sessions[pid];
   if (warning.empty()) warning = std::exchange(session_state.error, {});
-  std::erase_if(session_state.commit_waits,
+  std::erase_if(session_state.should_wait_by_xid,
                 [&](const auto& entry) { return !worker->open_xids.contains(entry.first); });
-  if (session_state.commit_waits.empty()) worker->sessions.erase(pid);
+  if (session_state.should_wait_by_xid.empty()) worker->sessions.erase(pid);
   return warning;
 }
 
@@ -369,27 +374,28 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
 // Runs a worker's thread: connects to the database, delivers its outbox, and retries after errors.
 // After an error, the old connection stays open until a new one replaces it, so that nobody can
 // drop the database in between.
-inline void Outbox::run_worker(Oid oid, Worker& worker) {
+inline void Outbox::run_worker(Oid database_oid, Worker& worker) {
   name_this_thread("seshat-outbox");
   std::unique_ptr<Connection> connection;
   Lock lock(mutex_);
   while (!is_stopping_) {
     auto new_connection = run_unlocked(lock, [&] {
       auto control_connection = open_control_connection(environment_.home);
-      return control_connection ? open_and_upgrade_database(environment_.home, **control_connection,
-                                                            oid, environment_.database.major)
-                                : std::move(control_connection);
+      return control_connection
+                 ? open_and_upgrade_database(environment_.home, **control_connection, database_oid,
+                                             environment_.database_identity.major_version)
+                 : std::move(control_connection);
     });
     Result<void> result = new_connection ? Result<void>() : new_connection.error();
     if (new_connection) connection = *std::move(new_connection);
     if (result && connection && !is_stopping_)
-      result = deliver_commands(lock, oid, worker, *connection);
+      result = deliver_commands(lock, database_oid, worker, *connection);
     if (result || is_stopping_) {
-      unscanned_databases_.erase(oid);
-      errors_by_database_.erase(oid);
+      unscanned_databases_.erase(database_oid);
+      errors_by_database_.erase(database_oid);
       break;
     }
-    errors_by_database_[oid] = result.error().text;
+    errors_by_database_[database_oid] = result.error().text;
     worker.is_connected = false;
     ++worker.failure_count;
     state_changed_.notify_all();
@@ -400,22 +406,22 @@ inline void Outbox::run_worker(Oid oid, Worker& worker) {
   }
   worker.has_ended = true;
   worker.socket.reset();
-  ended_workers_.push_back(workers_.extract(oid).mapped());
+  ended_workers_.push_back(workers_.extract(database_oid).mapped());
   state_changed_.notify_all();
 }
 
 // Delivers the at_commit commands of one database to their shards. Returns when the outbox is empty
 // and has been idle for kWorkerIdleTimeoutMs.
-inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker,
+inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worker& worker,
                                              Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.redis_bridge,
-                           environment_.database_history_id + "/" + std::to_string(oid),
+                           environment_.database_history_id + "/" + std::to_string(database_oid),
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
   const bool may_have_had_batch = std::exchange(worker.may_have_batch_in_flight, true);
-  unscanned_databases_.erase(oid);
-  errors_by_database_.erase(oid);
+  unscanned_databases_.erase(database_oid);
+  errors_by_database_.erase(database_oid);
   state_changed_.notify_all();
   Result<std::set<Xid>> pending_xids =
       run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
@@ -450,7 +456,7 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker
 inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
                                                      OutboxDelivery& delivery) {
   if (worker.open_xids.empty()) return {};
-  ++worker.last_requested_snapshot;
+  ++worker.requested_snapshot_count;
   const Result<MvccSnapshot> snapshot =
       run_unlocked(lock, [&] { return delivery.query_mvcc_snapshot(); });
   if (!snapshot) return snapshot.error();
@@ -460,7 +466,7 @@ inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
     return snapshot->has_transaction_ended(xid);
   });
   worker.committed_xids.insert(ended_xids.begin(), ended_xids.end());
-  worker.last_processed_snapshot = worker.last_requested_snapshot;
+  worker.processed_snapshot_count = worker.requested_snapshot_count;
   return run_unlocked(lock, [&] { return delivery.enqueue_transactions(ended_xids); });
 }
 
@@ -468,29 +474,29 @@ inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progre
   environment_.command_counts.executed_count +=
       progress.completed_row_count - progress.errors.size();
   environment_.command_counts.failed_count += progress.errors.size();
-  for (const raft::GroupId shard : progress.completed_shards)
-    worker.last_batch_done_at_ms[shard] = clock_.now_ms();
-  for (const auto& [xid, shard] : progress.queued_xid_shards)
-    worker.pending_shards[xid].insert(shard);
-  for (const auto& [xid, shard] : progress.finished_xid_shards)
-    worker.pending_shards[xid].erase(shard);
+  for (const raft::GroupId shard : progress.shards_with_completed_batch)
+    worker.last_progress_ms_by_shard[shard] = clock_.now_ms();
+  for (const auto& [xid, shard] : progress.queued_xid_shard_pairs)
+    worker.pending_shards_by_xid[xid].insert(shard);
+  for (const auto& [xid, shard] : progress.finished_xid_shard_pairs)
+    worker.pending_shards_by_xid[xid].erase(shard);
   for (const auto& [xid, error] : progress.errors) {
     const std::string message = "a command of at_commit has failed; it stays in seshat.outbox";
     environment_.logger.warn(message, {{"xid", xid}, {"reason", error}});
     // Keeps the worker alive, so that the session can still fetch the error.
     worker.last_used_at_ms = clock_.now_ms();
     for (auto& [pid, session] : worker.sessions) {
-      if (session.commit_waits.contains(xid) && session.commit_waits[xid])
+      if (session.should_wait_by_xid.contains(xid) && session.should_wait_by_xid[xid])
         session.error = message + ": " += error;
     }
   }
   for (const Xid xid : progress.finished_xids) {
     worker.committed_xids.erase(xid);
-    worker.pending_shards.erase(xid);
-    for (auto& [pid, session] : worker.sessions) session.commit_waits.erase(xid);
+    worker.pending_shards_by_xid.erase(xid);
+    for (auto& [pid, session] : worker.sessions) session.should_wait_by_xid.erase(xid);
   }
   std::erase_if(worker.sessions, [](const auto& entry) {
-    return entry.second.commit_waits.empty() && entry.second.error.empty();
+    return entry.second.should_wait_by_xid.empty() && entry.second.error.empty();
   });
 }
 

@@ -62,22 +62,23 @@ class OutboxDelivery {
   struct Environment {
     Connection& connection;
     sql::RedisBridge& redis_bridge;
-    std::string source;  // identifies this outbox to the shards; see sql::RedisBridge::OutboxBatch
+    // Identifies this outbox to the shards; see sql::RedisBridge::OutboxBatch.
+    std::string source_table_id;
     // Called when a shard has replied. The call may come on any thread, even after the
     // OutboxDelivery is destroyed.
-    std::function<void()> wake;
+    std::function<void()> wake_worker;
   };
   // What the delivery has achieved since the previous call of advance_batches().
   struct Progress {
     std::vector<Xid> finished_xids;  // transactions that have no pending rows left
     std::vector<std::pair<Xid, std::string>> errors;
-    std::set<raft::GroupId> completed_shards;  // shards that have completed a batch
+    std::set<raft::GroupId> shards_with_completed_batch;  // shards that have completed a batch
     // Number of outbox rows completed, including failed ones.
     std::uint64_t completed_row_count = 0;
     // The (transaction, shard) pairs whose outbox rows were queued.
-    std::vector<std::pair<Xid, raft::GroupId>> queued_xid_shards;
+    std::vector<std::pair<Xid, raft::GroupId>> queued_xid_shard_pairs;
     // The (transaction, shard) pairs whose outbox rows are now all executed.
-    std::vector<std::pair<Xid, raft::GroupId>> finished_xid_shards;
+    std::vector<std::pair<Xid, raft::GroupId>> finished_xid_shard_pairs;
   };
 
   explicit OutboxDelivery(Environment environment)
@@ -107,8 +108,9 @@ class OutboxDelivery {
   [[nodiscard]] Result<Progress> advance_batches(bool may_claim_batches);
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
   [[nodiscard]] bool has_unfinished_batch() const {
-    return std::ranges::any_of(deliveries_by_shard_,
-                               [](const auto& entry) { return !entry.second.batch.empty(); });
+    return std::ranges::any_of(deliveries_by_shard_, [](const auto& entry) {
+      return !entry.second.rows_by_position.empty();
+    });
   }
 
  private:
@@ -124,11 +126,11 @@ class OutboxDelivery {
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
 
   // One transaction's outbox rows for one shard. They are not in a batch yet.
-  struct QueuedRows {
+  struct QueuedRowGroup {
     Xid xid;
     std::uint64_t row_count;
     std::uint64_t largest_row_bytes;
-    std::uint64_t last_claimed_id = 0;
+    std::uint64_t last_claimed_row_id = 0;
   };
   // An outbox row that was assigned to a batch.
   struct ClaimedRow {
@@ -139,10 +141,11 @@ class OutboxDelivery {
   };
   // The state of the delivery to one shard.
   struct ShardDelivery {
-    std::deque<QueuedRows> queue;
-    std::uint64_t batch_number = 0;                  // number of the current batch
-    std::map<std::uint64_t, ClaimedRow> batch;       // rows of the current batch, by position
-    std::deque<std::uint64_t> unexecuted_positions;  // rows of `batch` that have not run yet
+    std::deque<QueuedRowGroup> queue;
+    std::uint64_t batch_number = 0;                        // number of the current batch
+    std::map<std::uint64_t, ClaimedRow> rows_by_position;  // rows of the current batch, by position
+    // Rows of `rows_by_position` that have not run yet.
+    std::deque<std::uint64_t> unexecuted_positions;
     std::size_t rows_per_request = kMaxBatchRows;
     // The promise behind `pending_reply`. Holding it here prevents a broken_promise error when a
     // stopping node drops the reply callback.
@@ -183,7 +186,7 @@ class OutboxDelivery {
   // Sends the next unexecuted outbox rows to the shard. Does nothing while waiting for a reply or a
   // retry.
   void send_batch(raft::GroupId shard_id, ShardDelivery& delivery);
-  [[nodiscard]] std::string complete_batch(raft::GroupId id, ShardDelivery& delivery);
+  [[nodiscard]] std::string complete_batch(raft::GroupId shard_id, ShardDelivery& delivery);
 
   const Environment environment_;
   Connection& connection_;
@@ -255,18 +258,18 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
 
 inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended_xids) {
   if (ended_xids.empty()) return {};
-  const auto row_groups = connection_.query(
+  const auto summary_rows = connection_.query(
       "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
       sql_array_of(ended_xids) +
       " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
       "xid = o.xid) NULLS FIRST, xid");
-  if (!row_groups) return row_groups.error();
-  for (const Connection::Row& row : *row_groups) {
-    const QueuedRows queued_rows{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
-                                 parse_uint_or_zero(row.at(3)) + 1};
-    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(queued_rows);
-    pending_row_count_by_xid_[queued_rows.xid] += queued_rows.row_count;
-    unreported_progress_.queued_xid_shards.emplace_back(queued_rows.xid, parse_shard_id(row[1]));
+  if (!summary_rows) return summary_rows.error();
+  for (const Connection::Row& row : *summary_rows) {
+    const QueuedRowGroup row_group{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
+                                   parse_uint_or_zero(row.at(3)) + 1};
+    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(row_group);
+    pending_row_count_by_xid_[row_group.xid] += row_group.row_count;
+    unreported_progress_.queued_xid_shard_pairs.emplace_back(row_group.xid, parse_shard_id(row[1]));
   }
   for (const Xid xid : ended_xids) {
     if (!pending_row_count_by_xid_.contains(xid)) unreported_progress_.finished_xids.push_back(xid);
@@ -281,7 +284,7 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
   std::string deletion_sql;
   for (auto& [shard_id, delivery] : deliveries_by_shard_) {
     receive_reply(delivery);
-    if (!delivery.batch.empty() && delivery.unexecuted_positions.empty())
+    if (!delivery.rows_by_position.empty() && delivery.unexecuted_positions.empty())
       deletion_sql += complete_batch(shard_id, delivery);
   }
   Result<void> result;
@@ -293,8 +296,8 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
     result = connection_.execute(deletion_sql + "DELETE FROM seshat.commits WHERE xid = ANY " +
                                  sql_array_of(unreported_progress_.finished_xids));
     // Return without forming new batches, so that waiting SQL clients get their replies sooner.
-    // wake() schedules another call, which forms the batches.
-    environment_.wake();
+    // wake_worker() schedules another call, which forms the batches.
+    environment_.wake_worker();
   } else if (result && may_claim_batches) {
     result = claim_batches();
   }
@@ -306,28 +309,28 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
 inline Result<void> OutboxDelivery::claim_batches() {
   std::string statements;
   for (auto& [shard_id, delivery] : deliveries_by_shard_) {
-    std::uint64_t row_count = 0;
+    std::uint64_t batch_row_count = 0;
     std::uint64_t batch_size_bytes = 0;
-    while (delivery.batch.empty() && !delivery.queue.empty() && row_count < kMaxBatchRows &&
-           batch_size_bytes < kTargetBatchBytes) {
-      QueuedRows& queued_rows = delivery.queue.front();
+    while (delivery.rows_by_position.empty() && !delivery.queue.empty() &&
+           batch_row_count < kMaxBatchRows && batch_size_bytes < kTargetBatchBytes) {
+      QueuedRowGroup& row_group = delivery.queue.front();
       const std::uint64_t claim_count =
-          std::min({queued_rows.row_count, kMaxBatchRows - row_count,
-                    (kTargetBatchBytes - batch_size_bytes) / queued_rows.largest_row_bytes + 1});
-      const std::string unclaimed_filter_sql = pending_rows_filter_sql(queued_rows.xid, shard_id) +
-                                               "> " + std::to_string(queued_rows.last_claimed_id) +
-                                               " AND batch IS NULL";
+          std::min({row_group.row_count, kMaxBatchRows - batch_row_count,
+                    (kTargetBatchBytes - batch_size_bytes) / row_group.largest_row_bytes + 1});
+      const std::string unclaimed_filter_sql =
+          pending_rows_filter_sql(row_group.xid, shard_id) + "> " +
+          std::to_string(row_group.last_claimed_row_id) + " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
-                    std::to_string(row_count) + unclaimed_filter_sql;
-      if (claim_count < queued_rows.row_count) {
+                    std::to_string(batch_row_count) + unclaimed_filter_sql;
+      if (claim_count < row_group.row_count) {
         statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_filter_sql +
                       " ORDER BY id LIMIT 1 OFFSET " + std::to_string(claim_count) + ")";
       }
       statements.append(" RETURNING").append(kOutboxColumnsSql).append("; ");
-      row_count += claim_count;
-      batch_size_bytes += claim_count * queued_rows.largest_row_bytes;
-      queued_rows.row_count -= claim_count;
-      if (queued_rows.row_count == 0) delivery.queue.pop_front();
+      batch_row_count += claim_count;
+      batch_size_bytes += claim_count * row_group.largest_row_bytes;
+      row_group.row_count -= claim_count;
+      if (row_group.row_count == 0) delivery.queue.pop_front();
     }
   }
   if (statements.empty()) return {};
@@ -346,8 +349,8 @@ inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
                            decode_command(row)};
     const std::uint64_t position = parse_uint_or_zero(row[2]) << kRowIdBits | claimed_row.id;
     if (!delivery.queue.empty() && delivery.queue.front().xid == claimed_row.xid) {
-      delivery.queue.front().last_claimed_id =
-          std::max(delivery.queue.front().last_claimed_id, claimed_row.id);
+      delivery.queue.front().last_claimed_row_id =
+          std::max(delivery.queue.front().last_claimed_row_id, claimed_row.id);
     }
     if (const auto validation =
             environment_.redis_bridge.validate_outbox_command(claimed_row.command);
@@ -358,7 +361,7 @@ inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
       claimed_row.error = validation.error().text;
     }
     delivery.batch_number = parse_uint_or_zero(row[1]);
-    delivery.batch.emplace(position, std::move(claimed_row));
+    delivery.rows_by_position.emplace(position, std::move(claimed_row));
   }
 }
 
@@ -368,17 +371,19 @@ inline void OutboxDelivery::send_batch(raft::GroupId shard_id, ShardDelivery& de
     return;
   delivery.rows_per_request =
       std::min(delivery.rows_per_request, delivery.unexecuted_positions.size());
-  sql::RedisBridge::OutboxBatch batch{shard_id, environment_.source, delivery.batch_number, {}};
+  sql::RedisBridge::OutboxBatch batch{
+      shard_id, environment_.source_table_id, delivery.batch_number, {}};
   for (std::size_t i = 0; i < delivery.rows_per_request; ++i) {
     batch.rows.push_back({delivery.unexecuted_positions[i],
-                          delivery.batch.at(delivery.unexecuted_positions[i]).command});
+                          delivery.rows_by_position.at(delivery.unexecuted_positions[i]).command});
   }
   delivery.promise = std::make_shared<std::promise<BatchResult>>();
   delivery.pending_reply = delivery.promise->get_future();
   environment_.redis_bridge.execute_batch(
-      std::move(batch), [promise = delivery.promise, wake = environment_.wake](BatchResult result) {
+      std::move(batch),
+      [promise = delivery.promise, wake_worker = environment_.wake_worker](BatchResult result) {
         promise->set_value(std::move(result));
-        wake();
+        wake_worker();
       });
 }
 
@@ -396,11 +401,12 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& delivery) {
   }
   if (result.status == BatchResult::Status::kTooLarge) {
     if (delivery.rows_per_request > 1) return void(delivery.rows_per_request /= 2);
-    result.errors[delivery.unexecuted_positions.front()] =
+    result.errors_by_row_id[delivery.unexecuted_positions.front()] =
         "ERR command too large; nothing was done";
   }
-  for (auto& [position, error] : result.errors) {
-    if (delivery.batch.contains(position)) delivery.batch.at(position).error = std::move(error);
+  for (auto& [position, error] : result.errors_by_row_id) {
+    if (delivery.rows_by_position.contains(position))
+      delivery.rows_by_position.at(position).error = std::move(error);
   }
   for (std::size_t i = 0; i < delivery.rows_per_request; ++i)
     delivery.unexecuted_positions.pop_front();
@@ -408,10 +414,10 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& delivery) {
 
 // Marks the shard's current batch of outbox rows as done. Returns SQL that deletes the successful
 // rows and stores the errors of the failed rows.
-inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDelivery& delivery) {
+inline std::string OutboxDelivery::complete_batch(raft::GroupId shard_id, ShardDelivery& delivery) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> row_ids_by_xid;
-  for (auto& [position, row] : std::exchange(delivery.batch, {})) {
+  for (auto& [position, row] : std::exchange(delivery.rows_by_position, {})) {
     ++unreported_progress_.completed_row_count;
     row_ids_by_xid[row.xid].push_back(row.id);
     if (--pending_row_count_by_xid_[row.xid] == 0) {
@@ -421,17 +427,18 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDeliver
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
     statements += "UPDATE seshat.outbox SET error = " + quote_sql(row.error) +
-                  pending_rows_filter_sql(row.xid, id) + "= " + std::to_string(row.id) + "; ";
+                  pending_rows_filter_sql(row.xid, shard_id) + "= " + std::to_string(row.id) + "; ";
     unreported_progress_.errors.emplace_back(row.xid, row.error);
   }
   for (const auto& [xid, row_ids] : row_ids_by_xid) {
     if (delivery.queue.empty() || delivery.queue.front().xid != xid)
-      unreported_progress_.finished_xid_shards.emplace_back(xid, id);
-    statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, id) + "BETWEEN " +
-                  std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
+      unreported_progress_.finished_xid_shard_pairs.emplace_back(xid, shard_id);
+    statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, shard_id) +
+                  "BETWEEN " + std::to_string(row_ids.front()) + " AND " +
+                  std::to_string(row_ids.back()) + "; ";
   }
   delivery.rows_per_request = kMaxBatchRows;
-  unreported_progress_.completed_shards.insert(id);
+  unreported_progress_.shards_with_completed_batch.insert(shard_id);
   return statements;
 }
 

@@ -30,8 +30,8 @@ namespace seshat::postgres {
 
 using backup::FileHandle;
 
-[[nodiscard]] inline Error error_from_errno(const std::string& context) {
-  return Error{context + ": " + std::generic_category().message(errno)};
+[[nodiscard]] inline Error error_from_errno(const std::string& failure_description) {
+  return Error{failure_description + ": " + std::generic_category().message(errno)};
 }
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
@@ -130,22 +130,23 @@ class Socket final : public Pipe {
   // empty view at the end of the stream or after an error.
   [[nodiscard]] std::optional<std::string_view> receive(int flags) {
     constexpr std::size_t kMaxBufferBytes = 128 << 10;
-    if (last_read_bytes_ == receive_buffer_.size())
+    if (last_read_size_bytes_ == receive_buffer_.size())
       receive_buffer_.resize(std::min(2 * receive_buffer_.size(), kMaxBufferBytes));
-    ssize_t size = 0;
+    ssize_t bytes_received = 0;
     do {
-      size = ::recv(socket_handle_.fd(), receive_buffer_.data(), receive_buffer_.size(), flags);
-    } while (size < 0 && errno == EINTR);
-    last_read_bytes_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
-    if (size < 0 && errno == EAGAIN) return std::nullopt;
-    return std::string_view(receive_buffer_.data(), last_read_bytes_);
+      bytes_received =
+          ::recv(socket_handle_.fd(), receive_buffer_.data(), receive_buffer_.size(), flags);
+    } while (bytes_received < 0 && errno == EINTR);
+    last_read_size_bytes_ = static_cast<std::size_t>(std::max<ssize_t>(bytes_received, 0));
+    if (bytes_received < 0 && errno == EAGAIN) return std::nullopt;
+    return std::string_view(receive_buffer_.data(), last_read_size_bytes_);
   }
   [[nodiscard]] bool send(std::string_view& bytes, int flags) {
     while (!bytes.empty()) {
-      const ssize_t size =
+      const ssize_t bytes_sent =
           ::send(socket_handle_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | flags);
-      if (size < 0 && errno != EINTR) return errno == EAGAIN;
-      if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
+      if (bytes_sent < 0 && errno != EINTR) return errno == EAGAIN;
+      if (bytes_sent > 0) bytes.remove_prefix(static_cast<std::size_t>(bytes_sent));
     }
     return true;
   }
@@ -153,7 +154,7 @@ class Socket final : public Pipe {
   FileHandle socket_handle_;
   // The buffer for socket reads. It grows whenever a read fills it.
   std::string receive_buffer_ = std::string(8 << 10, '\0');
-  std::size_t last_read_bytes_ = 0;
+  std::size_t last_read_size_bytes_ = 0;
   bool has_timeout_ = false;
 };
 

@@ -42,19 +42,21 @@ class HealthProbe {
   // Tracks how long one step of the probe (connecting or committing) has waited for the server.
   struct HangTimer {
     void begin(std::uint64_t now_ms, const char* failure_reason) {
-      if (since_ms == 0) *this = {now_ms, failure_reason};
-      is_in_call = true;
+      if (waiting_since_ms == 0) *this = {now_ms, failure_reason};
+      is_in_postgres_call = true;
     }
     // Stops the timer, because PostgreSQL has made progress. If the probe is still inside a call to
     // PostgreSQL, restarts the timer instead, because that call may yet hang.
-    void record_progress(std::uint64_t now_ms) { since_ms = is_in_call ? now_ms : 0; }
+    void record_progress(std::uint64_t now_ms) {
+      waiting_since_ms = is_in_postgres_call ? now_ms : 0;
+    }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
-      return since_ms == 0 ? 0 : now_ms - since_ms;
+      return waiting_since_ms == 0 ? 0 : now_ms - waiting_since_ms;
     }
 
-    std::uint64_t since_ms = 0;  // when the wait began; 0: not waiting
+    std::uint64_t waiting_since_ms = 0;  // when the wait began; 0: not waiting
     std::string reason;
-    bool is_in_call = false;  // whether the probe is inside a call to PostgreSQL
+    bool is_in_postgres_call = false;  // whether the probe is inside a call to PostgreSQL
   };
 
   HealthProbe(const PostgresHome& home, const Clock& clock) : home_(home), clock_(clock) {}
@@ -80,7 +82,7 @@ class HealthProbe {
     lock.unlock();
     const Result<sql::Lsn> flushed_lsn = (*connection)->flush_wal_locally();
     lock.lock();
-    commit_timer_.is_in_call = false;
+    commit_timer_.is_in_postgres_call = false;
     if (flushed_lsn ? *flushed_lsn <= replicated_wal_end_
                     : is_resource_error((*connection)->sqlstate()))
       commit_timer_ = {};
@@ -94,16 +96,16 @@ class HealthProbe {
   void restart_hang_timers() {
     const std::lock_guard lock(mutex_);
     for (HangTimer* timer : {&connect_timer_, &commit_timer_}) {
-      if (timer->since_ms != 0) timer->since_ms = clock_.now_ms();
+      if (timer->waiting_since_ms != 0) timer->waiting_since_ms = clock_.now_ms();
     }
   }
 
-  // Returns for how long and why the probe has been failing. Call it often. `logged_wal_end` is the end of
+  // Returns for how long and why the probe has been failing. Call it often. `raft_log_wal_end` is the end of
   // the WAL in the Raft log.
-  [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn logged_wal_end) {
+  [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn raft_log_wal_end) {
     const std::lock_guard lock(mutex_);
-    if (logged_wal_end > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
-    replicated_wal_end_ = std::max(replicated_wal_end_, logged_wal_end);
+    if (raft_log_wal_end > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
+    replicated_wal_end_ = std::max(replicated_wal_end_, raft_log_wal_end);
     const std::uint64_t now_ms = clock_.now_ms();
     const HangTimer& longest_timer = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
                                          ? connect_timer_

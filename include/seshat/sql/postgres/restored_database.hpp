@@ -26,7 +26,7 @@ namespace seshat::postgres {
 
 // Where a backup begins in the WAL archive, as recorded in the file backup::kWalOriginFileName.
 struct BackupWalOrigin {
-  std::string history_name;  // name of the archive folder with the database's WAL
+  std::string history_id;  // name of the archive folder with the database's WAL
   // The WAL position at which the backup begins.
   Lsn start_lsn = 0;
 
@@ -77,11 +77,11 @@ class DatabaseRestorer {
   // Checks that each restored database can be opened. With `force`, an unusable database is not an
   // error.
   [[nodiscard]] Result<void> verify_databases(bool force);
-  // Runs `query` in `database` with PostgreSQL in single-user mode. `on_line` gets each line of
+  // Runs `query` in `database` with PostgreSQL in single-user mode. `on_output_line` gets each line of
   // output.
   [[nodiscard]] Result<void> run_single_user(
       const std::string& database, const std::string& query,
-      const std::function<void(std::string_view)>& on_line = {}) const {
+      const std::function<void(std::string_view)>& on_output_line = {}) const {
     if (Result<void> written =
             home_.write_file_atomically("script", query + "\n", PostgresHome::Sync::kNo);
         !written)
@@ -91,7 +91,7 @@ class DatabaseRestorer {
                          home_.path_for_subprocess("data"), "--", database},
                         "script",
                         -1,
-                        on_line},
+                        on_output_line},
                        false);
   }
 
@@ -121,7 +121,7 @@ inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes
     const FileHandle child_socket(socket_fds[1]);
     home_.make_directory("data");
     tar_process_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
-                                                    .input_fd = socket_fds[1]});
+                                                    .stdin_fd = socket_fds[1]});
     // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0
     // has no effect.
     tar_process_->send_signal(0);
@@ -176,10 +176,10 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
 }
 
 inline Result<void> DatabaseRestorer::open_archive() {
-  const auto origin = BackupWalOrigin::parse(
+  const auto wal_origin = BackupWalOrigin::parse(
       home_.read_file_or_empty("data/" + std::string(backup::kWalOriginFileName)));
-  if (!origin) return Error{"this backup is older than the archive: use a newer one"};
-  const std::string history_folder = backup::join_path(config_.archive_dir, origin->history_name);
+  if (!wal_origin) return Error{"this backup is older than the archive: use a newer one"};
+  const std::string history_folder = backup::join_path(config_.archive_dir, wal_origin->history_id);
   auto folders = list_node_archive_folders(history_folder);
   if (!folders) return folders.error();
   if (folders->empty())
@@ -195,7 +195,7 @@ inline Result<void> DatabaseRestorer::open_archive() {
                     .substr(std::min(backup_label.find(": ") + 2, backup_label.size())));
   while (const auto record = backup_wal->read_record(backup_end_lsn_)) {
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
-    backup_end_lsn_ = record->next;
+    backup_end_lsn_ = record->next_record_lsn;
   }
   archive_reader_.emplace(*std::move(combined_wal));
   return {};
@@ -209,7 +209,7 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   Lsn position = backup_end_lsn_;
   std::uint64_t last_commit_at_us = 0;
   while (const auto record = archive_reader_->read_record(position)) {
-    position = record->next;
+    position = record->next_record_lsn;
     if (record->committed_at_us > until_us) return {};
     if (record->committed_at_us != 0) target_commit_ = *record;
     last_commit_at_us = std::max(last_commit_at_us, record->committed_at_us);
@@ -236,10 +236,10 @@ inline Result<void> DatabaseRestorer::replay_wal() {
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
   Result<void> result;
   if (target_commit_.committed_at_us != 0) {
-    const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.begin);
+    const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.start_lsn);
     settings +=
         "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
-        "\nrecovery_target_lsn = " + quote_sql(format_lsn(target_commit_.begin)) +
+        "\nrecovery_target_lsn = " + quote_sql(format_lsn(target_commit_.start_lsn)) +
         "\nrestore_command = 'echo " + std::string(kWalRequestPrefix) +
         "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
     result = home_.write_file_atomically("data/recovery.signal", {}, PostgresHome::Sync::kNo);
@@ -278,7 +278,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
 inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
   const std::optional<Lsn> start_lsn = parse_segment_start_lsn(name);
   if (!start_lsn || *start_lsn + kWalSegmentBytes <= backup_end_lsn_ ||
-      *start_lsn >= target_commit_.next)
+      *start_lsn >= target_commit_.next_record_lsn)
     return false;
   for (const std::string& old_name : home_.list(kWalDirectory)) {
     const Lsn old_start_lsn = parse_segment_start_lsn(old_name).value_or(0);
@@ -294,8 +294,8 @@ inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
 }
 
 inline Result<void> DatabaseRestorer::verify_databases(bool force) {
-  const std::string lines = home_.read_file_or_empty("databases");
-  for (const std::string_view line : split(lines, "\n")) {
+  const std::string database_list = home_.read_file_or_empty("databases");
+  for (const std::string_view line : split(database_list, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
     if (line[0] == '1' && (force || target_commit_.committed_at_us == 0)) continue;
     if (line[0] == '1')

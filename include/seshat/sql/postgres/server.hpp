@@ -44,12 +44,12 @@ namespace seshat::postgres {
 class Server final : public sql::Postgres {
  public:
   Server(const Config& config, PostgresHome& home, const sql::RaftGroup& group,
-         EarlyCommitCounter& early_commits, Logger logger)
+         EarlyCommitCounter& early_commit_counter, Logger logger)
       : config_(config.sql),
         min_free_disk_bytes_(config.limits.min_free_disk_mb << 20),
         home_(home),
         group_(group),
-        early_commit_counter_(early_commits),
+        early_commit_counter_(early_commit_counter),
         logger_(std::move(logger)) {}
   // Stops PostgreSQL. Tries a clean shutdown first, so that the next start needs no crash recovery.
   ~Server() override {
@@ -68,10 +68,10 @@ class Server final : public sql::Postgres {
 
   [[nodiscard]] const Result<Installation>& installation() const { return installation_; }
 
-  // Returns the version and platform of the PostgreSQL installation for `database`, or an error if
+  // Returns the version and platform of the PostgreSQL installation for `database_identity`, or an error if
   // this node can't run the database.
   [[nodiscard]] Result<sql::DatabaseIdentity> check_compatibility(
-      const sql::DatabaseIdentity& database) override;
+      const sql::DatabaseIdentity& database_identity) override;
   // Checks the progress of the PostgreSQL process and of any database copy, and returns the status.
   [[nodiscard]] Status poll() override;
   // Returns why PostgreSQL has failed, according to its log output.
@@ -121,9 +121,9 @@ class Server final : public sql::Postgres {
   [[nodiscard]] Result<void> install_database_copy(
       const sql::LocalCopyMetadata& metadata) override {
     (void)wal_files_.sync_and_close_segment();  // the open WAL file is about to be replaced
-    const Result<void> marked_complete =
+    const Result<void> marker_write_result =
         home_.write_file_atomically("next-copy", sql::encode(metadata), PostgresHome::Sync::kYes);
-    return marked_complete ? swap_in_new_data_dir() : marked_complete;
+    return marker_write_result ? swap_in_new_data_dir() : marker_write_result;
   }
   void try_demote_to_standby(const sql::WalMetadata& wal_metadata) override;
   void start(sql::LocalCopyMetadata::Kind role) override;
@@ -250,13 +250,15 @@ class Server final : public sql::Postgres {
 // =================================================================================================
 
 inline Result<sql::DatabaseIdentity> Server::check_compatibility(
-    const sql::DatabaseIdentity& database) {
-  const std::uint32_t major = database.major != 0 ? database.major : initial_major_version_;
-  const bool needs_other_version = major != 0 && major != searched_major_version_;
+    const sql::DatabaseIdentity& database_identity) {
+  const std::uint32_t major_version = database_identity.major_version != 0
+                                          ? database_identity.major_version
+                                          : initial_major_version_;
+  const bool needs_other_version = major_version != 0 && major_version != searched_major_version_;
   if (needs_other_version ||
       (!installation_ && clock_.now_ms() >= installation_search_due_at_ms_)) {
-    installation_ = find_installation(config_.postgres_dir, major);
-    searched_major_version_ = major;
+    installation_ = find_installation(config_.postgres_dir, major_version);
+    searched_major_version_ = major_version;
     installation_search_due_at_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
   }
   if (!installation_) return installation_.error();
@@ -267,9 +269,10 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
   utsname system_info{};
   ::uname(&system_info);
   const std::string platform = system_info.machine;
-  if (database.token == 0 || database.platform == platform)
+  if (database_identity.random_id == 0 || database_identity.platform == platform)
     return sql::DatabaseIdentity{0, installation_->major_version, platform};
-  return Error{"the database was made on " + database.platform + ", and can't run on " + platform};
+  return Error{"the database was made on " + database_identity.platform + ", and can't run on " +
+               platform};
 }
 
 inline Server::Status Server::poll() {
@@ -380,9 +383,10 @@ inline Result<void> Server::swap_in_new_data_dir() {
 inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) {
   auto control_file = read_control_file();
   const Lsn checkpoint_lsn = parse_lsn(control_file["Latest checkpoint location"]);
-  if (control_file["Database cluster state"] != "shut down" || checkpoint_lsn >= wal_metadata.end ||
+  if (control_file["Database cluster state"] != "shut down" ||
+      checkpoint_lsn >= wal_metadata.end_lsn ||
       wal_files_.is_record_incomplete(wal_metadata.current_timeline().number, checkpoint_lsn,
-                                      wal_metadata.end))
+                                      wal_metadata.end_lsn))
     return;
   // Ignore a write error. If standby.signal is missing, pg_rewind later makes the server a replica.
   (void)home_.write_file_atomically("data/standby.signal", {}, PostgresHome::Sync::kYes);
@@ -464,11 +468,12 @@ inline Result<Server::ReplayProgress> Server::replay_progress(
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
   ReplayProgress progress{parse_lsn((*row)[0]), (*row)[1] == "t"};
-  progress.is_complete = progress.position >= wal_metadata.end ||
-                         (progress.is_waiting_for_wal &&
-                          progress.position > wal_metadata.current_timeline().begins_at &&
-                          wal_files_.is_record_incomplete(wal_metadata.current_timeline().number,
-                                                          progress.position, wal_metadata.end));
+  progress.is_complete =
+      progress.replayed_lsn >= wal_metadata.end_lsn ||
+      (progress.is_waiting_for_wal &&
+       progress.replayed_lsn > wal_metadata.current_timeline().start_lsn &&
+       wal_files_.is_record_incomplete(wal_metadata.current_timeline().number,
+                                       progress.replayed_lsn, wal_metadata.end_lsn));
   return progress;
 }
 

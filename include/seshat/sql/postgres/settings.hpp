@@ -42,7 +42,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
 // first, then sql.settings, and last the settings that users can't change.
 [[nodiscard]] inline std::string postgresql_conf_text(const Config::Sql& sql_config,
                                                       const PostgresHome& home,
-                                                      const MinimumSettings& minimums,
+                                                      const MinimumSettings& minimum_settings,
                                                       bool is_read_only) {
   // Give PostgreSQL a higher limit than sql.max_connections, which the node enforces itself. Each
   // client counts twice, because the node may open a second connection to the client's database, to
@@ -85,11 +85,11 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"synchronous_standby_names", "seshat"},
        {"unix_socket_directories", home.path_for_subprocess()},
        {"wal_sender_timeout", "0"}});
-  for (const auto& [name, minimum] : minimums) {
-    const auto configured = std::ranges::find(settings.rbegin(), settings.rend(), name,
-                                              &config::SqlSettings::value_type::first);
-    const bool meets_minimum =
-        configured != settings.rend() && parse_number<std::uint64_t>(configured->second) >= minimum;
+  for (const auto& [name, minimum] : minimum_settings) {
+    const auto configured_entry = std::ranges::find(settings.rbegin(), settings.rend(), name,
+                                                    &config::SqlSettings::value_type::first);
+    const bool meets_minimum = configured_entry != settings.rend() &&
+                               parse_number<std::uint64_t>(configured_entry->second) >= minimum;
     if (!meets_minimum) settings.emplace_back(name, std::to_string(minimum));
   }
   if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
@@ -103,7 +103,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
 [[nodiscard]] inline Result<void> write_config_files(const Config::Sql& sql_config,
                                                      const PostgresHome& home,
                                                      const std::string& folder,
-                                                     const MinimumSettings& minimums = {},
+                                                     const MinimumSettings& minimum_settings = {},
                                                      bool is_read_only = false) {
   const std::string superuser(kSuperuserName);
   const std::string pg_hba_text = "local replication " + superuser + " trust\nlocal all " +
@@ -113,9 +113,10 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
           home.write_file_atomically(folder + "/pg_hba.conf", pg_hba_text, PostgresHome::Sync::kNo);
       !written)
     return written;
-  return home.write_file_atomically(folder + "/postgresql.conf",
-                                    postgresql_conf_text(sql_config, home, minimums, is_read_only),
-                                    PostgresHome::Sync::kNo);
+  return home.write_file_atomically(
+      folder + "/postgresql.conf",
+      postgresql_conf_text(sql_config, home, minimum_settings, is_read_only),
+      PostgresHome::Sync::kNo);
 }
 
 }  // namespace seshat::postgres

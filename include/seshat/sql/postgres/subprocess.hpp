@@ -52,12 +52,12 @@ class Subprocess {
  public:
   struct Options {
     std::vector<std::string> arguments;  // argv, beginning with the program's path
-    std::string input_file = {};         // file for stdin, relative to `home`; empty: none
-    int output_fd = -1;                  // file descriptor for stdout; -1: use `on_line`
+    std::string stdin_file = {};         // file for stdin, relative to `home`; empty: none
+    int stdout_fd = -1;                  // file descriptor for stdout; -1: use `on_output_line`
     // Called for each line of output; one call at a time, on any thread.
-    std::function<void(std::string_view)> on_line = {};
-    // File descriptor for stdin; -1: use `input_file`.
-    int input_fd = -1;
+    std::function<void(std::string_view)> on_output_line = {};
+    // File descriptor for stdin; -1: use `stdin_file`.
+    int stdin_fd = -1;
   };
 
   Subprocess(const PostgresHome& home, Options options)
@@ -85,7 +85,7 @@ class Subprocess {
     return exit_result_;
   }
 
-  // Passes all lines that the program has printed so far to the `on_line` callback. Returns
+  // Passes all lines that the program has printed so far to the `on_output_line` callback. Returns
   // whether the program still runs.
   [[nodiscard]] bool drain_output_and_check_alive() {
     {
@@ -178,7 +178,7 @@ class Subprocess {
     }
     return static_cast<int>(size);
   }
-  // Passes a line of the program's output to `on_line`, and remembers the line if it may explain a
+  // Passes a line of the program's output to `on_output_line`, and remembers the line if it may explain a
   // failure.
   void handle_output_line(const std::string& line) {
     constexpr std::array kErrorMarkers = {"FATAL: ",       "PANIC: ",
@@ -198,12 +198,12 @@ class Subprocess {
     if (!is_about_client && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, contains) &&
         std::ranges::none_of(kIgnoredErrors, contains))
       last_error_line_ = parsed.text;
-    if (options_.on_line) options_.on_line(line);
+    if (options_.on_output_line) options_.on_output_line(line);
   }
 
   [[nodiscard]] pid_t spawn(const FileHandle& output) {
     const std::string input_path =
-        options_.input_file.empty() ? "/dev/null" : home_.syscall_path(options_.input_file);
+        options_.stdin_file.empty() ? "/dev/null" : home_.syscall_path(options_.stdin_file);
     const FileHandle input(
         ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
     if (input.fd() < 0) return -1;
@@ -213,8 +213,8 @@ class Subprocess {
     }
     SpawnPlan plan{to_c_string_array(options_.arguments),
                    to_c_string_array(environment_variables),
-                   {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
-                     {options_.output_fd >= 0 ? options_.output_fd : output.fd(), 1},
+                   {{{options_.stdin_fd >= 0 ? options_.stdin_fd : input.fd(), 0},
+                     {options_.stdout_fd >= 0 ? options_.stdout_fd : output.fd(), 1},
                      {output.fd(), 2},
                      {home_.lock_fd(), PostgresHome::kInheritedLockFd},
                      {home_.fd(), PostgresHome::kInheritedDirectoryFd}}},

@@ -85,18 +85,20 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
 // Writes WAL from the Raft log into PostgreSQL's WAL files, where a replica finds it.
 class WalFiles {
  public:
-  // Accesses the WAL files in `folder`, which is relative to `home` and must end with a slash.
-  explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
-      : base_directory_(home), wal_subdirectory_(folder) {}
+  // Accesses the WAL files in `wal_subdirectory`, which is relative to `base_directory` and must end with a slash.
+  explicit WalFiles(const Directory& base_directory,
+                    std::string_view wal_subdirectory = kWalDirectory)
+      : base_directory_(base_directory), wal_subdirectory_(wal_subdirectory) {}
 
   // Writes `piece` into the segment files at its WAL position.
   [[nodiscard]] Result<void> write(const sql::WalPiece& piece) {
-    if (piece.beginning && piece.beginning->parent != 0) {
+    if (piece.timeline_start && piece.timeline_start->parent_timeline != 0) {
       if (Result<void> created = create_timeline_files(piece); !created) return created;
     }
-    Lsn position = piece.offset;
+    Lsn position = piece.start_lsn;
     for (std::string_view unwritten_bytes = piece.bytes; !unwritten_bytes.empty();) {
-      if (Result<void> opened = open_segment(segment_path(piece.timeline, position)); !opened)
+      if (Result<void> opened = open_segment(segment_path(piece.timeline_number, position));
+          !opened)
         return opened;
       const Lsn segment_offset = position % kWalSegmentBytes;
       const ssize_t written_bytes =
@@ -210,22 +212,24 @@ class WalFiles {
   // The new WAL file begins with a copy of the parent timeline's WAL. If PostgreSQL has already
   // removed the parent's file, zeros take the place of that copy.
   [[nodiscard]] Result<void> create_timeline_files(const sql::WalPiece& piece) {
-    const std::string segment_file_path = segment_path(piece.timeline, piece.offset);
+    const std::string segment_file_path = segment_path(piece.timeline_number, piece.start_lsn);
     if (!base_directory_.contains(segment_file_path)) {
-      const std::string parent = segment_path(piece.beginning->parent, piece.offset);
-      const std::size_t parent_wal_bytes =
-          base_directory_.contains(parent) ? piece.offset % kWalSegmentBytes : 0;
-      const std::string parent_wal = read_file_range(parent, 0, parent_wal_bytes);
-      if (parent_wal.size() != parent_wal_bytes)
-        return error_from_errno(base_directory_.absolute_path(parent) + " can't be read");
+      const std::string parent_segment_path =
+          segment_path(piece.timeline_start->parent_timeline, piece.start_lsn);
+      const std::size_t parent_wal_size_bytes =
+          base_directory_.contains(parent_segment_path) ? piece.start_lsn % kWalSegmentBytes : 0;
+      const std::string parent_wal = read_file_range(parent_segment_path, 0, parent_wal_size_bytes);
+      if (parent_wal.size() != parent_wal_size_bytes)
+        return error_from_errno(base_directory_.absolute_path(parent_segment_path) +
+                                " can't be read");
       if (Result<void> created = base_directory_.write_file_atomically(
               segment_file_path, parent_wal, PostgresHome::Sync::kYes, kWalSegmentBytes);
           !created)
         return created;
     }
     return base_directory_.write_file_atomically(
-        wal_subdirectory_ + history_file_name(piece.timeline), piece.beginning->history,
-        PostgresHome::Sync::kYes);
+        wal_subdirectory_ + history_file_name(piece.timeline_number),
+        piece.timeline_start->history_file_text, PostgresHome::Sync::kYes);
   }
 
   const Directory& base_directory_;

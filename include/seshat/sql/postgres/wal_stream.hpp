@@ -62,12 +62,12 @@ class WalStream {
   }
 
   [[nodiscard]] bool start_replication() {
-    next_lsn_ = feed_->first_piece().offset;
+    next_lsn_ = feed_->first_piece().start_lsn;
     // Errors are ignored, because the slot may already exist.
     (void)connection_->execute("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");
     const Result<void> started =
         connection_->execute("START_REPLICATION SLOT seshat PHYSICAL " + format_lsn(next_lsn_) +
-                             " TIMELINE " + std::to_string(feed_->first_piece().timeline));
+                             " TIMELINE " + std::to_string(feed_->first_piece().timeline_number));
     if (!started) return false;
     feed_->set_acknowledge_callback([this](sql::Lsn acknowledged_lsn) {
       connection_->socket().write_or_close(

@@ -49,9 +49,9 @@ class SessionWatchdog {
     end_disk_filling_sessions();
     if (is_lock_table_full)
       end_sessions(kTopLockHolderQuery, "the lock table is full, and it has most locks");
-    if (clock_.now_ms() < next_check_at_ms_) return false;
+    if (clock_.now_ms() < next_session_check_at_ms_) return false;
     if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
-    next_check_at_ms_ = clock_.now_ms() + 1'000;
+    next_session_check_at_ms_ = clock_.now_ms() + 1'000;
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
     end_sessions(kSuperuserBlockersQuery, "it holds a lock that the node needs");
@@ -68,7 +68,7 @@ class SessionWatchdog {
   // end_offending_sessions(): both share one timer, which only the latter resets.
   void enforce_redis_key_access() {
     const std::lock_guard lock(mutex_);
-    if (clock_.now_ms() < next_check_at_ms_) return;
+    if (clock_.now_ms() < next_session_check_at_ms_) return;
     const auto rows = run_query(
         "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
         "'seshat_keys', 'MEMBER')");
@@ -103,8 +103,8 @@ class SessionWatchdog {
   // Returns whether `role` is banned from this node's PostgreSQL replica. It does not block.
   [[nodiscard]] bool is_role_banned(const std::string& role) const {
     const std::lock_guard lock(bans_mutex_);
-    const auto found = banned_until_ms_.find(role);
-    return found != banned_until_ms_.end() && clock_.now_ms() < found->second;
+    const auto found = ban_end_ms_by_role_.find(role);
+    return found != ban_end_ms_by_role_.end() && clock_.now_ms() < found->second;
   }
 
  private:
@@ -167,7 +167,7 @@ WHERE total > 0.75 * size)sql";
     constexpr std::uint64_t kBanDurationMs = 600'000;
     {
       const std::lock_guard lock(bans_mutex_);
-      banned_until_ms_[role] = clock_.now_ms() + kBanDurationMs;
+      ban_end_ms_by_role_[role] = clock_.now_ms() + kBanDurationMs;
     }
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + role_oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
@@ -237,11 +237,11 @@ WHERE total > 0.75 * size)sql";
   const BootClock clock_{};
   mutable std::mutex bans_mutex_;
   // For each banned PostgreSQL role, the time at which its ban ends.
-  std::map<std::string, std::uint64_t> banned_until_ms_;
+  std::map<std::string, std::uint64_t> ban_end_ms_by_role_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
   std::string key_access_role_oids_ = "{}";  // an SQL array of role oids
-  std::uint64_t next_check_at_ms_ = 0;
+  std::uint64_t next_session_check_at_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
   // below this baseline, the sessions that write are ended.
   std::uint64_t free_disk_baseline_bytes_ = 0;

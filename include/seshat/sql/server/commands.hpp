@@ -48,7 +48,7 @@ class AdminCommands {
  public:
   struct Environment {
     const postgres::PostgresHome& home;
-    const SharedStatus& status;
+    const SharedStatus& shared_status;
     const Clock& clock;
     std::function<void()> request_clone;
   };
@@ -60,17 +60,18 @@ class AdminCommands {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
     const std::string subcommand = to_lower(args.at(0));
-    const SharedStatus::Snapshot status = environment_.status.current();
+    const SharedStatus::StatusPtr status = environment_.shared_status.current();
     if (subcommand == "status" && args.size() == 1) {
       write_status_reply(*status, reply);
     } else if (subcommand == "users" && args.size() == 1 && status->is_accepting_clients()) {
       write_users_reply(reply);
-    } else if (const Result<std::string> text =
+    } else if (const Result<std::string> reply_text =
                    run_subcommand(subcommand, std::span(args).subspan(1), *status);
-               text) {
-      reply.bulk(*text);
+               reply_text) {
+      reply.bulk(*reply_text);
     } else {
-      reply.error((status->is_accepting_clients() ? "ERR " : "TRYAGAIN ") + text.error().text);
+      reply.error((status->is_accepting_clients() ? "ERR " : "TRYAGAIN ") +
+                  reply_text.error().text);
     }
     return out;
   }
@@ -112,7 +113,7 @@ class AdminCommands {
     return run_user_subcommand(subcommand, args);
   }
   [[nodiscard]] std::uint32_t postgres_major_version() const {
-    return environment_.status.current()->view.wal_metadata.database.major;
+    return environment_.shared_status.current()->group_view.wal_metadata.database.major_version;
   }
   [[nodiscard]] Result<std::unique_ptr<Connection>> connect_to_primary(
       const std::string& database) const {
@@ -149,25 +150,25 @@ class AdminCommands {
 // =================================================================================================
 
 inline void AdminCommands::write_status_reply(const ServiceStatus& status, resp::Writer& reply) {
-  std::vector<NodeId> members = status.view.members;
+  std::vector<NodeId> members = status.group_view.members;
   std::ranges::sort(members);
   reply.array(members.size());
   for (const NodeId node : members) {
     const sql::PostgresReport& report = status.report_of(node);
     const bool has_report = status.reports.contains(node);
-    const bool has_position = has_report && report.position != 0 &&
-                              (report.state == sql::PostgresState::kPrimary ||
-                               report.state == sql::PostgresState::kReplica);
-    reply.map(has_position ? 7 : 4);
+    const bool has_wal_lsn = has_report && report.wal_lsn != 0 &&
+                             (report.state == sql::PostgresState::kPrimary ||
+                              report.state == sql::PostgresState::kReplica);
+    reply.map(has_wal_lsn ? 7 : 4);
     reply.field("node", node.value);
     reply.field("state", has_report ? name_of(report.state) : "silent");
     reply.field("version", report.version);
     reply.field("problem", has_report ? report.problem
                                       : "it is down or cut off, or it lacks sql.enabled = true");
-    if (!has_position) continue;
-    reply.field("timeline", status.view.wal_metadata.current_timeline().number);
-    reply.field("wal", postgres::format_lsn(report.position));
-    reply.field("lag-bytes", report.lag_bytes);
+    if (!has_wal_lsn) continue;
+    reply.field("timeline", status.group_view.wal_metadata.current_timeline().number);
+    reply.field("wal", postgres::format_lsn(report.wal_lsn));
+    reply.field("lag-bytes", report.replay_lag_bytes);
   }
 }
 
@@ -232,7 +233,7 @@ inline Result<std::string> AdminCommands::change_extension(Arguments args,
   const std::string option = args.size() == 3 ? to_lower(args[2]) : "";
   if (!option.empty() && option != "update" && option != "drop")
     return Error{"say: seshat sql extension NAME DATABASE [update|drop]"};
-  for (const NodeId node : option == "drop" ? std::vector<NodeId>() : status.view.members) {
+  for (const NodeId node : option == "drop" ? std::vector<NodeId>() : status.group_view.members) {
     const auto make_refusal_error = [&](const char* problem, const char* advice) {
       return Error{"node " + std::to_string(node.value) + problem + extension_name + advice +
                    "; nothing was done"};
@@ -251,11 +252,11 @@ inline Result<std::string> AdminCommands::change_extension(Arguments args,
     if (!dropped) return dropped.error();
     return "dropped the extension " + extension_name + " from the database " + database;
   }
-  Result<std::string> version = postgres::install_or_update_extension(
+  Result<std::string> extension_version = postgres::install_or_update_extension(
       **primary_connection, extension_name, option == "update");
-  if (!version) return version;
+  if (!extension_version) return extension_version;
   return "the database " + database + " has the extension " + extension_name + ", version " +
-         *version;
+         *extension_version;
 }
 
 // Returns the last `count_arg` WAL records, as pg_waldump prints them from this node's files. A failure
@@ -268,20 +269,21 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
   const auto record_count = parse_number<std::size_t>(count_arg);
   if (!record_count || *record_count == 0 || *record_count > 10'000)
     return Error{"the count must be from 1 to 10000"};
-  if (status.own_report().database == 0 || status.postgres_bin_dir.empty())
+  if (status.own_report().database_id == 0 || status.postgres_bin_dir.empty())
     return Error{"this node has no copy of the database: ask another one"};
-  const sql::WalMetadata& wal_metadata = status.view.wal_metadata;
+  const sql::WalMetadata& wal_metadata = status.group_view.wal_metadata;
   const postgres::WalFiles wal_files(environment_.home);
   // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
   // the end of a file may hold no records.
-  const auto segment_start_before = [&](sql::Lsn distance_bytes) {
-    const sql::Lsn position = wal_metadata.end - std::min(wal_metadata.end, distance_bytes);
-    return std::max(wal_metadata.current_timeline().begins_at,
+  const auto look_back_to_segment_start = [&](sql::Lsn distance_bytes) {
+    const sql::Lsn position = wal_metadata.end_lsn - std::min(wal_metadata.end_lsn, distance_bytes);
+    return std::max(wal_metadata.current_timeline().start_lsn,
                     position - position % sql::kWalSegmentBytes);
   };
-  const sql::Lsn start_lsn = segment_start_before(
+  const sql::Lsn start_lsn = look_back_to_segment_start(
       wal_files.has_all_segments(wal_metadata.current_timeline().number,
-                                 segment_start_before(kWalLookBackBytes), wal_metadata.end)
+                                 look_back_to_segment_start(kWalLookBackBytes),
+                                 wal_metadata.end_lsn)
           ? kWalLookBackBytes
           : 1);
   std::deque<std::string> record_lines;
@@ -295,23 +297,25 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
         "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
         "--timeline=" + std::to_string(wal_metadata.current_timeline().number),
         "--start=" + postgres::format_lsn(start_lsn),
-        "--end=" + postgres::format_lsn(wal_metadata.end),
+        "--end=" + postgres::format_lsn(wal_metadata.end_lsn),
         postgres::segment_file_name(wal_metadata.current_timeline().number, start_lsn),
-        postgres::segment_file_name(wal_metadata.current_timeline().number, wal_metadata.end - 1)},
+        postgres::segment_file_name(wal_metadata.current_timeline().number,
+                                    wal_metadata.end_lsn - 1)},
        {},
        -1,
        collect_record},
       false);
   if (!dumped && record_lines.empty()) return dumped.error();
-  std::string text = "the SQL group has committed " + std::to_string(wal_metadata.next) +
-                     " pieces of WAL, up to " + postgres::format_lsn(wal_metadata.end) +
-                     " of timeline " + std::to_string(wal_metadata.current_timeline().number);
+  std::string text = "the SQL group has committed " +
+                     std::to_string(wal_metadata.next_piece_number) + " pieces of WAL, up to " +
+                     postgres::format_lsn(wal_metadata.end_lsn) + " of timeline " +
+                     std::to_string(wal_metadata.current_timeline().number);
   for (const std::string& line : record_lines) text.append("\n").append(line);
   return text;
 }
 
 inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& status) const {
-  if (status.view.leader == status.view.self) {
+  if (status.group_view.leader == status.group_view.self) {
     return Error{
         "this node has the primary: name another node with --addr, or use seshat transfer-leader "
         "first"};
@@ -332,7 +336,7 @@ inline Result<std::string> AdminCommands::begin_backup(const ServiceStatus& stat
   }
   const std::string backup_id = random_hex(16);
   auto backup = postgres::BaseBackup::begin(environment_.home, status.postgres_bin_dir, backup_id,
-                                            status.view.database_history_id());
+                                            status.group_view.database_history_id());
   if (!backup) return backup.error();
   const std::lock_guard lock(backups_mutex_);
   backups_[backup_id] = {*std::move(backup), environment_.clock.now_ms()};

@@ -42,9 +42,9 @@ namespace seshat::sql_server {
 // Returns whether PostgreSQL accepts `bytes` as text: valid UTF-8 without a zero byte.
 [[nodiscard]] inline bool is_valid_postgres_text(std::string_view bytes) {
   while (!bytes.empty()) {
-    const std::size_t character_bytes = log_detail::utf8_sequence_length(bytes);
-    if (character_bytes == 0 || bytes.front() == '\0') return false;
-    bytes.remove_prefix(character_bytes);
+    const std::size_t character_size_bytes = log_detail::utf8_sequence_length(bytes);
+    if (character_size_bytes == 0 || bytes.front() == '\0') return false;
+    bytes.remove_prefix(character_size_bytes);
   }
   return true;
 }
@@ -59,7 +59,7 @@ namespace seshat::sql_server {
 // Answers Redis commands that arrive as queries in the PostgreSQL protocol.
 class RedisQueryHandler {
  public:
-  using RegisterAtCommit = std::function<Result<void>(const postgres::Outbox::AtCommitCall&)>;
+  using AtCommitCallback = std::function<Result<void>(const postgres::Outbox::AtCommitCall&)>;
 
   struct Environment {
     sql::RedisBridge& redis_bridge;
@@ -67,7 +67,7 @@ class RedisQueryHandler {
     const std::atomic<bool>& has_session_ended;
     // Registers a call of seshat.at_commit(). Null unless the client is one of Seshat's SQL
     // functions (sql/postgres/schema.hpp).
-    RegisterAtCommit register_at_commit;
+    AtCommitCallback register_at_commit;
     std::function<bool()> may_use_redis_keys = {};
   };
 

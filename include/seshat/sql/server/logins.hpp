@@ -117,18 +117,18 @@ class LoginAuthorizer {
   // user from locking out all others. To get a spare slot, a user must have fewer than two
   // connections and must have been created by `seshat sql` (`is_managed_role`).
   [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed_role) {
-    const std::lock_guard lock(users_mutex_);
-    const std::uint64_t spare_slot_count = is_managed_role && connected_users_.count(user) < 2
+    const std::lock_guard lock(slots_mutex_);
+    const std::uint64_t spare_slot_count = is_managed_role && slot_holder_names_.count(user) < 2
                                                ? postgres::kFairShareExtraConnections
                                                : 0;
-    if (connected_users_.size() >= max_connections_ + spare_slot_count) return false;
-    connected_users_.insert(user);
+    if (slot_holder_names_.size() >= max_connections_ + spare_slot_count) return false;
+    slot_holder_names_.insert(user);
     return true;
   }
   // Frees a connection slot that try_acquire_client_slot() has reserved for `user`.
   void release_client_slot(const std::string& user) {
-    const std::lock_guard lock(users_mutex_);
-    connected_users_.erase(connected_users_.find(user));
+    const std::lock_guard lock(slots_mutex_);
+    slot_holder_names_.erase(slot_holder_names_.find(user));
   }
 
  private:
@@ -174,8 +174,8 @@ class LoginAuthorizer {
   std::atomic<std::uint64_t> last_term_with_passwords_{0};
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
-  std::mutex users_mutex_;
-  std::multiset<std::string> connected_users_;  // one entry for each connection
+  std::mutex slots_mutex_;
+  std::multiset<std::string> slot_holder_names_;  // one entry for each connection
 };
 
 }  // namespace seshat::sql_server

@@ -28,7 +28,7 @@ class PrimaryServices {
     const auto control_connection = postgres::open_control_connection(environment.home);
     if (!control_connection) return control_connection.error();
     const Result<void> upgraded = postgres::upgrade_roles_and_template0(
-        environment.home, **control_connection, environment.database.major);
+        environment.home, **control_connection, environment.database_identity.major_version);
     if (!upgraded) return upgraded.error();
     const auto rows =
         (*control_connection)

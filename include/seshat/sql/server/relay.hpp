@@ -98,7 +98,7 @@ class Relay {
         client_to_server_(*this, client, server, std::move(request_checks)),
         server_to_client_(*this, server, client, std::move(reply_checks)) {}
   ~Relay() {
-    for (auto& [fd, socket] : sockets_) socket.release();
+    for (auto& [fd, socket] : descriptors_by_fd_) socket.release();
   }
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
@@ -165,7 +165,7 @@ class Relay {
         return resume();
       should_poll_on_session_thread_ = false;
       asio::dispatch(relay_.loop_, [this, fd, event] {
-        const auto [entry, is_new] = relay_.sockets_.try_emplace(fd, relay_.loop_);
+        const auto [entry, is_new] = relay_.descriptors_by_fd_.try_emplace(fd, relay_.loop_);
         asio::error_code ignored;  // if assign() fails, async_wait() reports an error
         if (is_new) entry->second.assign(fd, ignored);
         entry->second.async_wait(
@@ -219,7 +219,7 @@ class Relay {
   Direction server_to_client_;
   // asio's wrappers of the sockets, by file descriptor. Only the event loop uses the wrappers. The
   // pipes own the sockets.
-  std::map<int, Descriptor> sockets_;
+  std::map<int, Descriptor> descriptors_by_fd_;
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_;

@@ -109,17 +109,17 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     if (!protobuf::decode<proto::SqlTunnel>(encoded_message.bytes, message)) return;
     if (auto tunnel = tunnel_registry_.receive(from, message)) {
       const std::string host =
-          message.caller == ClientKind::kInternalClient ? "" : "via a node: " + message.bytes;
+          message.client_kind == ClientKind::kInternalClient ? "" : "via a node: " + message.bytes;
       session_registry_.start_session({std::move(tunnel),
                                        Session::EndpointKind::kTunnel,
-                                       message.caller,
+                                       message.client_kind,
                                        message.term,
                                        {},
                                        host});
     }
   }
   // Tries to handle an SQL tunnel message without the event loop. Returns whether it was handled.
-  bool try_receive_early(NodeId from, const EncodedMessage& encoded_message) override {
+  bool try_fast_path_receive(NodeId from, const EncodedMessage& encoded_message) override {
     TunnelMessage message;
     return encoded_message.kind == EncodedMessageKind::kSqlTunnel &&
            protobuf::decode<proto::SqlTunnel>(encoded_message.bytes, message) &&
@@ -248,12 +248,12 @@ inline Service::~Service() {
 inline bool Service::try_prepare_shutdown() {
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_to_stop_.exchange(true)) {
-    const SharedStatus::Snapshot status = shared_status_.current();
+    const SharedStatus::StatusPtr status = shared_status_.current();
     const auto can_take_over = [&](NodeId voter) {
-      return voter != status->view.self && status->report_of(voter).can_lead;
+      return voter != status->group_view.self && status->report_of(voter).can_lead;
     };
-    if (!status->view.wal_metadata.is_established ||
-        std::ranges::none_of(status->view.voters, can_take_over))
+    if (!status->group_view.wal_metadata.is_established ||
+        std::ranges::none_of(status->group_view.voters, can_take_over))
       return true;
     leader_transfer_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_transfer(NodeId{});
@@ -276,7 +276,7 @@ inline void Service::start_periodic_threads() {
       });
   periodic_threads_.emplace_back().start(
       "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
-        const SharedStatus::Snapshot status = shared_status_.current();
+        const SharedStatus::StatusPtr status = shared_status_.current();
         if (status->own_report().state == sql::PostgresState::kReplica) {
           if (has_replica_port()) session_watchdog_.enforce_redis_key_access();
           if (session_registry_.has_replica_port_clients())
@@ -336,13 +336,14 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   if (supervisor.own_report().primary_term != Term{} && !primary_services_) {
     const std::size_t max_outbox_workers =
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
-    auto started = PrimaryServices::start(
+    auto new_services = PrimaryServices::start(
         {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
          group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers},
         clock_);
-    if (!started)
-      supervisor.stop_postgres_for_restart({"the outbox can't start: " + started.error().text});
-    if (started) primary_services_ = *std::move(started);
+    if (!new_services)
+      supervisor.stop_postgres_for_restart(
+          {"the outbox can't start: " + new_services.error().text});
+    if (new_services) primary_services_ = *std::move(new_services);
   }
   sql::PostgresReport report = supervisor.own_report();
   const auto old_primary_services =
@@ -395,9 +396,9 @@ inline void Service::publish_status() {
     return peer_reports_;
   }();
   ServiceStatus status = last_supervisor_status_;
-  status.view = environment_.group.view();
-  sql::PostgresReport& own_report = status.reports[status.view.self];
-  if (!status.view.is_ready_leader || own_report.primary_term != status.view.term)
+  status.group_view = environment_.group.view();
+  sql::PostgresReport& own_report = status.reports[status.group_view.self];
+  if (!status.group_view.is_caught_up_leader || own_report.primary_term != status.group_view.term)
     own_report.primary_term = {};
   fail_over_if_postgres_hangs(status, reports, own_report);
   own_report.can_lead = own_report.can_lead && !is_preparing_to_stop_;
@@ -405,28 +406,28 @@ inline void Service::publish_status() {
   if (own_report.problem.empty() && status.primary_services)
     own_report.problem = status.primary_services->outbox.any_worker_error();
   std::vector<NodeId> transfer_candidates;
-  for (const NodeId node : status.view.members) {
+  for (const NodeId node : status.group_view.members) {
     if (const sql::PostgresReport* report = reports.fresh_report_of(node, now_ms))
       status.reports[node] = *report;
-    if (status.report_of(node).can_lead && status.report_of(node).is_current)
+    if (status.report_of(node).can_lead && status.report_of(node).is_caught_up)
       transfer_candidates.push_back(node);
   }
   environment_.group.set_transfer_candidates(std::move(transfer_candidates));
   session_registry_.close_stale_sessions(status);
   log_status_changes(own_report, status);
   shared_status_.publish(status);
-  const auto tie_urgent_fields = [](const sql::PostgresReport& report) {
-    return std::tie(report.state, report.problem, report.database, report.can_lead,
+  const auto urgent_fields_of = [](const sql::PostgresReport& report) {
+    return std::tie(report.state, report.problem, report.database_id, report.can_lead,
                     report.primary_term, report.admits_clients, report.replica_term,
-                    report.clone_source_term, report.is_current);
+                    report.clone_source_term, report.is_caught_up);
   };
   if (now_ms < next_report_at_ms_ &&
-      tie_urgent_fields(own_report) == tie_urgent_fields(last_sent_report_))
+      urgent_fields_of(own_report) == urgent_fields_of(last_sent_report_))
     return;
   next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
   last_sent_report_ = own_report;
-  for (const NodeId node : status.view.members) {
-    if (node != status.view.self)
+  for (const NodeId node : status.group_view.members) {
+    if (node != status.group_view.self)
       environment_.group.send(
           node, {EncodedMessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own_report)});
   }
@@ -443,24 +444,24 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
   const bool is_primary = own_report.primary_term != Term{};
-  const postgres::HealthProbe::FailureStatus failure =
-      is_primary
-          ? status.primary_services->health_probe.poll_failure_status(status.view.wal_metadata.end)
-          : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
-                                                 "it or its disk does not answer"};
-  if (failure.duration_ms < postgres::HealthProbe::kHangTimeoutMs) return;
-  own_report.problem = "PostgreSQL does not serve: " + failure.reason;
-  own_report.admits_clients = own_report.can_lead = own_report.is_current = false;
-  const NodeId successor = reports.best_next_leader(status.view, false, now_ms);
+  const postgres::HealthProbe::FailureStatus failure_status =
+      is_primary ? status.primary_services->health_probe.poll_failure_status(
+                       status.group_view.wal_metadata.end_lsn)
+                 : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
+                                                        "it or its disk does not answer"};
+  if (failure_status.duration_ms < postgres::HealthProbe::kHangTimeoutMs) return;
+  own_report.problem = "PostgreSQL does not serve: " + failure_status.reason;
+  own_report.admits_clients = own_report.can_lead = own_report.is_caught_up = false;
+  const NodeId successor = reports.best_next_leader(status.group_view, false, now_ms);
   const bool has_successor =
       successor != NodeId{} &&
-      (!is_primary || reports.majority_has_database_copy(status.view, 0, now_ms));
-  if (has_successor && status.view.leader == status.view.self)
+      (!is_primary || reports.majority_has_database_copy(status.group_view, 0, now_ms));
+  if (has_successor && status.group_view.leader == status.group_view.self)
     environment_.group.transfer_leadership(successor);
   // If no other node can take over, let Raft test the disk. A stalled disk may be the cause, and a
   // restart of PostgreSQL would not cure that.
   if (!has_successor) environment_.group.probe_disk();
-  if (is_primary && (has_successor || failure.duration_ms > kRestartAfterHangMs))
+  if (is_primary && (has_successor || failure_status.duration_ms > kRestartAfterHangMs))
     should_restart_primary_ = true;
 }
 
@@ -470,11 +471,11 @@ inline void Service::log_status_changes(const sql::PostgresReport& report,
     logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
   }
   last_logged_problem_ = report.problem;
-  const bool is_transient = report.state == sql::PostgresState::kWaiting ||
-                            report.state == sql::PostgresState::kStarting ||
-                            report.state == sql::PostgresState::kUnusable;
+  const bool is_minor_state = report.state == sql::PostgresState::kWaiting ||
+                              report.state == sql::PostgresState::kStarting ||
+                              report.state == sql::PostgresState::kUnusable;
   if (report.state != last_sent_report_.state) {
-    logger_.log(is_transient ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
+    logger_.log(is_minor_state ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
                 {{"state", name_of(report.state)}});
   }
   if (status.is_accepting_clients() && !std::exchange(has_logged_readiness_, true)) {
@@ -483,19 +484,19 @@ inline void Service::log_status_changes(const sql::PostgresReport& report,
 }
 
 inline sql::Metrics Service::metrics() const {
-  const SharedStatus::Snapshot status = shared_status_.current();
-  const sql::WalMetadata& wal_metadata = status->view.wal_metadata;
+  const SharedStatus::StatusPtr status = shared_status_.current();
+  const sql::WalMetadata& wal_metadata = status->group_view.wal_metadata;
   const auto has_copy = [&](const sql::PostgresReport& report) {
-    return report.database != 0 && report.database == wal_metadata.database.token;
+    return report.database_id != 0 && report.database_id == wal_metadata.database.random_id;
   };
   sql::Metrics metrics;
   metrics.not_serving_reason = status->why_not_serving();
   metrics.is_primary = status->own_report().state == sql::PostgresState::kPrimary;
-  metrics.primary_node_id = status->is_accepting_clients() ? status->view.leader.value : 0;
+  metrics.primary_node_id = status->is_accepting_clients() ? status->group_view.leader.value : 0;
   // Make a rolling restart wait while this node's SQL database is missing or out of date. The
   // exception is Raft term 0, when SQL is still being enabled and no database exists yet.
-  if (status->view.self == NodeId{} ||
-      (status->view.term != Term{} && !status->own_report().is_current)) {
+  if (status->group_view.self == NodeId{} ||
+      (status->group_view.term != Term{} && !status->own_report().is_caught_up)) {
     metrics.restart_blocked_reason =
         "this node has no current copy of the SQL database; see seshat sql status";
   }
@@ -508,9 +509,9 @@ inline sql::Metrics Service::metrics() const {
   metrics.has_copy = has_copy(status->own_report());
   for (const auto& [node, report] : status->reports)
     metrics.nodes_with_copy_count += has_copy(report) ? 1 : 0;
-  metrics.wal_end_bytes = wal_metadata.end;
+  metrics.wal_end_bytes = wal_metadata.end_lsn;
   metrics.retained_wal_bytes = wal_metadata.retained_bytes();
-  metrics.replay_lag_bytes = status->own_report().lag_bytes;
+  metrics.replay_lag_bytes = status->own_report().replay_lag_bytes;
   metrics.connection_count = session_registry_.client_session_count();
   metrics.failure_count = status->postgres_failure_count;
   metrics.outbox_executed_count = outbox_command_counts_.executed_count;

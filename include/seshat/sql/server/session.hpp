@@ -64,19 +64,19 @@ class Session {
   };
   // A newly accepted connection, from which a Session is created.
   struct NewConnection {
-    std::shared_ptr<Pipe> client;
+    std::shared_ptr<Pipe> client_pipe;
     EndpointKind endpoint_kind = EndpointKind::kPrimaryPort;
     ClientKind client_kind = ClientKind::kRegularClient;
-    Term term = {};                                // the forwarding node's Raft term (kTunnel only)
-    std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
-    std::string host = {};                         // the client's host; empty for Seshat itself
+    Term tunnel_term = {};  // the forwarding node's Raft term (kTunnel only)
+    std::shared_ptr<const tls::Context> tls_context = {};  // null: clients can't use TLS
+    std::string host = {};  // the client's host; empty for Seshat itself
     std::uint16_t port = 0;
   };
   // The objects that all sessions share.
   struct Environment {
     const Config& config;
     const postgres::PostgresHome& home;
-    const SharedStatus& status;
+    const SharedStatus& shared_status;
     TunnelRegistry& tunnel_registry;
     ReplyGate& reply_gate;
     sql::RedisBridge& redis_bridge;
@@ -91,7 +91,7 @@ class Session {
   Session(const Environment& environment, NewConnection connection)
       : environment_(environment),
         connection_(std::move(connection)),
-        client_pipe_(connection_.client),
+        client_pipe_(connection_.client_pipe),
         client_kind_(connection_.client_kind),
         disconnect_deadline_ms_(environment.clock.now_ms() + kFirstPacketTimeoutMs) {}
 
@@ -99,7 +99,7 @@ class Session {
   void run() {
     if (const std::optional<FatalError> refusal = serve_connection()) {
       (void)client_pipe_->write(
-          pgwire::encode_error_or_notice("FATAL", refusal->code, refusal->text));
+          pgwire::encode_error_or_notice("FATAL", refusal->sqlstate, refusal->text));
     }
     client_pipe_->half_close();
     abort();
@@ -115,30 +115,31 @@ class Session {
   void close_if_stale(const ServiceStatus& status) {
     const std::lock_guard lock(mutex_);
     const bool has_server_lost_role =
-        (server_route_ == ServerRoute::kPrimary && (status.primary_services != primary_services_ ||
-                                                    status.own_report().primary_term != term_)) ||
+        (server_route_ == ServerRoute::kPrimary &&
+         (status.primary_services != primary_services_ ||
+          status.own_report().primary_term != route_term_)) ||
         (server_route_ == ServerRoute::kCloneSource &&
-         status.own_report().clone_source_term != term_) ||
-        (server_route_ == ServerRoute::kTunnel && status.view.term > term_) ||
+         status.own_report().clone_source_term != route_term_) ||
+        (server_route_ == ServerRoute::kTunnel && status.group_view.term > route_term_) ||
         (server_route_ == ServerRoute::kReplica &&
-         (status.view.is_ready_leader ||
+         (status.group_view.is_caught_up_leader ||
           status.own_report().state != sql::PostgresState::kReplica));
     const bool has_lost_access =
         is_passwordless_login_ &&
         environment_.redis_bridge.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
-    const bool must_stop = status.view.is_stopping && server_pipe_ != nullptr;
+    const bool must_stop = status.group_view.is_stopping && server_pipe_ != nullptr;
     if ((has_server_lost_role || has_lost_access || must_stop) && !has_ended_.exchange(true)) {
       disconnect_deadline_ms_ = environment_.clock.now_ms() + kFatalErrorSendTimeoutMs;
       server_pipe_->close();
     }
     if (disconnect_deadline_ms_ != 0 && environment_.clock.now_ms() > disconnect_deadline_ms_)
-      connection_.client->close();
+      connection_.client_pipe->close();
   }
   void abort() {
     const std::lock_guard lock(mutex_);
     has_ended_ = true;
     if (server_pipe_) server_pipe_->close();
-    connection_.client->close();
+    connection_.client_pipe->close();
   }
 
   [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
@@ -162,10 +163,11 @@ class Session {
   };
   // A FATAL error for the client: an SQLSTATE code and a message.
   struct FatalError {
-    std::string_view code;
+    std::string_view sqlstate;
     std::string text;
   };
-  using MaybeError = std::optional<FatalError>;  // the fatal error to send to the client, if any
+  // The fatal error to send to the client, if any.
+  using MaybeFatalError = std::optional<FatalError>;
   using FirstPacketKind = pgwire::FirstPacket::Kind;
 
   static constexpr std::uint64_t kFirstPacketTimeoutMs = 10'000;
@@ -189,7 +191,7 @@ class Session {
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
   [[nodiscard]] RedisQueryHandler make_redis_query_handler(
-      RedisQueryHandler::RegisterAtCommit register_call,
+      RedisQueryHandler::AtCommitCallback register_call,
       std::function<bool()> may_use_redis_keys = {}) const {
     const std::size_t max_query_bytes = 3 * environment_.config.limits.max_request_size_bytes;
     return RedisQueryHandler({environment_.redis_bridge, max_query_bytes, has_ended_,
@@ -207,32 +209,32 @@ class Session {
   // connect to those databases. See PrimaryServices::accept_or_drop_new_databases().
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition) const {
     return primary_services_->accept_or_drop_new_databases(
-        sql_condition, [status = environment_.status.current()](const std::string& locale) {
+        sql_condition, [status = environment_.shared_status.current()](const std::string& locale) {
           return status->why_locale_unusable(locale);
         });
   }
 
   // Serves the connection, beginning with its startup packet. Returns the fatal error, if any.
-  [[nodiscard]] MaybeError serve_connection();
-  [[nodiscard]] MaybeError read_first_packet();
+  [[nodiscard]] MaybeFatalError serve_connection();
+  [[nodiscard]] MaybeFatalError read_first_packet();
   // Connects to the PostgreSQL server that should serve this client: this node's server or the
   // leader's.
-  [[nodiscard]] MaybeError connect_to_server();
-  [[nodiscard]] MaybeError prepare_startup_parameters();
-  [[nodiscard]] MaybeError forward_cancel_request();
+  [[nodiscard]] MaybeFatalError connect_to_server();
+  [[nodiscard]] MaybeFatalError prepare_startup_parameters();
+  [[nodiscard]] MaybeFatalError forward_cancel_request();
   // Serves a connection through which Seshat's SQL functions access Redis keys.
-  [[nodiscard]] MaybeError serve_sql_functions();
+  [[nodiscard]] MaybeFatalError serve_sql_functions();
   // Serves a connection that Seshat itself has opened, for example to make a backup.
-  [[nodiscard]] MaybeError serve_internal_client();
-  [[nodiscard]] MaybeError serve_client();
-  [[nodiscard]] MaybeError pause_outbox_for_backup();
-  [[nodiscard]] MaybeError log_in();
+  [[nodiscard]] MaybeFatalError serve_internal_client();
+  [[nodiscard]] MaybeFatalError serve_client();
+  [[nodiscard]] MaybeFatalError pause_outbox_for_backup();
+  [[nodiscard]] MaybeFatalError log_in();
   // Checks that the logged-in user may connect, and reserves a connection slot for the user.
-  [[nodiscard]] MaybeError authorize();
+  [[nodiscard]] MaybeFatalError authorize();
   // Reconnects an operator's session as a role that has only the rights of the database's owner.
-  [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& startup_messages);
+  [[nodiscard]] MaybeFatalError reconnect_as_stand_in_role(std::string& startup_messages);
   // Forwards bytes between the client and the server until the session ends.
-  [[nodiscard]] MaybeError relay_until_closed();
+  [[nodiscard]] MaybeFatalError relay_until_closed();
   // The next three functions decide whether the Relay may forward bytes. Only
   // await_replies_approved() may block.
   [[nodiscard]] bool can_forward_request_now(std::string_view bytes);
@@ -245,10 +247,10 @@ class Session {
   // Does the work that must precede forwarding PostgreSQL's latest message. Returns a notice for
   // the client ("" for none), or nullopt if the message must not be sent.
   [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
-  // Updates can_inject_error_ after replies were forwarded. Seshat may send its own error only
+  // Updates can_send_own_error_ after replies were forwarded. Seshat may send its own error only
   // between messages, and not directly after an error from PostgreSQL.
-  void update_can_inject_error() {
-    can_inject_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
+  void update_can_send_own_error() {
+    can_send_own_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
 
   const Environment& environment_;
@@ -277,7 +279,7 @@ class Session {
   std::string replies_with_notices_;
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
-  bool can_inject_error_ = true;
+  bool can_send_own_error_ = true;
   std::atomic<bool> has_logged_in_{false};
   std::atomic<bool> has_client_sent_terminate_{false};
 
@@ -285,7 +287,7 @@ class Session {
   std::atomic<bool> has_ended_{false};
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   ServerRoute server_route_ = ServerRoute::kNone;
-  Term term_;
+  Term route_term_;
   std::shared_ptr<PrimaryServices> primary_services_;  // set only for ServerRoute::kPrimary
   std::shared_ptr<Pipe> server_pipe_;
   std::uint64_t disconnect_deadline_ms_;  // when close_if_stale() disconnects the client; 0: never
@@ -295,27 +297,27 @@ class Session {
 // Bodies
 // =================================================================================================
 
-inline Session::MaybeError Session::serve_connection() {
-  if (MaybeError fatal_error = read_first_packet();
+inline Session::MaybeFatalError Session::serve_connection() {
+  if (MaybeFatalError fatal_error = read_first_packet();
       fatal_error || first_packet_.kind == FirstPacketKind::kIncomplete)
     return fatal_error;
   set_disconnect_deadline(client_kind_ == ClientKind::kInternalClient
                               ? 0
                               : environment_.clock.now_ms() + kLoginTimeoutMs);
   if (connection_.endpoint_kind == EndpointKind::kRedisKeysSocket) return serve_sql_functions();
-  if (MaybeError fatal_error = connect_to_server()) return fatal_error;
+  if (MaybeFatalError fatal_error = connect_to_server()) return fatal_error;
   if (first_packet_.kind == FirstPacketKind::kCancel) return forward_cancel_request();
-  pgwire::Parameters& parameters = first_packet_.parameters;
+  pgwire::StartupParameters& parameters = first_packet_.parameters;
   if (parameters["database"].empty()) parameters["database"] = parameters["user"];
   is_keys_database_client_ = server_route_ != ServerRoute::kTunnel &&
                              parameters["database"] == postgres::kRedisPseudoDatabase;
   return client_kind_ == ClientKind::kInternalClient ? serve_internal_client() : serve_client();
 }
 
-inline Session::MaybeError Session::serve_sql_functions() {
+inline Session::MaybeFatalError Session::serve_sql_functions() {
   const auto register_call = [this](const postgres::Outbox::AtCommitCall& call) {
     const std::shared_ptr<PrimaryServices> primary_services =
-        environment_.status.current()->primary_services;
+        environment_.shared_status.current()->primary_services;
     return primary_services ? primary_services->outbox.register_call(call)
                             : Error{"this node has no primary"};
   };
@@ -324,7 +326,7 @@ inline Session::MaybeError Session::serve_sql_functions() {
   return std::nullopt;
 }
 
-inline Session::MaybeError Session::serve_internal_client() {
+inline Session::MaybeFatalError Session::serve_internal_client() {
   if (is_keys_database_client_ && primary_services_) return pause_outbox_for_backup();
   if (!server_pipe_->write(
           pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version)))
@@ -335,25 +337,25 @@ inline Session::MaybeError Session::serve_internal_client() {
 // Pauses the delivery of the Redis commands that SQL transactions have queued with
 // seshat.at_commit(). A backup requests the pause by connecting to the database `keys`, and ends
 // the pause by sending its first query.
-inline Session::MaybeError Session::pause_outbox_for_backup() {
+inline Session::MaybeFatalError Session::pause_outbox_for_backup() {
   const bool is_paused = primary_services_->outbox.pause_and_await_batches();
   if (is_paused && client_pipe_->write(RedisQueryHandler::login_accepted_messages()) &&
       !client_pipe_->read().empty() &&
-      environment_.reply_gate.await_safe_to_reply(term_, has_ended_)) {
+      environment_.reply_gate.await_safe_to_reply(route_term_, has_ended_)) {
     (void)client_pipe_->write(pgwire::MessageBuilder().add_bytes("I").to_message('Z'));
   }
   primary_services_->outbox.resume();
   return is_paused
-             ? MaybeError()
+             ? MaybeFatalError()
              : make_cannot_connect_error("commands of at_commit are waiting for their shards");
 }
 
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
 // checks the password, and this node answers the queries.
-inline Session::MaybeError Session::serve_client() {
+inline Session::MaybeFatalError Session::serve_client() {
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const std::string database = first_packet_.parameters["database"].substr(0, 63);
-  MaybeError fatal_error =
+  MaybeFatalError fatal_error =
       server_route_ == ServerRoute::kTunnel ? std::nullopt : prepare_startup_parameters();
   if (!fatal_error) fatal_error = log_in();
   if (fatal_error) login_error_ = fatal_error->text;
@@ -383,7 +385,7 @@ inline Session::MaybeError Session::serve_client() {
 // Reads the startup or cancel packet into `first_packet_`. Before that packet, a client may request
 // GSS encryption and then TLS. The client must wait for the answer to each such request. Bytes sent
 // before the answer are refused. They arrived unencrypted, so an attacker could have injected them.
-inline Session::MaybeError Session::read_first_packet() {
+inline Session::MaybeFatalError Session::read_first_packet() {
   FatalError invalid_packet_error{
       "08P01",
       "this is not the first packet of a PostgreSQL client. This port is "
@@ -391,9 +393,9 @@ inline Session::MaybeError Session::read_first_packet() {
   constexpr char kTlsHandshakeByte = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
   for (int encryption_request_count = 0;;) {
-    if (encryption_request_count == 0 && !has_tls && connection_.tls &&
+    if (encryption_request_count == 0 && !has_tls && connection_.tls_context &&
         unprocessed_input_.starts_with(kTlsHandshakeByte)) {
-      client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls,
+      client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls_context,
                                                std::exchange(unprocessed_input_, {}));
       has_tls = true;
     }
@@ -410,9 +412,9 @@ inline Session::MaybeError Session::read_first_packet() {
       break;
     if (!unprocessed_input_.empty() || has_tls || ++encryption_request_count > 2)
       return invalid_packet_error;
-    has_tls = first_packet_.kind == FirstPacketKind::kTls && connection_.tls != nullptr;
+    has_tls = first_packet_.kind == FirstPacketKind::kTls && connection_.tls_context != nullptr;
     (void)client_pipe_->write(has_tls ? "S" : "N");
-    if (has_tls) client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls);
+    if (has_tls) client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls_context);
   }
   const bool needs_tls =
       is_tcp_client() && environment_.config.sql.tls == Config::SqlTlsMode::kRequired;
@@ -421,34 +423,34 @@ inline Session::MaybeError Session::read_first_packet() {
                     "this node takes only connections with TLS (sql.tls): use sslmode=require"};
 }
 
-inline Session::MaybeError Session::connect_to_server() {
+inline Session::MaybeFatalError Session::connect_to_server() {
   const bool is_replica_port = connection_.endpoint_kind == EndpointKind::kReplicaPort;
   const auto choose_route = [&](const ServiceStatus& status) {
     const bool is_leader_serving = client_kind_ == ClientKind::kInternalClient
                                        ? status.has_primary() || status.is_leader_clone_source()
                                        : status.is_accepting_clients();
-    const bool is_stale_tunnel =
-        connection_.endpoint_kind == EndpointKind::kTunnel && status.view.term != connection_.term;
+    const bool is_stale_tunnel = connection_.endpoint_kind == EndpointKind::kTunnel &&
+                                 status.group_view.term != connection_.tunnel_term;
     if (is_stale_tunnel || (is_tcp_client() && environment_.redis_bridge.access_mode() ==
                                                    sql::RedisBridge::AccessMode::kUnknown))
       return ServerRoute::kNone;
-    if (is_leader_serving && status.view.leader == status.view.self)
+    if (is_leader_serving && status.group_view.leader == status.group_view.self)
       return status.has_primary() ? ServerRoute::kPrimary : ServerRoute::kCloneSource;
     if (is_replica_port) {
       const bool has_replica = status.own_report().state == sql::PostgresState::kReplica &&
-                               status.view.wal_metadata.is_established;
-      return has_replica && !status.view.is_ready_leader ? ServerRoute::kReplica
-                                                         : ServerRoute::kNone;
+                               status.group_view.wal_metadata.is_established;
+      return has_replica && !status.group_view.is_caught_up_leader ? ServerRoute::kReplica
+                                                                   : ServerRoute::kNone;
     }
     return is_leader_serving && connection_.endpoint_kind != EndpointKind::kTunnel
                ? ServerRoute::kTunnel
                : ServerRoute::kNone;
   };
   const auto is_stopping = [this] { return is_tcp_client() && environment_.is_stopping; };
-  const SharedStatus::Snapshot latest_status =
-      environment_.status.wait_until(kServerWaitTimeout, [&](const ServiceStatus& status) {
+  const SharedStatus::StatusPtr latest_status =
+      environment_.shared_status.wait_until(kServerWaitTimeout, [&](const ServiceStatus& status) {
         const bool is_stale_tunnel = connection_.endpoint_kind == EndpointKind::kTunnel &&
-                                     status.view.term > connection_.term;
+                                     status.group_view.term > connection_.tunnel_term;
         return choose_route(status) != ServerRoute::kNone || is_stale_tunnel || is_stopping();
       });
   if (is_stopping()) return FatalError{"57P03", "this node is stopping: connect to another one"};
@@ -466,8 +468,9 @@ inline Session::MaybeError Session::connect_to_server() {
     client_kind_ = ClientKind::kRegularClient;
   std::shared_ptr<Pipe> server_pipe;
   if (route == ServerRoute::kTunnel) {
-    server_pipe = environment_.tunnel_registry.open(
-        latest_status->view.leader, latest_status->view.term, client_kind_, connection_.host);
+    server_pipe = environment_.tunnel_registry.open(latest_status->group_view.leader,
+                                                    latest_status->group_view.term, client_kind_,
+                                                    connection_.host);
   } else {
     auto socket = environment_.home.connect(postgres::UnixSocketPort::kLocalServer);
     if (!socket) return FatalError{"57P03", socket.error().text};
@@ -475,10 +478,10 @@ inline Session::MaybeError Session::connect_to_server() {
   }
   const std::lock_guard lock(mutex_);
   server_route_ = route;
-  term_ = latest_status->view.term;
+  route_term_ = latest_status->group_view.term;
   server_pipe_ = std::move(server_pipe);
   if (route == ServerRoute::kPrimary) primary_services_ = latest_status->primary_services;
-  return has_ended_ ? MaybeError(make_cannot_connect_error(
+  return has_ended_ ? MaybeFatalError(make_cannot_connect_error(
                           "this node is stopping, or has too many connections"))
                     : std::nullopt;
 }
@@ -486,8 +489,8 @@ inline Session::MaybeError Session::connect_to_server() {
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
 // may use any user name. If such a client asks for its default database (named after the user) and
 // none exists, it gets the database "app".
-inline Session::MaybeError Session::prepare_startup_parameters() {
-  pgwire::Parameters& parameters = first_packet_.parameters;
+inline Session::MaybeFatalError Session::prepare_startup_parameters() {
+  pgwire::StartupParameters& parameters = first_packet_.parameters;
   const std::string user = parameters["user"];
   if (user == postgres::kSuperuserName || user == postgres::kPasswordlessLocalRole) {
     return FatalError{
@@ -508,7 +511,8 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
       server_route_ == ServerRoute::kPrimary) {
     parameters["default_transaction_read_only"] = "on";
   }
-  const Result<bool> has_passwords = environment_.login_authorizer.any_user_has_password(term_);
+  const Result<bool> has_passwords =
+      environment_.login_authorizer.any_user_has_password(route_term_);
   if (!has_passwords) return make_cannot_connect_error(has_passwords.error().text);
   if (*has_passwords) return std::nullopt;
   if (client_kind_ != ClientKind::kLocalClient) {
@@ -525,7 +529,7 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
 }
 
 // Forwards a cancel request. There is no reply; the client waits until the connection is closed.
-inline Session::MaybeError Session::forward_cancel_request() {
+inline Session::MaybeFatalError Session::forward_cancel_request() {
   if (server_pipe_->write(pgwire::encode_cancel_request(first_packet_.cancel_key)))
     (void)server_pipe_->read();
   return std::nullopt;
@@ -533,11 +537,11 @@ inline Session::MaybeError Session::forward_cancel_request() {
 
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
-inline Session::MaybeError Session::log_in() {
+inline Session::MaybeFatalError Session::log_in() {
   const std::shared_ptr<Pipe> initial_server_pipe = server_pipe_;
-  postgres::PgMessageReader server_messages(*initial_server_pipe, kMaxLoginMessageBytes);
-  postgres::PgMessageReader client_messages(*client_pipe_, kMaxLoginMessageBytes,
-                                            std::exchange(unprocessed_input_, {}));
+  postgres::PgMessageReader server_reader(*initial_server_pipe, kMaxLoginMessageBytes);
+  postgres::PgMessageReader client_reader(*client_pipe_, kMaxLoginMessageBytes,
+                                          std::exchange(unprocessed_input_, {}));
   const bool needs_password = server_route_ != ServerRoute::kTunnel &&
                               first_packet_.parameters["user"] != postgres::kPasswordlessLocalRole;
   (void)server_pipe_->write(
@@ -547,38 +551,39 @@ inline Session::MaybeError Session::log_in() {
   std::size_t startup_messages_offset = 0;
 
   bool was_password_requested = false;
-  while (server_messages.type() != 'Z') {
-    if (!server_messages.read_next()) return make_cannot_connect_error("the primary is changing");
-    const std::uint64_t pid_or_auth_code = pgwire::Reader(server_messages.body()).read_integer(4);
-    if (server_messages.type() == 'K') backend_pid_ = pid_or_auth_code;
-    unsent_messages += server_messages.encoded_message();
-    if (server_messages.type() == 'E') {
-      login_error_ = pgwire::find_error_field(server_messages.body(), 'M');
-      if (pgwire::find_error_field(server_messages.body(), 'C') == "57P01")
+  while (server_reader.type() != 'Z') {
+    if (!server_reader.read_next()) return make_cannot_connect_error("the primary is changing");
+    const std::uint64_t pid_or_auth_code = pgwire::Reader(server_reader.body()).read_integer(4);
+    if (server_reader.type() == 'K') backend_pid_ = pid_or_auth_code;
+    unsent_messages += server_reader.encoded_message();
+    if (server_reader.type() == 'E') {
+      login_error_ = pgwire::find_error_field(server_reader.body(), 'M');
+      if (pgwire::find_error_field(server_reader.body(), 'C') == "57P01")
         return make_cannot_connect_error("the primary is changing");
       (void)client_pipe_->write(unsent_messages);
       return std::nullopt;
     }
-    if (server_messages.type() == 'R' && pid_or_auth_code == 0) {
+    if (server_reader.type() == 'R' && pid_or_auth_code == 0) {
       if (needs_password && !was_password_requested)
         return FatalError{"28000", "this role is for Seshat itself"};
       startup_messages_offset = unsent_messages.size();
     }
-    if (server_messages.type() != 'R' || (pid_or_auth_code != 10 && pid_or_auth_code != 11))
+    if (server_reader.type() != 'R' || (pid_or_auth_code != 10 && pid_or_auth_code != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
     was_password_requested = true;
-    if (!client_pipe_->write(std::exchange(unsent_messages, {})) || !client_messages.read_next())
+    if (!client_pipe_->write(std::exchange(unsent_messages, {})) || !client_reader.read_next())
       return std::nullopt;
-    (void)server_pipe_->write(client_messages.encoded_message());
+    (void)server_pipe_->write(client_reader.encoded_message());
   }
-  if (MaybeError fatal_error = authorize()) return fatal_error;
-  std::string_view unread_server_bytes = server_messages.unread_bytes();
+  if (MaybeFatalError fatal_error = authorize()) return fatal_error;
+  std::string_view unread_server_bytes = server_reader.unread_bytes();
   if (!rights_.stand_in_role.empty()) {
     unsent_messages.resize(startup_messages_offset);
     unread_server_bytes = {};
-    if (MaybeError fatal_error = reconnect_as_stand_in_role(unsent_messages)) return fatal_error;
+    if (MaybeFatalError fatal_error = reconnect_as_stand_in_role(unsent_messages))
+      return fatal_error;
   }
-  unprocessed_input_ = client_messages.unread_bytes();
+  unprocessed_input_ = client_reader.unread_bytes();
   is_passwordless_login_ = is_tcp_client() && !was_password_requested;
   has_logged_in_ = true;
 
@@ -591,7 +596,7 @@ inline Session::MaybeError Session::log_in() {
 // Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights
 // of the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
 // `startup_messages`.
-inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& startup_messages) {
+inline Session::MaybeFatalError Session::reconnect_as_stand_in_role(std::string& startup_messages) {
   const Result<void> role_ensured = environment_.login_authorizer.ensure_stand_in_role(rights_);
   const auto socket = role_ensured
                           ? environment_.home.connect(postgres::UnixSocketPort::kLocalServer)
@@ -602,26 +607,25 @@ inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& star
     if (has_ended_) return make_cannot_connect_error("the primary is changing");
     server_pipe_ = *socket;
   }
-  pgwire::Parameters parameters = first_packet_.parameters;
+  pgwire::StartupParameters parameters = first_packet_.parameters;
   parameters["user"] = rights_.stand_in_role;
   parameters.emplace("role", rights_.database_owner);
   (void)server_pipe_->write(pgwire::encode_startup_message(parameters, first_packet_.version));
-  for (postgres::PgMessageReader server_messages(*server_pipe_, kMaxLoginMessageBytes);
-       server_messages.read_next();) {
-    const char type = server_messages.type();
+  for (postgres::PgMessageReader server_reader(*server_pipe_, kMaxLoginMessageBytes);
+       server_reader.read_next();) {
+    const char type = server_reader.type();
     if (type == 'E')
-      return FatalError{"28000",
-                        std::string(pgwire::find_error_field(server_messages.body(), 'M'))};
-    if (type == 'K') backend_pid_ = pgwire::Reader(server_messages.body()).read_integer(4);
+      return FatalError{"28000", std::string(pgwire::find_error_field(server_reader.body(), 'M'))};
+    if (type == 'K') backend_pid_ = pgwire::Reader(server_reader.body()).read_integer(4);
     // Skip the authentication ('R') and protocol version ('v') messages, because the client gets
     // them from its original login.
-    if (type != 'R' && type != 'v') startup_messages += server_messages.encoded_message();
+    if (type != 'R' && type != 'v') startup_messages += server_reader.encoded_message();
     if (type == 'Z') return std::nullopt;
   }
   return make_cannot_connect_error("the primary is changing");
 }
 
-inline Session::MaybeError Session::authorize() {
+inline Session::MaybeFatalError Session::authorize() {
   // PostgreSQL truncates names to 63 bytes.
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const Result<LoginAuthorizer::SessionRights> rights =
@@ -654,7 +658,7 @@ inline Session::MaybeError Session::authorize() {
       primary_services_->outbox.scan_for_pending_commands(database_oid_);
   if (database_prepared && !primary_services_->is_database_accepted(database_oid_))
     database_prepared = accept_or_drop_new_databases("oid = " + std::to_string(database_oid_));
-  return database_prepared ? MaybeError()
+  return database_prepared ? MaybeFatalError()
                            : make_cannot_connect_error(database_prepared.error().text);
 }
 
@@ -672,7 +676,7 @@ inline bool Session::can_forward_request_now(std::string_view bytes) {
   return lowercase_request.find(kDatabaseKeyword) == std::string::npos;
 }
 
-inline Session::MaybeError Session::relay_until_closed() {
+inline Session::MaybeFatalError Session::relay_until_closed() {
   Relay relay(
       environment_.relay_loop_pool.next_loop(), *client_pipe_, *server_pipe_,
       {std::bind_front(&Session::can_forward_request_now, this),
@@ -680,10 +684,10 @@ inline Session::MaybeError Session::relay_until_closed() {
       {std::bind_front(&Session::try_approve_replies, this),
        std::bind_front(&Session::await_replies_approved, this)});
   relay.run(unprocessed_input_, [this] {
-    if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
+    if (can_send_own_error_ && (has_ended_ || !has_client_sent_terminate_)) {
       const FatalError final_error = error_to_send_on_close_.value_or(primary_lost_error());
       (void)client_pipe_->write(
-          pgwire::encode_error_or_notice("FATAL", final_error.code, final_error.text));
+          pgwire::encode_error_or_notice("FATAL", final_error.sqlstate, final_error.text));
     }
     client_pipe_->half_close();
     abort();
@@ -720,10 +724,10 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
         !primary_services_->outbox.are_session_commands_done(database_oid_, backend_pid_))
       return false;
   }
-  if (primary_services_ && (has_ended_ || !environment_.reply_gate.is_safe_to_reply(term_)))
+  if (primary_services_ && (has_ended_ || !environment_.reply_gate.is_safe_to_reply(route_term_)))
     return false;
   reply_scanner_ = std::move(scanner);
-  update_can_inject_error();
+  update_can_send_own_error();
   return true;
 }
 
@@ -731,12 +735,12 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
 // transaction's at_commit commands have run. Returns a notice for the client, "" if there is none,
 // or nullopt if the message must not be sent.
 inline std::optional<std::string> Session::prepare_to_forward_reply() {
-  const auto encode_warning = [](std::string_view code, const std::string& text) {
-    return text.empty() ? text : pgwire::encode_error_or_notice("WARNING", code, text);
+  const auto encode_warning = [](std::string_view sqlstate, const std::string& text) {
+    return text.empty() ? text : pgwire::encode_error_or_notice("WARNING", sqlstate, text);
   };
   const ReplyKind kind = classify_reply(reply_scanner_);
   if (kind == ReplyKind::kReadOnlyError) {
-    const std::string problem_text = environment_.status.current()->own_report().problem;
+    const std::string problem_text = environment_.shared_status.current()->own_report().problem;
     return encode_warning(
         "53100", problem_text.starts_with("transactions are read-only") ? problem_text : "");
   }
@@ -779,14 +783,14 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
   ReplyGate& gate = environment_.reply_gate;
   if (primary_services_ && !bytes.empty() &&
       !(client_kind_ == ClientKind::kInternalClient
-            ? gate.confirm_leadership(term_, has_ended_)
-            : gate.await_safe_to_reply(term_, has_ended_))) {
+            ? gate.confirm_leadership(route_term_, has_ended_)
+            : gate.await_safe_to_reply(route_term_, has_ended_))) {
     has_ended_ = true;
     return false;
   }
   if (!replies_with_notices_.empty())
     bytes = replies_with_notices_.append(bytes.substr(copied_bytes));
-  update_can_inject_error();
+  update_can_send_own_error();
   return true;
 }
 

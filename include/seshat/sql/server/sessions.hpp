@@ -230,7 +230,7 @@ inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) con
 // not block, because the error message fits in a new socket's send buffer.
 inline void SessionRegistry::start_session(Session::NewConnection connection) {
   const std::string host = connection.host;
-  const std::shared_ptr<postgres::Pipe> client = connection.client;
+  const std::shared_ptr<postgres::Pipe> client = connection.client_pipe;
   const auto refuse_connection = [&] {
     (void)client->write(
         is_closed_ ? pgwire::encode_error_or_notice("FATAL", "57P03", "this node is stopping")
@@ -244,7 +244,7 @@ inline void SessionRegistry::start_session(Session::NewConnection connection) {
   if (is_closed_ || (is_external && !try_make_room_for_client())) return refuse_connection();
   if (environment_.config.has_sql_tls() && is_external &&
       connection.endpoint_kind != EndpointKind::kTunnel)
-    connection.tls = tls_context_;
+    connection.tls_context = tls_context_;
   const std::uint64_t id = next_session_id_++;
   RunningSession& running_session = running_sessions_[id];
   running_session.session = std::make_unique<Session>(environment_, std::move(connection));

@@ -29,7 +29,7 @@ class PrimaryServices;
 
 // A snapshot of what this node knows about the SQL group and the PostgreSQL servers of all nodes.
 struct ServiceStatus {
-  sql::RaftGroupView view;
+  sql::RaftGroupView group_view;
   std::map<NodeId, sql::PostgresReport> reports;  // recent reports by node, including this node's
   std::string postgres_bin_dir;              // directory of PostgreSQL's programs; empty: not found
   std::uint64_t postgres_failure_count = 0;  // how often this node's PostgreSQL has failed
@@ -42,18 +42,20 @@ struct ServiceStatus {
     const auto found = reports.find(node);
     return found == reports.end() ? kNoReport : found->second;
   }
-  [[nodiscard]] const sql::PostgresReport& own_report() const { return report_of(view.self); }
+  [[nodiscard]] const sql::PostgresReport& own_report() const { return report_of(group_view.self); }
   [[nodiscard]] bool has_primary() const {
-    return view.term != Term{} && report_of(view.leader).primary_term == view.term;
+    return group_view.term != Term{} &&
+           report_of(group_view.leader).primary_term == group_view.term;
   }
   // Returns whether a PostgreSQL primary runs and accepts client connections.
   [[nodiscard]] bool is_accepting_clients() const {
-    return has_primary() && report_of(view.leader).admits_clients;
+    return has_primary() && report_of(group_view.leader).admits_clients;
   }
 
   // Returns whether the Raft leader runs a PostgreSQL replica that other nodes may clone.
   [[nodiscard]] bool is_leader_clone_source() const {
-    return view.term != Term{} && report_of(view.leader).clone_source_term == view.term;
+    return group_view.term != Term{} &&
+           report_of(group_view.leader).clone_source_term == group_view.term;
   }
 
   // Returns an error message if a node lacks `locale`, otherwise "". Nodes that have not reported
@@ -73,16 +75,17 @@ struct ServiceStatus {
   // Returns why clients can't use SQL now, or "" if they can.
   [[nodiscard]] std::string why_not_serving() const {
     if (is_accepting_clients()) return {};
-    if (view.self == NodeId{}) return "this node is starting";
-    if (view.term == Term{}) return "SQL begins when all nodes run with sql.enabled = true";
-    if (view.leader == NodeId{})
+    if (group_view.self == NodeId{}) return "this node is starting";
+    if (group_view.term == Term{}) return "SQL begins when all nodes run with sql.enabled = true";
+    if (group_view.leader == NodeId{})
       return "no leader: an election is under way, or no majority can be reached";
-    const sql::PostgresReport& leader = report_of(view.leader);
-    const std::string leader_name = "node " + std::to_string(view.leader.value);
-    if (!leader.problem.empty()) return leader_name + " leads, but: " + leader.problem;
+    const sql::PostgresReport& leader_report = report_of(group_view.leader);
+    const std::string leader_name = "node " + std::to_string(group_view.leader.value);
+    if (!leader_report.problem.empty())
+      return leader_name + " leads, but: " + leader_report.problem;
     if (has_primary())
       return "the database is new, and a majority of the nodes has no copy of it yet";
-    if (leader.state == sql::PostgresState::kCreating)
+    if (leader_report.state == sql::PostgresState::kCreating)
       return leader_name + " is creating the database";
     return "the server of " + leader_name + ", the leader, is starting";
   }
@@ -91,7 +94,7 @@ struct ServiceStatus {
 // Holds the latest ServiceStatus. The threads that serve clients and admin commands read it.
 class SharedStatus {
  public:
-  using Snapshot = std::shared_ptr<const ServiceStatus>;
+  using StatusPtr = std::shared_ptr<const ServiceStatus>;
 
   void publish(ServiceStatus status) {
     auto new_status = std::make_shared<const ServiceStatus>(std::move(status));
@@ -100,13 +103,13 @@ class SharedStatus {
     status_changed_.notify_all();
   }
   // Returns the most recently published status.
-  [[nodiscard]] Snapshot current() const {
+  [[nodiscard]] StatusPtr current() const {
     const std::lock_guard lock(mutex_);
     return latest_status_;
   }
   // Waits up to `timeout` until the status satisfies `predicate`, and returns the latest status.
   template <class Predicate>
-  [[nodiscard]] Snapshot wait_until(std::chrono::milliseconds timeout, Predicate predicate) const {
+  [[nodiscard]] StatusPtr wait_until(std::chrono::milliseconds timeout, Predicate predicate) const {
     std::unique_lock lock(mutex_);
     status_changed_.wait_for(lock, timeout,
                              [&] { return is_closed_ || predicate(*latest_status_); });
@@ -122,7 +125,7 @@ class SharedStatus {
  private:
   mutable std::mutex mutex_;
   mutable std::condition_variable status_changed_;
-  Snapshot latest_status_ = std::make_shared<const ServiceStatus>();
+  StatusPtr latest_status_ = std::make_shared<const ServiceStatus>();
   bool is_closed_ = false;
 };
 

@@ -28,13 +28,14 @@ class TlsPipe final : public postgres::Pipe {
       : transport_(std::move(transport)),
         tls_context_(std::move(context)),
         tls_session_(*tls_context_),
-        initial_input_(std::move(received_bytes)) {}
+        prefetched_ciphertext_(std::move(received_bytes)) {}
 
   [[nodiscard]] std::string_view read() override {
     std::size_t plaintext_size_bytes = 0;
     while (plaintext_size_bytes == 0 && !tls_session_.has_ended()) {
-      const std::string initial_input = std::exchange(initial_input_, {});
-      const std::string_view bytes = initial_input.empty() ? transport_->read() : initial_input;
+      const std::string prefetched_ciphertext = std::exchange(prefetched_ciphertext_, {});
+      const std::string_view bytes =
+          prefetched_ciphertext.empty() ? transport_->read() : prefetched_ciphertext;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = tls_session_.is_established();
@@ -75,13 +76,13 @@ class TlsPipe final : public postgres::Pipe {
   // Encrypts and writes `bytes` without blocking. The view `bytes` stays unchanged until all of
   // its TLS records are written, and is then emptied.
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
-    if (unsent_records_.empty()) {
+    if (unsent_ciphertext_.empty()) {
       const std::lock_guard lock(mutex_);
-      if (!tls_session_.encrypt(encrypted_records_.assign(bytes))) return false;
-      unsent_records_ = encrypted_records_;
+      if (!tls_session_.encrypt(ciphertext_buffer_.assign(bytes))) return false;
+      unsent_ciphertext_ = ciphertext_buffer_;
     }
-    if (!transport_->try_write(unsent_records_)) return false;
-    if (unsent_records_.empty()) bytes = {};
+    if (!transport_->try_write(unsent_ciphertext_)) return false;
+    if (unsent_ciphertext_.empty()) bytes = {};
     return true;
   }
   void notify_when_ready(postgres::PipeEvent event, postgres::PipeWatcher& watcher) override {
@@ -101,10 +102,10 @@ class TlsPipe final : public postgres::Pipe {
   std::mutex mutex_;  // guards tls_session_
   tls::Session tls_session_;
   // The bytes that were received before this pipe was created.
-  std::string initial_input_;
+  std::string prefetched_ciphertext_;
   std::string plaintext_;
-  std::string encrypted_records_;
-  std::string_view unsent_records_;  // the part of `encrypted_records_` that is not written yet
+  std::string ciphertext_buffer_;
+  std::string_view unsent_ciphertext_;  // the part of `ciphertext_buffer_` that is not written yet
 };
 
 }  // namespace seshat::sql_server

@@ -43,18 +43,18 @@ enum class ClientKind : std::uint8_t {
 // A message between the two ends of a tunnel. The values of Kind are part of the wire format: never
 // change them.
 struct TunnelMessage {
-  // kFinish ends only the sender's direction, like a TCP half-close. kClose ends both directions.
-  enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
+  // kHalfClose ends only the sender's direction, like a TCP half-close. kClose ends both directions.
+  enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kHalfClose = 3, kClose = 4 };
 
   Kind kind = Kind::kData;
-  std::uint64_t tunnel = 0;      // id of the tunnel
-  std::uint64_t number = 0;      // sequence number, counted per tunnel and direction
-  std::uint64_t read_bytes = 0;  // total bytes that the sender has read, for flow control
+  std::uint64_t tunnel_id = 0;         // id of the tunnel
+  std::uint64_t sequence_number = 0;   // sequence number, counted per tunnel and direction
+  std::uint64_t total_read_bytes = 0;  // total bytes that the sender has read, for flow control
   // The payload, possibly empty; in a kOpen message, the client's host.
   std::string bytes = {};
   Term term = {};  // in a kOpen message, the term in which the receiver leads
   // In a kOpen message, the kind of client that opens the tunnel.
-  ClientKind caller = ClientKind::kRegularClient;
+  ClientKind client_kind = ClientKind::kRegularClient;
 };
 
 // One end of an SQL connection that is forwarded to the leader over the peer network.
@@ -70,9 +70,12 @@ class Tunnel final : public postgres::Pipe {
 
   // Asks the peer to open its end of the tunnel for a client at `host`. The peer must be the leader
   // in `term`.
-  void open(Term term, ClientKind caller, const std::string& host) {
+  void open(Term term, ClientKind client_kind, const std::string& host) {
     const std::lock_guard lock(mutex_);
-    send({.kind = TunnelMessage::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
+    send({.kind = TunnelMessage::Kind::kOpen,
+          .bytes = host,
+          .term = term,
+          .client_kind = client_kind});
   }
 
   [[nodiscard]] std::string_view read() override {
@@ -92,7 +95,7 @@ class Tunnel final : public postgres::Pipe {
   // Half-closes the tunnel: tells the other end that no more bytes follow.
   void half_close() override {
     const std::lock_guard lock(mutex_);
-    send({TunnelMessage::Kind::kFinish});
+    send({TunnelMessage::Kind::kHalfClose});
   }
   // Closes the tunnel. Bytes that have already arrived can still be read.
   void close() override {
@@ -171,16 +174,16 @@ class Tunnel final : public postgres::Pipe {
            total_written_bytes_ + kMaxPayloadBytes - bytes_read_by_peer_ <= kFlowControlWindowBytes;
   }
   [[nodiscard]] bool can_accept_message(const TunnelMessage& message) const {
-    return !is_closed_ && message.number == next_receive_sequence_ &&
+    return !is_closed_ && message.sequence_number == next_receive_sequence_ &&
            receive_buffer_.size() + message.bytes.size() <= kFlowControlWindowBytes;
   }
   void accept_message(const TunnelMessage& message) {
     ++next_receive_sequence_;
     last_received_at_ms_ = clock_.now_ms();
     if (message.kind == TunnelMessage::Kind::kData) receive_buffer_ += message.bytes;
-    bytes_read_by_peer_ = message.read_bytes;
+    bytes_read_by_peer_ = message.total_read_bytes;
     has_peer_finished_writing_ =
-        has_peer_finished_writing_ || message.kind == TunnelMessage::Kind::kFinish;
+        has_peer_finished_writing_ || message.kind == TunnelMessage::Kind::kHalfClose;
     wake_readers_and_writers();
   }
   // Wakes blocked readers and writers, and notifies each watcher whose direction is ready.
@@ -193,9 +196,9 @@ class Tunnel final : public postgres::Pipe {
   }
   void send(TunnelMessage message) {
     if (is_closed_) return;
-    message.tunnel = id_;
-    message.number = next_send_sequence_++;
-    message.read_bytes = read_bytes_reported_to_peer_ = total_read_bytes_;
+    message.tunnel_id = id_;
+    message.sequence_number = next_send_sequence_++;
+    message.total_read_bytes = read_bytes_reported_to_peer_ = total_read_bytes_;
     last_sent_at_ms_ = clock_.now_ms();
     group_.send(peer_,
                 {EncodedMessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
@@ -250,11 +253,11 @@ class TunnelRegistry {
   // otherwise returns null.
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
-    const auto [entry, is_new] = tunnels_.try_emplace({from, message.tunnel});
+    const auto [entry, is_new] = tunnels_.try_emplace({from, message.tunnel_id});
     // Create a tunnel if the id is unknown. If the message is not a kOpen, the new tunnel rejects
     // it as out of sequence and tells the peer to close.
     if (is_new && message.kind != TunnelMessage::Kind::kClose) {
-      entry->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
+      entry->second = std::make_shared<Tunnel>(group_, from, message.tunnel_id, clock_);
     }
     if (entry->second == nullptr) {
       tunnels_.erase(entry);
@@ -265,10 +268,10 @@ class TunnelRegistry {
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
-  // was handled. See sql::RaftGroup::Listener::try_receive_early().
+  // was handled. See sql::RaftGroup::Listener::try_fast_path_receive().
   [[nodiscard]] bool try_receive_on_this_thread(NodeId from, const TunnelMessage& message) {
     std::unique_lock lock(mutex_);
-    const auto found = tunnels_.find({from, message.tunnel});
+    const auto found = tunnels_.find({from, message.tunnel_id});
     if (found == tunnels_.end()) return false;
     const std::shared_ptr<Tunnel> tunnel = found->second;
     lock.unlock();

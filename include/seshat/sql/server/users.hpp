@@ -136,7 +136,7 @@ class UserAdministration {
   // Returns an SQL list of role oids, such as "(1, 2)". The list contains the user `name` and the
   // roles that this user has created. It also contains the related stand-in roles, under which
   // operators' sessions run (sql/server/logins.hpp).
-  [[nodiscard]] Result<std::string> own_and_dependent_role_oids(const std::string& name);
+  [[nodiscard]] Result<std::string> user_and_dependent_role_oids(const std::string& name);
   // Revokes `role` from the user `name`, and ends that user's sessions.
   [[nodiscard]] Result<void> revoke_role(const std::string& role, const std::string& name);
   // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
@@ -152,8 +152,8 @@ class UserAdministration {
   // Forbids logins of the user `name`, and ends the user's sessions.
   [[nodiscard]] Result<void> lock_and_disconnect(const std::string& name);
   // Runs `statement` in the database `postgres`, and then in each database whose oid the query
-  // `oids_query` returns.
-  [[nodiscard]] Result<void> run_in_databases(const std::string& oids_query,
+  // `database_oids_query` returns.
+  [[nodiscard]] Result<void> run_in_databases(const std::string& database_oids_query,
                                               const std::string& statement);
 
   // Runs `query`, whose result rows are SQL statements, and then runs each of those statements.
@@ -358,7 +358,7 @@ inline Result<std::string> UserAdministration::set_membership(const std::string&
 // The user can't log in until all of this is done.
 inline Result<void> UserAdministration::revoke_role(const std::string& role,
                                                     const std::string& name) {
-  if (const Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
+  if (const Result<std::string> role_oids = user_and_dependent_role_oids(name); !role_oids)
     return role_oids.error();
   const std::string grants_from_clause =
       " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
@@ -376,8 +376,8 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
     return Error{
         name +
         " has prepared transactions: finish them first (pg_prepared_xacts); nothing was done"};
-  const bool must_lock_user = (*role_status_row)[1] == "t";
-  Result<void> result = must_lock_user ? lock_and_disconnect(name) : Result<void>();
+  const bool must_disable_login = (*role_status_row)[1] == "t";
+  Result<void> result = must_disable_login ? lock_and_disconnect(name) : Result<void>();
   if (result)
     result = run_generated_statements(
         primary_connection_, std::string("SELECT format('REVOKE %s FROM %s") +
@@ -391,7 +391,7 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
         role_oid_sql(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + role_oid_sql(role) +
         ", 'MEMBER')");
   if (result) result = reassign_keys_role_objects();
-  if (!must_lock_user) return result;
+  if (!must_disable_login) return result;
   if (result)
     result = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN");
   return result ? result
@@ -400,22 +400,22 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
 }
 
 inline Result<void> UserAdministration::reassign_keys_role_objects() {
-  const std::string oids_query = "SELECT dbid " + std::string(kObjectsOwnedByKeysRoleSql);
+  const std::string database_oids_query = "SELECT dbid " + std::string(kObjectsOwnedByKeysRoleSql);
   const Result<void> reassigned =
-      run_in_databases(oids_query, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
+      run_in_databases(database_oids_query, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
   const auto remaining_objects =
-      reassigned ? primary_connection_.query(oids_query) : reassigned.error();
+      reassigned ? primary_connection_.query(database_oids_query) : reassigned.error();
   if (!remaining_objects) return remaining_objects.error();
   return remaining_objects->empty()
              ? Result<void>()
              : Error{"a session keeps giving objects to the role seshat_keys"};
 }
 
-inline Result<void> UserAdministration::run_in_databases(const std::string& oids_query,
+inline Result<void> UserAdministration::run_in_databases(const std::string& database_oids_query,
                                                          const std::string& statement) {
   const auto database_rows = primary_connection_.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datname = 'postgres' OR oid IN (" +
-      oids_query + ") ORDER BY datname <> 'postgres'");
+      database_oids_query + ") ORDER BY datname <> 'postgres'");
   if (!database_rows) return database_rows.error();
   for (const Connection::Row& row : *database_rows) {
     const auto set_allow_connections = [&](const char* value) {
@@ -436,7 +436,7 @@ inline Result<void> UserAdministration::run_in_databases(const std::string& oids
 // Returns the oids of the user `name` and of the roles that depend on that user, as an SQL list.
 // When a user creates a role, the superuser (oid 10) grants that user the ADMIN option on the role.
 // The query follows these grants to find the roles that `name` has created.
-inline Result<std::string> UserAdministration::own_and_dependent_role_oids(
+inline Result<std::string> UserAdministration::user_and_dependent_role_oids(
     const std::string& name) {
   Result<std::string> oids = query_single_value(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
@@ -454,7 +454,7 @@ inline Result<std::string> UserAdministration::own_and_dependent_role_oids(
 
 inline Result<std::string> UserAdministration::set_user_locked(const std::string& name,
                                                                bool is_locked) {
-  if (Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
+  if (Result<std::string> role_oids = user_and_dependent_role_oids(name); !role_oids)
     return role_oids;
   Result<std::string> kind = role_kind_of(name);
   if (!kind) return kind;
@@ -494,7 +494,7 @@ inline Result<void> UserAdministration::lock_and_disconnect(const std::string& n
 // because reassigned functions would run with the rights of their new owner.
 inline Result<std::string> UserAdministration::remove_user(const std::string& name,
                                                            bool should_drop_data) {
-  Result<std::string> role_oids = own_and_dependent_role_oids(name);
+  Result<std::string> role_oids = user_and_dependent_role_oids(name);
   if (!role_oids) return role_oids;
   Result<std::string> databases_with_data = query_single_value(
       "string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
@@ -514,7 +514,7 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
     return Error{name + " has the members " + *member_names +
                  ": --force takes its rights from them; nothing was done"};
   if (Result<void> locked = lock_and_disconnect(name); !locked) return locked.error();
-  if (role_oids = own_and_dependent_role_oids(name); !role_oids) return role_oids;
+  if (role_oids = user_and_dependent_role_oids(name); !role_oids) return role_oids;
   Result<void> result =
       run_generated_statements(primary_connection_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
