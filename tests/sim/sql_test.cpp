@@ -16,5 +16,9 @@ TEST_CASE("SQL loses no commit, shows no stale row, and runs at_commit once, und
   CHECK(timelines > 300);
 }
 
+TEST_CASE("a node that has deleted its SQL database for a clone does not try to start it") {
+  CHECK_NOTHROW(Simulation(2'143'715'155).run());
+}
+
 }  // namespace
 }  // namespace seshat::sql_sim

@@ -172,6 +172,10 @@ class PostgresSupervisor {
   [[nodiscard]] bool write_next_wal_batch();
   // Syncs the WAL files, and stores `metadata` as the data directory's metadata.
   [[nodiscard]] bool save_copy_metadata(const LocalCopyMetadata& metadata);
+  void reload_copy_metadata() {
+    local_copy_metadata_ = postgres_.load_copy_metadata();
+    next_wal_piece_to_write_ = local_copy_metadata_.next_piece;
+  }
   void save_wal_progress_if_due();
 
   // Transfers leadership to `target`, at most once per kLeaderTransferRetryMs. Returns false if `target`
@@ -334,7 +338,10 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
       postgres_.try_demote_to_standby(group_view_.wal_metadata);
   }
   if (status.failure) stop_and_back_off(*status.failure);
-  if (status.failure && previous_state == LifecycleState::kCopying) is_clone_requested_ = false;
+  if (status.failure && previous_state == LifecycleState::kCopying) {
+    is_clone_requested_ = false;
+    reload_copy_metadata();  // the attempt may have deleted the old copy to make room
+  }
   if (status.copied_to_lsn) install_database_copy(*status.copied_to_lsn);
   if (postgres_state_ == LifecycleState::kStopped &&
       local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
@@ -736,8 +743,7 @@ inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
     pending_copy_metadata_.next_piece = wal_metadata.first_piece_number;
   }
   const Result<void> installed = postgres_.install_database_copy(pending_copy_metadata_);
-  local_copy_metadata_ = postgres_.load_copy_metadata();
-  next_wal_piece_to_write_ = local_copy_metadata_.next_piece;
+  reload_copy_metadata();
   if (!installed) return stop_and_back_off(installed.error());
   is_clone_requested_ = false;
   clear_failures();

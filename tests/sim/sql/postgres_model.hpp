@@ -107,7 +107,10 @@ class PostgresModel final : public sql::Postgres {
   }
   FailureCause failure_cause() override { return cause_; }
   bool is_disk_low() override { return false; }
-  sql::LocalCopyMetadata load_copy_metadata() override { return copy_; }
+  // As in the real server, the metadata counts only while its files exist.
+  sql::LocalCopyMetadata load_copy_metadata() override {
+    return files_.tables.empty() ? sql::LocalCopyMetadata{} : copy_;
+  }
   Result<void> save_copy_metadata(const sql::LocalCopyMetadata& copy) override {
     synced_wal_ = files_.wal;
     copy_ = copy;
