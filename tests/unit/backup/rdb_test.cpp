@@ -113,7 +113,7 @@ Elements elements_of(const std::string& parts) {
 
 std::string written(const std::vector<Record>& records) {
   std::string file;
-  backup::RdbWriter writer({.taken_at_ms = 1'800'000'000'000, .version = "0.3.0"},
+  backup::RdbWriter writer({.taken_at_ms = 1'800'000'000'000, .server_version = "0.3.0"},
                            [&](std::string_view bytes) {
                              file += bytes;
                              return Result<void>();

@@ -310,7 +310,7 @@ TEST_CASE("a client that disconnects before it is served has no addresses", "[io
   Tcp::socket accepted = acceptor.accept();
   const auto addresses = seshat::addresses_of(accepted);
   REQUIRE(addresses);
-  CHECK(addresses->peer == "127.0.0.1:" + std::to_string(peer.local_endpoint().port()));
+  CHECK(addresses->remote == "127.0.0.1:" + std::to_string(peer.local_endpoint().port()));
   peer.set_option(asio::socket_base::linger(true, 0));
   peer.close();
   asio::error_code error;
