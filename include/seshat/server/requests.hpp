@@ -448,6 +448,10 @@ class InFlightRequests {
   // ---- The order of reads: in each shard, a connection executes one read at a time
   // Returns whether the running read `request` follows another running read of the same shard.
   [[nodiscard]] bool has_earlier_running_read(const Request& request) const;
+  [[nodiscard]] std::uint64_t leader_served_read_count(GroupId group) const {
+    const auto found = leader_served_read_counts.find(group);
+    return found == leader_served_read_counts.end() ? 0 : found->second;
+  }
   // Makes a read wait. Calls `resume` after some request has finished or entered the retry queue.
   void add_waiting_read(std::function<void()> resume) {
     waiting_read_callbacks_.push_back(std::move(resume));
@@ -555,8 +559,8 @@ class InFlightRequests {
   std::size_t running_read_count = 0;
   // Running WATCH commands; also counted in running_read_count.
   std::size_t running_watch_count = 0;
-  // The number of reads so far that the leader has executed, remotely or through its log.
-  std::uint64_t leader_served_read_count = 0;
+  // For each shard, how many reads its leader has executed so far, remotely or through its log.
+  std::map<GroupId, std::uint64_t> leader_served_read_counts;
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
   std::size_t pending_session_change_count = 0;

@@ -255,6 +255,8 @@ class PostgresSupervisor {
   // Whether request_clone() has asked for a fresh copy of the database.
   bool is_clone_requested_ = false;
   bool is_data_damaged_ = false;
+  // Whether the clone may have deleted the old copy to make room, even if it fails or is cancelled.
+  bool may_have_deleted_copy_ = false;
 
   // State while PostgreSQL runs as a standby.
   Lsn replayed_lsn_ = 0;
@@ -338,10 +340,9 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
       postgres_.try_demote_to_standby(group_view_.wal_metadata);
   }
   if (status.failure) stop_and_back_off(*status.failure);
-  if (status.failure && previous_state == LifecycleState::kCopying) {
-    is_clone_requested_ = false;
-    reload_copy_metadata();  // the attempt may have deleted the old copy to make room
-  }
+  if (status.failure && previous_state == LifecycleState::kCopying) is_clone_requested_ = false;
+  if (postgres_state_ == LifecycleState::kStopped && std::exchange(may_have_deleted_copy_, false))
+    reload_copy_metadata();
   if (status.copied_to_lsn) install_database_copy(*status.copied_to_lsn);
   if (postgres_state_ == LifecycleState::kStopped &&
       local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
@@ -724,6 +725,7 @@ inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& pl
                               group_view_.wal_metadata.next_piece_number};
     database_creation_term_ = group_view_.term;
   }
+  may_have_deleted_copy_ = plan.may_delete_old_data_dir;
   postgres_.begin_database_copy(plan);
   postgres_state_ = LifecycleState::kCopying;
   replayed_lsn_ = 0;

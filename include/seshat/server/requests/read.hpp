@@ -8,7 +8,8 @@
 //
 // Guarantees: A read sees the earlier writes of its connection. It never sees later writes of that
 //             connection, because those wait for the read (admission.hpp). It never sees older data
-//             than the connection's previous read of the same shard, because it waits for that read.
+//             than the connection's previous read of the same shard, because it waits for that
+//             read. Stale reads (client.follower_reads) are exempt from this last rule.
 // Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
 //             own request.
 #ifndef SESHAT_SERVER_REQUESTS_READ_HPP
@@ -163,6 +164,7 @@ class ReadRequest : public Request {
   // out, a follower asks the leader for a read index. A node without a replica forwards the read
   // instead.
   void wait_until_readable() {
+    seen_leader_served_read_count_ = requests.leader_served_read_count(route.group);
     if (replica_generation() == 0) return read_remotely();
     const bool allows_follower_read =
         requests.session.read_only ||
@@ -294,8 +296,8 @@ class ReadRequest : public Request {
   // Detects whether the local replica was replaced during a disk read. Holds the value of
   // replica_generation() from the start of that read.
   std::uint64_t replica_generation_at_read_ = 0;
-  // InFlightRequests::leader_served_read_count, as this read has last seen it.
-  std::uint64_t seen_leader_served_read_count_ = requests.leader_served_read_count;
+  // InFlightRequests::leader_served_read_count(), as this read has last seen it.
+  std::uint64_t seen_leader_served_read_count_ = 0;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
@@ -537,11 +539,11 @@ inline void ReadRequest::on_done(const Outcome& outcome) {
       may_have_missed_wakeup_ = false;
       return wait_until_readable();
     case PendingOperation::kRemoteRead:
-      ++requests.leader_served_read_count;
+      ++requests.leader_served_read_counts[route.group];
       has_shard_clock_advanced_ = false;
       return handle_remote_reply(outcome.reply);
     case PendingOperation::kReadThroughLog:
-      ++requests.leader_served_read_count;
+      ++requests.leader_served_read_counts[route.group];
       return finish_read_through_log(*this, outcome);
     case PendingOperation::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return on_failed(Refusal::kRetry);
@@ -554,12 +556,11 @@ inline void ReadRequest::on_read_allowed() {
   if (requests.is_disconnected) return requests.finish(*this);
 
   if (replica_generation() == 0) return read_remotely();
-  if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
   // The leader may have shown an earlier read newer data than the local replica has. So ask the
   // leader again how recent the replica must be.
-  if (std::exchange(seen_leader_served_read_count_, requests.leader_served_read_count) !=
-      requests.leader_served_read_count)
+  if (seen_leader_served_read_count_ != requests.leader_served_read_count(route.group))
     return wait_until_readable();
+  if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
