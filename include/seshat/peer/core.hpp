@@ -213,7 +213,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::optional<std::uint64_t> fault_logged_at_ms;
   // How many faults were not logged since `fault_logged_at_ms`.
   std::uint64_t suppressed_fault_count = 0;
-  std::map<std::string, std::uint64_t> logged_at_ms_by_repeated_fault;
+  std::map<std::string, std::uint64_t> fault_log_times_ms;
 
   [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
     const std::lock_guard lock(mutex);
@@ -418,14 +418,12 @@ inline void NetworkCore::log_repeated_fault(std::string_view fault_text,
   const std::string host = remote_addr.substr(0, remote_addr.rfind(':'));  // without the port
   {
     const std::lock_guard lock(mutex);
-    auto& logged_at_ms_by_fault = logged_at_ms_by_repeated_fault;
     const std::uint64_t time_ms = now_ms();
-    std::erase_if(logged_at_ms_by_fault, [&](const auto& logged_fault) {
+    std::erase_if(fault_log_times_ms, [&](const auto& logged_fault) {
       return time_ms >= logged_fault.second + kRepeatIntervalMs;
     });
-    if (logged_at_ms_by_fault.size() >= kMaxRememberedFaults) return;
-    if (!logged_at_ms_by_fault.emplace(host + " " + std::string(fault_text), time_ms).second)
-      return;
+    if (fault_log_times_ms.size() >= kMaxRememberedFaults) return;
+    if (!fault_log_times_ms.emplace(host + " " + std::string(fault_text), time_ms).second) return;
   }
   notify_event_handler([&](PeerEvents&, const Logger& log) {
     remote_addr.empty() ? log.warn(fault_text) : log.warn(fault_text, {{"from", remote_addr}});

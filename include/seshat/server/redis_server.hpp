@@ -604,9 +604,10 @@ inline void RedisServer::tick_sql() {
           tls::PeerVerification::kRequired;
   const bool is_restricted = access.requires_authentication() || requires_client_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access unrestricted_mode =
+  const Access mode_if_not_restricted =
       node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
-  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : unrestricted_mode);
+  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted
+                                                         : mode_if_not_restricted);
   if (is_sql_handover_pending_) begin_shutdown();
 }
 

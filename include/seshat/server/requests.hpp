@@ -212,9 +212,8 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] std::uint64_t retry_wait_ms() const;
   // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
   [[nodiscard]] std::uint64_t sequence_number() const {
-    return sub_request_receiver != nullptr
-               ? sub_request_receiver->parent_request().sequence_number()
-               : sequence_number_;
+    return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
+                                     : sequence_number_;
   }
   // Releases the request's resources. InFlightRequests::finish() calls this function before
   // completing the reply.
@@ -235,11 +234,11 @@ class Request : public Waiter, public QueuedReply {
   InFlightRequests& requests;
   const Command* command;
   Route route;
-  SubRequestReceiver* sub_request_receiver = nullptr;  // null unless this is a sub-request
-  std::optional<Refusal> refusal_reason;               // nullopt unless the request was refused
-  WriteTicket write_ticket;                            // identifies the request's log entry, if any
-  std::optional<CommandTimer> timer;  // measures the command until its reply is complete
-  std::vector<std::string> args;      // arguments, kept for reads and blocking commands
+  SubRequestReceiver* reply_receiver = nullptr;  // null unless this is a sub-request
+  std::optional<Refusal> refusal_reason;         // nullopt unless the request was refused
+  WriteTicket write_ticket;                      // identifies the request's log entry, if any
+  std::optional<CommandTimer> timer;             // measures the command until its reply is complete
+  std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
   // The logical time at which the request's scripts were submitted, for CLIENT TRACKING.
   ScriptTrackingEpoch script_tracking_epoch;
 
@@ -671,7 +670,7 @@ RequestType& InFlightRequests::add(const Command* command, std::size_t reserved_
   request.sequence_number_ = replies.added_count();
   request.max_reply_value_count_ = value_count;
   request.is_suppressed = session.is_reply_suppressed();
-  request.sub_request_receiver = std::exchange(next_sub_request_receiver_, nullptr);
+  request.reply_receiver = std::exchange(next_sub_request_receiver_, nullptr);
   return request;
 }
 
@@ -698,7 +697,7 @@ inline void InFlightRequests::finish(Request& request) {
   if (request.max_reply_value_count_ != 0) {
     value_size_estimate_.record_reply(request.reply.size(), request.max_reply_value_count_);
   }
-  if (SubRequestReceiver* const receiver = request.sub_request_receiver) {
+  if (SubRequestReceiver* const receiver = request.reply_receiver) {
     // Pass the sub-request's reply to its parent. Both requests survive replies.complete(), because
     // the queue frees requests in order, and the unfinished parent comes first.
     receiver->parent_request().discards_remaining_output =
@@ -795,8 +794,7 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   // Don't queue a request while the node is stopping. A stopping node can't forward the retry to a
   // leader.
   if (host.control().is_shutting_down || is_disconnected ||
-      (request.sub_request_receiver != nullptr &&
-       !request.sub_request_receiver->can_wait_for_retry()))
+      (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
   const std::optional<Request::RetryWait> previous_wait = request.retry_wait_;

@@ -491,34 +491,35 @@ struct XclaimArguments {
 inline bool parse_xclaim_option(const WriteCall& call, std::size_t& arg_index,
                                 XclaimArguments& parsed) {
   const std::string_view name = call.args[arg_index++];
-  const auto is_option = [&](std::string_view option) {
+  const auto option_name_is = [&](std::string_view option) {
     return equals_ignoring_case(name, option);
   };
   const bool has_option_value = arg_index < call.args.size();
-  if (is_option("force") || is_option("justid")) {
-    (is_option("force") ? parsed.options.claims_non_pending : parsed.options.returns_only_ids) =
-        true;
+  if (option_name_is("force") || option_name_is("justid")) {
+    (option_name_is("force") ? parsed.options.claims_non_pending
+                             : parsed.options.returns_only_ids) = true;
     return true;
   }
-  if (has_option_value && is_option("lastid")) {
+  if (has_option_value && option_name_is("lastid")) {
     const auto last_id = stream_arguments::parse_id_or_reply(call.reply, call.args[arg_index++]);
     parsed.min_last_delivered_id = last_id.value_or(StreamId{});
     return last_id.has_value();
   }
-  if (!has_option_value || !(is_option("idle") || is_option("time") || is_option("retrycount"))) {
+  if (!has_option_value ||
+      !(option_name_is("idle") || option_name_is("time") || option_name_is("retrycount"))) {
     call.reply.error("ERR Unrecognized XCLAIM option '" + std::string(name) + "'");
     return false;
   }
   const auto option_value = resp::parse_integer(call.args[arg_index++]);
   if (!option_value) {
-    const std::string_view option_name = is_option("idle")   ? "IDLE"
-                                         : is_option("time") ? "TIME"
-                                                             : "RETRYCOUNT";
+    const std::string_view option_name = option_name_is("idle")   ? "IDLE"
+                                         : option_name_is("time") ? "TIME"
+                                                                  : "RETRYCOUNT";
     call.reply.error("ERR Invalid " + std::string(option_name) + " option argument for XCLAIM");
     return false;
   }
   const auto now_ms = static_cast<std::int64_t>(call.keyspace->now_ms());
-  if (is_option("retrycount")) {
+  if (option_name_is("retrycount")) {
     parsed.options.delivery_count.reset();
     if (*option_value >= 0)
       parsed.options.delivery_count = static_cast<std::uint64_t>(*option_value);
@@ -527,7 +528,7 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& arg_index,
   // Replace a future delivery time with the current time, because the client's clock may be ahead.
   // Commands from `seshat import` are exempt: they keep the times of the source server.
   std::int64_t delivered_at_ms = *option_value;
-  if (is_option("idle") && __builtin_sub_overflow(now_ms, *option_value, &delivered_at_ms))
+  if (option_name_is("idle") && __builtin_sub_overflow(now_ms, *option_value, &delivered_at_ms))
     delivered_at_ms = now_ms;
   if (delivered_at_ms < 0 || (delivered_at_ms > now_ms && !call.keyspace->is_import_batch()))
     delivered_at_ms = now_ms;

@@ -192,7 +192,7 @@ inline void MultiShardRequest::begin(Args command_args, Request* replaced_reques
     replaced_request_ = replaced_request;
 
     protocol = replaced_request->protocol;
-    sub_request_receiver = this;
+    reply_receiver = this;
   }
   // The request may use a shard several times, and a later request must not come in between.
   requests.delay_later_requests(*this);

@@ -281,7 +281,7 @@ class ReadRequest : public Request {
     TransactionQueue& transaction = requests.session.transaction;
     // A WATCH over several shards needs no work here in two cases: it already has its OK reply, or
     // it is a refused sub-request. The MultiShardRequest handles both.
-    if (reply.starts_with('+') || (sub_request_receiver != nullptr && refusal_reason)) return;
+    if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
     for (WatchedKey& watched_key : parse_watch_tokens_reply(args, reply, route.database)) {
       watched_key.group = route.group;

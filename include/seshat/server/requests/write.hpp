@@ -173,12 +173,12 @@ class ReplicatedRequest : public Request {
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kChangeAclUsers) return true;
     const bool is_first_in_pipeline =
-        sub_request_receiver != nullptr || requests.is_oldest_in_flight(*this);
+        reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
     if (requests.has_earlier_queued_request(*this) ||
         (route.multi_shard_mask != 0 && !is_first_in_pipeline))
       return false;
     operation.routing_epoch = route.routing_epoch;
-    operation.awaits_locks = is_retried_alone() || sub_request_receiver != nullptr;
+    operation.awaits_locks = is_retried_alone() || reply_receiver != nullptr;
     operation.order_check_from_index =
         is_first_in_pipeline ? Index{} : requests.last_refused_index_by_shard[route.group] + 1;
     operation.connection_bucket =
