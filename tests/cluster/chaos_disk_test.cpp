@@ -323,6 +323,20 @@ void start_again(OnDisks<LoopDisk>& on, const std::vector<int>& nodes) {
   for (const int node : nodes) REQUIRE(on.chaos.cluster.running(node));
 }
 
+// Adds 10 KB to the string "pages", which is then stored in pages, and to its copy `expected`.
+// Unlike APPEND, SETRANGE may be repeated.
+void extend_paged_string(Cluster& cluster, std::string& expected) {
+  for (char letter = 'a'; letter < 'k'; ++letter) {
+    const std::string offset = std::to_string(expected.size());
+    const std::string piece(1'000, letter);
+    expected += piece;
+    REQUIRE(eventually(10s, [&] {
+      return cluster.client(cluster.leader()).ask("SETRANGE", "pages", offset, piece) ==
+             ":" + std::to_string(expected.size());
+    }));
+  }
+}
+
 TEST_CASE("chaos, power failure of the leader, a follower and all nodes: no synced data is lost",
           "[chaos]") {
   if (skips(why_no_disks())) return;
@@ -344,13 +358,18 @@ TEST_CASE("chaos, power failure of the leader, a follower and all nodes: no sync
   cut_power(on, {follower});
   undisturbed.check("a follower lost power");
   start_again(on, {follower});
+  std::string pages;
   for (int round = 0; round < 2; ++round) {
     REQUIRE(chaos.load->await_writes(200));
+    extend_paged_string(chaos.cluster, pages);
     began = SteadyClock::now();
     chaos.fault("all lose power");
     cut_power(on, chaos.cluster.nodes());
     start_again(on, chaos.cluster.nodes());
     check_available(chaos, began, 8s, "all lost power and were started again");
+    CHECK(eventually(10s, [&] {
+      return chaos.cluster.client(chaos.cluster.leader()).ask("GET", "pages") == pages;
+    }));
   }
   chaos.finish();
 }
