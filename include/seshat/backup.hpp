@@ -87,9 +87,9 @@ class Reader final : public RecordSource {
   // Reads up to `size` bytes, and returns how many were read. A short read means end of file.
   using ReadCallback = std::function<Result<std::size_t>(char* buffer, std::size_t size)>;
 
-  // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql_chunk`
-  // receives that database in chunks. Error messages don't name the file, so the caller must add
-  // the file name.
+  // Opens a backup and reads it up to the first record. If the backup has an SQL database,
+  // `on_sql_chunk` receives that database in chunks. Error messages don't name the file, so the
+  // caller must add the file name.
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(
       ReadCallback read, Writer::WriteCallback on_sql_chunk = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));

@@ -117,7 +117,7 @@ template <class = void>
 
 namespace config {
 
-// A flag that takes no value. It requests an action, or sets the setting `setting_path` to `value`.
+// A flag that takes no value. It requests an action, or sets `setting_path` to `value`.
 struct ValuelessFlag {
   std::string_view name;
   // The flag's description in --help.

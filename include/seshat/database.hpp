@@ -425,8 +425,8 @@ inline void Database::command(const std::vector<std::string_view>& words,
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-// Starts an operation with `start_operation` and waits for its result. Retries after a "no leader" or "no
-// majority" error. Retrying is safe, because these errors mean that the operation was not executed.
+// Calls `start_operation` and waits for the result. Retries after a "no leader" or "no majority"
+// error. Retrying is safe, because these errors mean that the operation was not executed.
 template <class T, class StartOperation>
 Database::Result<T> Database::run_and_wait(StartOperation start_operation) const {
   if (node_->is_in_callback()) {

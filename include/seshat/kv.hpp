@@ -92,8 +92,8 @@ inline constexpr std::string_view kReadTooLargeError =
 
 // Checks the arguments of a write before it is proposed, without reading any key. Returns the
 // encoded error reply, or an empty string if the arguments are valid. `database` is the client's
-// selected database. Set `must_finish_quickly` if the calling thread must not be held up; slow checks may
-// then be deferred until the entry is applied.
+// selected database. Set `must_finish_quickly` if the calling thread must not be held up; slow
+// checks may then be deferred until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool must_finish_quickly = false);
 // The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no

@@ -126,8 +126,8 @@ class Reader {
   bool has_failed_ = false;
 };
 
-// Returns a field of an error or a notice. Returns "" if the field is missing. `field_type` is 'C' for
-// the SQLSTATE, and 'M' for the message.
+// Returns a field of an error or a notice. Returns "" if the field is missing. `field_type` is 'C'
+// for the SQLSTATE, and 'M' for the message.
 [[nodiscard]] inline std::string_view find_error_field(std::string_view body, char field_type) {
   Reader in(body);
   for (std::string_view field = in.read_cstring(); !field.empty(); field = in.read_cstring()) {

@@ -467,9 +467,9 @@ class Log {
 
   // Appends `entry`. Aborts unless its index is last_index() + 1.
   void append(Entry entry);
-  // Removes the entry `from_index` and all later ones (§5.3). Aborts unless it is after base_index().
+  // Removes the entries from `from_index` on (§5.3). Aborts unless it is after base_index().
   void truncate(Index from_index);
-  // Removes the oldest entries until at most `keep_size_bytes` remain, but none after `applied_index`.
+  // Removes the oldest entries, up to `applied_index`, until at most `keep_size_bytes` remain.
   void trim(Index applied_index, std::size_t keep_size_bytes);
   // Removes all entries. The next entry will have the index base_index + 1.
   void reset(Index base_index, Term base_term) {
@@ -478,8 +478,8 @@ class Log {
     entries_.clear();
     size_bytes_ = 0;
   }
-  // Returns the entries `from_index` to `to_index` (inclusive), which must be in memory. Stops before
-  // `max_size_bytes` is exceeded, but returns at least one entry.
+  // Returns the entries `from_index` to `to_index` (inclusive), which must be in memory. Stops
+  // before `max_size_bytes` is exceeded, but returns at least one entry.
   [[nodiscard]] std::vector<Entry> slice(Index from_index, Index to_index,
                                          std::size_t max_size_bytes) const;
 
@@ -606,9 +606,9 @@ class Raft {
   // Reports that this leader is sending `peer` a snapshot up to `last_included_index` (§7). Raft
   // then keeps the log entries after that index. Does nothing if the peer needs no snapshot.
   void sending_snapshot(NodeId peer, Index last_included_index);
-  // Reports to the leader that a snapshot transfer to `peer` has ended (§7). `installed_index` is the
-  // snapshot's last index. Pass 0 if the transfer failed or was refused. A peer that still needs a
-  // snapshot appears in Ready::snapshots again.
+  // Reports to the leader that a snapshot transfer to `peer` has ended (§7). `installed_index` is
+  // the snapshot's last index. Pass 0 if the transfer failed or was refused. A peer that still
+  // needs a snapshot appears in Ready::snapshots again.
   void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed_index);
   // Returns whether this node should install `snapshot`. That is the case if the node's log lacks
   // the snapshot's last entry (Figure 13, step 6), or if the node's data was deleted. Returns false
@@ -701,8 +701,8 @@ class Raft {
 
   // ---- Advanced: batching, latency and memory ---------------------------------------------------
 
-  // Holds back a leader's new entries while `should_hold` is true, so that more of them share a message
-  // and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
+  // Holds back a leader's new entries while `should_hold` is true, so that more of them share a
+  // message and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
   void hold_proposals(bool should_hold) { should_hold_proposals_ = should_hold; }
   // Sends `peer` the commit index now instead of with the next heartbeat. Use it when a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
@@ -950,8 +950,8 @@ class Raft {
   template <class ValueOfPeer>
   [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own_value,
                                                   ValueOfPeer value_of_peer);
-  // Returns the highest value that a majority of `voters` has reached. `own_value` is this node's value,
-  // and value_of_peer(peer) returns a peer's value.
+  // Returns the highest value that a majority of `voters` has reached. `own_value` is this node's
+  // value, and value_of_peer(peer) returns a peer's value.
   template <class ValueOfPeer>
   [[nodiscard]] std::uint64_t reached_by_majority_of(const std::vector<NodeId>& voters,
                                                      std::uint64_t own_value,
@@ -962,7 +962,7 @@ class Raft {
   // Recovery from lost log entries
   [[nodiscard]] static bool proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply);
   void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
-  // Records that this node has lost entries, and must not vote until its log reaches `target_position`.
+  // Records that this node lost entries, and must not vote until its log reaches `target_position`.
   void begin_catch_up(Position target_position);
   void end_catch_up_if_done();
   [[nodiscard]] Position durable_position() const {
@@ -977,8 +977,8 @@ class Raft {
   void count_heartbeat_acks(std::uint64_t now_ms);
   // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
-  // Completes the reads that wait for heartbeat `confirmed_round` or an earlier one. Starts a new round if
-  // other reads need it.
+  // Completes the reads that wait for `confirmed_round` or an earlier heartbeat round. Starts a new
+  // round if other reads need it.
   void confirm_reads(std::uint64_t now_ms, std::uint64_t confirmed_round);
   void fail_waiting_reads() {
     for (const WaitingRead& read : waiting_reads_) read_results_.push_back({read.id, false, {}});
@@ -1067,8 +1067,8 @@ class Raft {
   // The time from this node's start to the last tick, without pauses of the process. Timeouts are
   // measured on this clock.
   std::uint64_t timeout_clock_at_tick_ms_ = 0;
-  // When the election timer was last restarted, by timeout_clock_ms(). A leader restarts the timer when a
-  // majority answers.
+  // When the election timer was last restarted, by timeout_clock_ms(). A leader restarts the timer
+  // when a majority answers.
   std::uint64_t election_timer_started_at_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
   // When the last heartbeat was sent, by timeout_clock_ms().
@@ -1077,8 +1077,8 @@ class Raft {
   bool has_lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
   std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
-  // The time of the last activity, by timeout_clock_ms(). Appending an entry counts as activity, and so
-  // does a read without a lease.
+  // The time of the last activity, by timeout_clock_ms(). Appending an entry counts as activity,
+  // and so does a read without a lease.
   std::uint64_t last_active_at_ms_ = 0;
   // The time at which a follower may start a pre-vote after losing the connection to its leader.
   std::uint64_t early_election_at_ms_ = 0;
@@ -1756,8 +1756,8 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
   commit_index_ = std::max(commit_index_, std::min(request.commit_index, leader_match_index_));
 }
 
-// Deletes the conflicting entry `from_index` and all later ones (§5.3). They no longer count as durable,
-// not even when a pending write that contains them completes.
+// Deletes the conflicting entry at `from_index` and all later ones (§5.3). They no longer count as
+// durable, not even when a pending write that contains them completes.
 inline void Raft::truncate_conflict(Index from_index) {
   require(from_index > commit_index_, "a committed entry was about to be overwritten (§5.4)");
   log_.truncate(from_index);
@@ -1876,7 +1876,7 @@ inline void Raft::replicate(Peer& peer) {
          peer.inflight_size_bytes < config_.max_inflight_size_bytes) {
     const Index prev_index = peer.next_index - 1;
     if (!log_.knows(prev_index)) {
-      // Send a snapshot if the entry `prev_index` was compacted, because AppendEntries needs its term.
+      // Send a snapshot if the entry at `prev_index` was compacted: AppendEntries needs its term.
       if (first_index_ > Index{1} && prev_index < first_index_) return schedule_snapshot(peer);
       peer.fetch_first_index = peer.next_index;
       peer.fetch_last_index = log_.base_index();
@@ -2045,9 +2045,9 @@ inline void Raft::start_probing(Peer& peer, Index next_index) {
   peer.prev_log_term = {};
 }
 
-// Returns the highest value that a majority of the voters has reached. `own_value` is this node's value,
-// and `value_of_peer(peer)` is a peer's. A joint configuration needs a majority of both the old and the
-// new voters (§6).
+// Returns the highest value that a majority of the voters has reached. `own_value` is this node's
+// value, and `value_of_peer(peer)` is a peer's. A joint configuration needs a majority of both the
+// old and the new voters (§6).
 template <class ValueOfPeer>
 std::uint64_t Raft::reached_by_majority(std::uint64_t own_value, ValueOfPeer value_of_peer) {
   const Configuration& current_config = configuration();

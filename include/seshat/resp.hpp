@@ -487,7 +487,8 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
   const auto abs_exponent = static_cast<std::size_t>(std::abs(exponent));
   std::string digits = text.substr(0, e_position);
   std::erase(digits, '.');
-  // The number equals `digits` * 10^power_of_ten. For example, `power_of_ten` is 2 for 1500, and -1 for 1.5.
+  // The number equals `digits` * 10^power_of_ten. For example, `power_of_ten` is 2 for 1500, and -1
+  // for 1.5.
   const int power_of_ten = exponent + 1 - static_cast<int>(digits.size());
   if (power_of_ten > 7 || (power_of_ten <= -7 && abs_exponent >= 4))
     return sign + text.substr(0, e_position + 2) + std::to_string(abs_exponent);
@@ -499,9 +500,9 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 // The result of searching for the CR LF that ends a line.
 enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoLineFeed };
 
-// Finds the CR LF at the end of a line. The line begins at offset `line_start`. The search resumes at
-// offset `scan_offset`, and advances `scan_offset` to the CR. A line of more than `max_line_bytes` bytes is too
-// long, whether or not its end has arrived.
+// Finds the CR LF at the end of a line. The line begins at `line_start`. The search resumes at
+// `scan_offset`, and advances it to the CR. A line of more than `max_line_bytes` is too long,
+// whether or not its end has arrived.
 [[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t line_start,
                                                 std::size_t max_line_bytes,
                                                 std::size_t& scan_offset) {
@@ -664,8 +665,8 @@ inline bool RequestParser::try_split_inline(std::string_view line) {
   return true;
 }
 
-// Parses one argument with quotes, starting at `offset`. Returns false if a quote is not closed, or if
-// the closing quote is not followed by a space.
+// Parses one argument with quotes, starting at `offset`. Returns false if a quote is not closed, or
+// if the closing quote is not followed by a space.
 inline bool RequestParser::try_parse_inline_argument(std::string_view line, std::size_t& offset) {
   char open_quote = 0;
   for (; offset < line.size(); ++offset) {
@@ -685,8 +686,8 @@ inline bool RequestParser::try_parse_inline_argument(std::string_view line, std:
   return open_quote == 0;
 }
 
-// Parses one character inside quotes, and moves `offset` to the last byte parsed. Double quotes allow
-// the escapes \n \r \t \b \a \xHH; a backslash before any other character stands for that
+// Parses one character inside quotes, and moves `offset` to the last byte parsed. Double quotes
+// allow the escapes \n \r \t \b \a \xHH; a backslash before any other character stands for that
 // character. Single quotes allow only \'.
 inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& offset,
                                               char quote) {

@@ -36,8 +36,8 @@ class Server {
   [[nodiscard]] virtual Result<void> run() = 0;
 
   // ---- For programs that embed the server
-  // Executes `requests` (RESP), and passes the replies to `on_replies`, which runs on the event loop.
-  // If the server ends first, `on_replies` is destroyed without being called.
+  // Executes `requests` (RESP), and passes the replies to `on_replies`, which runs on the event
+  // loop. If the server ends first, `on_replies` is destroyed without being called.
   virtual void execute(std::string requests, ReplyCallback on_replies) = 0;
   // Shuts the server down as SIGTERM does, so that run() returns.
   virtual void stop() = 0;

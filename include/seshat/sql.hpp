@@ -40,7 +40,7 @@ class SqlServer {
   };
 
   virtual ~SqlServer() = default;
-  // Executes SESHAT.SQL with the arguments `args`. `done` gets the reply in RESP3, on any thread.
+  // Executes SESHAT.SQL with `args`. `done` gets the reply in RESP3, on any thread.
   virtual void run_admin_command(std::vector<std::string> args,
                                  std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;

@@ -182,9 +182,9 @@ class Store final : public Storage {
   [[nodiscard]] const OrderedMap& nonblocking_view(GroupId group) const override {
     return group_by_id(group).data;
   }
-  // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind` says
-  // which consistency the read needs. If the store can't provide that consistency, all lookups of
-  // `work` fail.
+  // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind`
+  // says which consistency the read needs. If the store can't provide that consistency, all lookups
+  // of `work` fail.
   void read_from_disk(GroupId group, DiskReadKind read_kind,
                       std::function<void(const OrderedMap&)> work) override;
   // Calls `done` on a pool thread with an immutable view of the group's applied data, or with
@@ -214,7 +214,7 @@ class Store final : public Storage {
   void append(GroupId id, raft::Write write) override {
     work_queue_.add(LogWrite{&group_by_id(id), std::move(write)});
   }
-  // Delays queued log writes while `should_defer` is true, so that the writes of all groups share a sync.
+  // Delays queued log writes while `should_defer` is true, so that all groups share a sync.
   void set_appends_deferred(bool should_defer) override {
     work_queue_.set_writes_deferred(should_defer);
   }
@@ -240,8 +240,8 @@ class Store final : public Storage {
 
   // ---- SnapshotStore (cluster/snapshot_io.hpp)
 
-  // Queues a log compaction (§7) that deletes the applied entries up to and including `last_index`. The
-  // compaction waits until the changes made by those entries are in RocksDB. The store calls
+  // Queues a log compaction (§7) that deletes the applied entries up to and including `last_index`.
+  // The compaction waits until the changes made by those entries are in RocksDB. The store calls
   // on_log_compacted() when it is done.
   void compact_log(GroupId id, Index last_index) override {
     work_queue_.add(LogCompaction{&group_by_id(id), last_index});

@@ -136,9 +136,10 @@ class Session {
     kFailed,  // the session has failed; failure_reason() says why
   };
 
-  // Decrypts the received bytes `encrypted`. Writes the plain text to `plaintext` at offset `plaintext_end`, and
-  // advances `plaintext_end`. `plaintext` is a buffer such as std::string, and grows if necessary. `encrypted` may
-  // point into `plaintext`. A client begins the handshake by passing an empty `encrypted`.
+  // Decrypts the received bytes `encrypted` into `plaintext`, starting at `plaintext_end`, and
+  // advances that offset. `plaintext` is a buffer such as std::string, and grows if necessary.
+  // `encrypted` may point into `plaintext`. A client begins the handshake by passing
+  // an empty `encrypted`.
   template <class Bytes>
   [[nodiscard]] Status decrypt(std::string_view encrypted, Bytes& plaintext,
                                std::size_t& plaintext_end);

@@ -155,8 +155,8 @@ inline std::string sha256_base64(std::string_view text) {
 }
 
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
-// `member_addresses`, the HTTP addresses of all nodes. If a member has an IPv6 address, every host is
-// allowed, because a policy can't name such an address.
+// `member_addresses`, the HTTP addresses of all nodes. If a member has an IPv6 address, every host
+// is allowed, because a policy can't name such an address.
 [[nodiscard]] inline std::string content_security_policy(
     std::string_view script_hashes, const std::vector<std::string>& member_addresses,
     bool has_tls) {

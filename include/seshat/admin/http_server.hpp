@@ -78,8 +78,7 @@ class EventStreams {
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // `set_events_enabled` is called with true to start the flow of events into feed(), and with false to stop
-  // it.
+  // `set_events_enabled` starts (true) or stops (false) the flow of events into feed().
   explicit EventStreams(std::function<void(bool)> set_events_enabled)
       : set_events_enabled_(std::move(set_events_enabled)) {}
   EventStreams(const EventStreams&) = delete;
@@ -337,8 +336,8 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // Restarts libmicrohttpd if set_https_credentials() has supplied new TLS files. The caller of
-  // set_https_credentials() has validated the files. If the restart fails anyway, the endpoint stops.
+  // Restarts libmicrohttpd if set_https_credentials() has supplied new TLS files. Its caller has
+  // validated the files. If the restart fails anyway, the endpoint stops.
   void apply_pending_https_credentials() {
     {
       const std::lock_guard lock(mutex_);

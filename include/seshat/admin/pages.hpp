@@ -227,7 +227,7 @@ inline std::string_view host_without_port(std::string_view header) {
   return header.substr(0, std::min(header.rfind(':'), header.size()));
 }
 
-// Returns whether the Host header `header` names an IP address or one of `allowed_names`.
+// Returns whether a Host header names an IP address or one of `allowed_names`.
 inline bool is_allowed_host_header(std::string_view header,
                                    const std::vector<std::string>& allowed_names) {
   const std::string_view host = host_without_port(header);
@@ -253,8 +253,8 @@ inline std::optional<HostPort> parse_origin(std::string_view origin) {
   return split_host_port(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
 
-// Returns whether `origin` names one of `member_addresses`, the HTTP addresses of all nodes. All loopback
-// hosts count as equal.
+// Returns whether `origin` names one of `member_addresses`, the HTTP addresses of all nodes. All
+// loopback hosts count as equal.
 inline bool is_member_origin(std::string_view origin,
                              const std::vector<std::string>& member_addresses) {
   const std::optional<HostPort> origin_address = parse_origin(origin);

@@ -148,8 +148,8 @@ inline Error file_error(const std::string& name, std::string_view problem) {
 // the file if it still has the temporary name.
 class AtomicFile {
  public:
-  // Creates the file under the temporary name `temporary_path` (default: path + ".partial"). Both paths
-  // must be in the same directory. A file lock keeps two programs from writing the file at once. A
+  // Creates the file under the name `temporary_path` (default: path + ".partial"). Both paths must
+  // be in the same directory. A file lock keeps two programs from writing the file at once. A
   // temporary file left by a killed program is overwritten.
   [[nodiscard]] static Result<AtomicFile> create(const std::string& path,
                                                  std::string temporary_path = {}) {

@@ -112,8 +112,7 @@ class InputFile {
 // commit(). This keeps an interrupted backup from looking like a complete one.
 class OutputFile {
  public:
-  // Opens `location` for writing. A local file is written under the temporary name
-  // `temporary_path` until commit().
+  // Opens `location` for writing. A local file is written to `temporary_path` until commit().
   [[nodiscard]] static Result<OutputFile> create(const std::string& location,
                                                  const std::string& temporary_path) {
     OutputFile output;

@@ -81,8 +81,8 @@ inline int backlen_size_bytes(std::size_t element_size_bytes) {
   return backlen_bytes;
 }
 
-// Reads the listpack element whose encoding byte is `encoding_byte`. Sets `encoded_size_bytes` to the encoded size
-// of the element, including that byte.
+// Reads the listpack element that starts with `encoding_byte`. Sets `encoded_size_bytes` to the
+// size of the element, including that byte.
 inline std::string read_listpack_element(ByteCursor& in, std::uint8_t encoding_byte,
                                          std::size_t& encoded_size_bytes) {
   const auto read_string_element = [&](std::size_t header_bytes, std::uint64_t length) {

@@ -20,7 +20,7 @@
 //
 //   header     entry count, count of deleted entries, [shared field name], 0
 //   each entry flags, its id minus the node's first id (two numbers)
-//              with kUsesSharedFields: a value for each shared field name; otherwise: [field, value]
+//              with kUsesSharedFields: a value for each shared field; otherwise: [field, value]
 //              the number of listpack elements in this entry
 //
 // A hash with expiring fields has one of these type bytes. A time of 0 (Valkey: -1) means never.
@@ -147,8 +147,8 @@ class RdbStreamReader {
   RdbStreamReader(RdbInput& input, std::uint8_t type_byte)
       : input_(input), rdb_type_(type_byte), stream_nodes_left_(input.read_length()) {}
 
-  // Reads the next StreamPart, and serializes it into `serialized_part`. Returns false at the end of the
-  // stream or after an error.
+  // Reads the next StreamPart into `serialized_part`. Returns false at the end of the stream or
+  // after an error.
   [[nodiscard]] bool next(std::string& serialized_part) {
     while (queued_parts_.empty() && input_.is_valid()) {
       if (node_cursor_ && !node_cursor_->is_at_end()) {
@@ -358,7 +358,7 @@ class RdbStreamReader {
 // entries, metadata and consumer groups. The caller writes the type byte and the key.
 class RdbStreamWriter {
  public:
-  // Begins a stream of `length` entries. `seen_at_ms` is written as every consumer's last-seen time.
+  // Begins a stream of `length` entries. `seen_at_ms` becomes every consumer's last-seen time.
   RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_at_ms,
                   std::string& out)
       : rdb_type_(type), stream_length_(length), consumer_seen_at_ms_(seen_at_ms) {
@@ -565,8 +565,8 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
 // Reads the elements of an RDB collection or stream, one at a time.
 class RdbElementReader {
  public:
-  // Begins to read the next value in `input`. `type_byte` is the value's RDB type byte, and `rdb_version` is
-  // the RDB format version.
+  // Begins to read the next value in `input`. `type_byte` is the value's RDB type, and
+  // `rdb_version` is the version of the file format.
   RdbElementReader(RdbInput& input, std::uint8_t type_byte, std::uint64_t rdb_version)
       : input_(input),
         encoding_(find_encoding(type_byte).value_or(RdbEncoding{type_byte, RecordType::kString})),

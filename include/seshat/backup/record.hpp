@@ -387,8 +387,9 @@ struct Element {
   friend bool operator==(const Element&, const Element&) = default;
 };
 
-// Appends the header that precedes the elements in a record. `first_element_index` is how many elements of the
-// collection were in earlier records. `total_elements` is the size of the collection, or 0 if unknown.
+// Appends the header that precedes the elements in a record. `first_element_index` is how many
+// elements of the collection were in earlier records. `total_elements` is the size of the
+// collection, or 0 if unknown.
 inline void append_elements_header(std::uint64_t first_element_index, std::uint64_t total_elements,
                                    std::string& out) {
   append_varint(first_element_index, out);

@@ -67,8 +67,8 @@ class Acceptors {
     return error ? Error{error.message()} : Result<void>();
   }
 
-  // Starts the thread that accepts connections. `try_make_room` is called before each connection, and
-  // returns whether that connection may be accepted now.
+  // Starts the thread that accepts connections. `try_make_room` is called before each connection,
+  // and returns whether that connection may be accepted now.
   void start(const char* thread_name, std::function<bool()> try_make_room = [] { return true; }) {
     try_make_room_ = std::move(try_make_room);
     for (Listener& listener : listeners_) async_wait_for_connection(listener);

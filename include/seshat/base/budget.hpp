@@ -57,8 +57,8 @@ struct Budget {
   std::uint64_t changed_row_overhead_bytes = 0;
 };
 
-// A wrapper around `RowMap` (OrderedMap or Batch) that charges each lookup to a budget. Lookups fail
-// once the budget is exceeded.
+// A wrapper around `RowMap` (OrderedMap or Batch) that charges each lookup to a budget. Lookups
+// fail once the budget is exceeded.
 template <class RowMap>
 class BudgetedRows : public RowMap {
  public:
@@ -81,7 +81,7 @@ class BudgetedRows : public RowMap {
         extra_lookup_work(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
-  // Adds `work_units` to the work that was used. Returns false if the budget is exceeded.
+  // Adds `work_units` to the total used. Returns false if the budget is exceeded.
   [[nodiscard]] bool try_charge_work(std::uint64_t work_units) const final {
     return charge_work(work_units);
   }
@@ -97,7 +97,7 @@ class BudgetedRows : public RowMap {
                                                         Lookup /*lookup*/) const {
     return 0;
   }
-  // Adds `work_units` to the work that was used. Returns false if the budget is exceeded.
+  // Adds `work_units` to the total used. Returns false if the budget is exceeded.
   bool charge_work(std::uint64_t work_units) const {
     used_work_units_ += work_units;
     if (used_work_units_ > budget_.max_work_units) is_over_budget_ = true;
@@ -193,9 +193,9 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
     return value_sizes_by_row_hash_.contains(hash_row_key(key)) ? 0
                                                                 : work_to_read_stored_row(lookup);
   }
-  // Returns the hash that identifies a row in `value_sizes_by_row_hash_`. Colliding rows are charged only
-  // once, so a weak hash would let clients evade the memory limit. The seed is fixed, so that all
-  // replicas charge the same amount.
+  // Returns the hash that identifies a row in `value_sizes_by_row_hash_`. Colliding rows are
+  // charged only once, so a weak hash would let clients evade the memory limit. The seed is fixed,
+  // so that all replicas charge the same amount.
   [[nodiscard]] static std::uint64_t hash_row_key(std::string_view key) {
     return sip_hash(key, {});
   }

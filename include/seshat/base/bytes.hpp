@@ -66,8 +66,8 @@ template <class Number>
   return number;
 }
 
-// Appends `number` in lower-case hexadecimal. `digit_count` is the width, at most 16. A longer number
-// loses its leading digits.
+// Appends `number` in lower-case hexadecimal. `digit_count` is the width, at most 16. A longer
+// number loses its leading digits.
 inline void append_hex(std::string& out, std::uint64_t number, int digit_count) {
   while (digit_count > 0) out += "0123456789abcdef"[number >> (4 * --digit_count) & 15];
 }

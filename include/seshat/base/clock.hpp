@@ -73,8 +73,8 @@ class RateLimiter {
 // A millisecond clock that ignores pauses of the process.
 //
 // A node may be paused, for example by SIGSTOP. When the node resumes, it must not mistake that gap
-// for silence from its peers. So the clock advances by at most `max_advance_per_read_ms` between two calls of
-// now_ms(). To keep accurate time, call now_ms() at least that often.
+// for silence from its peers. So the clock advances by at most `max_advance_per_read_ms` between
+// two calls of now_ms(). To keep accurate time, call now_ms() at least that often.
 //
 // Threads: any. now_ms() may be called while holding any lock. Its results never decrease.
 class PauseIgnoringClock {

@@ -42,8 +42,8 @@ template <std::size_t kWordCount>
   return digest_to_hex(sha256(bytes));
 }
 
-// Returns whether `candidate` equals `secret`. The running time depends only on the length of `candidate`,
-// so it reveals nothing about the secret.
+// Returns whether `candidate` equals `secret`. The running time depends only on the length of
+// `candidate`, so it reveals nothing about the secret.
 [[nodiscard]] inline bool constant_time_equals(std::string_view candidate,
                                                std::string_view secret) {
   std::size_t difference = candidate.size() ^ secret.size();

@@ -68,7 +68,7 @@ inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_vi
                                                                   int exponent) {
   FixedPoint fixed_point = 0;
   const std::size_t point_index = std::min(digits.find('.'), digits.size());
-  // Next digit: 10^(decimal_place - 1).
+  // The next digit has the weight 10^(decimal_place - 1).
   int decimal_place = kDecimalPlaces + exponent + static_cast<int>(point_index);
   for (const char c : digits) {
     if (c == '.') continue;

@@ -78,8 +78,8 @@ constexpr char fold_case(char c, CaseSensitivity case_sensitivity) {
   return case_sensitivity == CaseSensitivity::kInsensitive ? to_lower(c) : c;
 }
 
-// Returns whether `c` is in a character set such as [a-z]. `pattern_index` must point just after the '[', and
-// is moved past the ']'. A set without ']' extends to the end of the pattern.
+// Returns whether `c` is in a character set such as [a-z]. `pattern_index` must point just after
+// the '[', and is moved past the ']'. A set without ']' extends to the end of the pattern.
 constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern_index, char c,
                                   CaseSensitivity case_sensitivity) {
   const bool is_negated = pattern_index < pattern.size() && pattern[pattern_index] == '^';
@@ -101,8 +101,8 @@ constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern
   return is_in_class != is_negated;
 }
 
-// Returns whether `c` matches the pattern element at `pattern_index`: '?', a [set] or a literal character.
-// Moves `pattern_index` past that element.
+// Returns whether `c` matches the pattern element at `pattern_index`: '?', a [set] or a literal
+// character. Moves `pattern_index` past that element.
 constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& pattern_index, char c,
                                        CaseSensitivity case_sensitivity) {
   const char folded = fold_case(c, case_sensitivity);

@@ -27,7 +27,7 @@ namespace seshat {
 template <class Item>
 class Mailbox {
  public:
-  // Creates an empty mailbox. `wake_consumer` must wake the consumer thread without blocking. `wake_consumer` is
+  // Creates an empty mailbox. `wake_consumer` must wake the consumer thread without blocking. It is
   // called on the pushing thread, with the mailbox unlocked.
   Mailbox(std::function<void()> wake_consumer, std::size_t max_droppable_items)
       : wake_consumer_(std::move(wake_consumer)), max_droppable_items_(max_droppable_items) {}

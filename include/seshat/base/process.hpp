@@ -60,7 +60,7 @@ namespace seshat {
   return kUnlimitedFiles;
 }
 
-// Raises the soft limit on open files towards `wanted_file_count`. Also raises the hard limit if permitted.
+// Raises the soft limit on open files towards `wanted_file_count`, and the hard limit if permitted.
 inline void raise_open_file_limit([[maybe_unused]] std::size_t wanted_file_count) {
 #if __has_include(<sys/resource.h>)
   rlimit limit{};

@@ -38,8 +38,8 @@ namespace seshat::systemd {
 // Sending blocks the event loop, so a longer wait could trigger an election.
 inline constexpr int kSendTimeoutMs = 200;
 
-// Sends `message` to the socket that NOTIFY_SOCKET names. That variable holds a path, or "@name" for
-// an abstract socket. Returns false if `message` was not sent.
+// Sends `message` to the socket that NOTIFY_SOCKET names. That variable holds a path, or "@name"
+// for an abstract socket. Returns false if `message` was not sent.
 inline bool notify(std::string_view message) {
 #if __has_include(<sys/un.h>)
   const char* env_value = std::getenv("NOTIFY_SOCKET");

@@ -201,7 +201,7 @@ inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& s
   return finished ? begin_outcome : make_refusal_outcome(finished.error().text);
 }
 
-// Sends SESHAT.BACKUP with the subcommand `subcommand_name`, and retries after temporary errors.
+// Sends SESHAT.BACKUP with the given subcommand, and retries after temporary errors.
 inline Result<void> send_backup_subcommand(const Options& options, Client& client,
                                            const char* subcommand_name) {
   const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);

@@ -27,8 +27,8 @@ namespace detail {
 
 using WallClock = std::chrono::system_clock;
 
-// Returns the file name for a scheduled backup. `started_at` is the backup's start time. The names sort by
-// time. `cluster_suffix` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
+// Returns the file name for a scheduled backup. `started_at` is the backup's start time. The names
+// sort by time. `cluster_suffix` identifies the cluster; Seshat 1.0 wrote no suffix.
 inline std::string backup_file_name(WallClock::time_point started_at,
                                     const std::string& cluster_suffix = {}) {
   const auto since_epoch =
@@ -60,7 +60,7 @@ inline std::optional<std::string> read_backup_cluster_suffix(const std::string& 
   return reader ? "-" + (*reader)->info().cluster_id.substr(0, 8) : "";
 }
 
-// Returns whether one of the backups in `backup_names` was made less than `interval` ago. Ignores backups
+// Returns whether a backup in `backup_names` was made less than `interval` ago. Ignores backups
 // dated in the future: they come from a wrong clock and must not delay the next backup.
 inline bool has_recent_backup(const std::vector<std::string>& backup_names,
                               WallClock::time_point now, std::chrono::seconds interval) {
@@ -118,8 +118,8 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   return Error{error_text};
 }
 
-// Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest_kept_backup`. WAL
-// that other clusters wrote to the same archive is kept.
+// Deletes the archived PostgreSQL WAL segments that are older than the file `oldest_kept_backup`.
+// WAL that other clusters wrote to the same archive is kept.
 inline Result<void> prune_wal_archive(const std::string& archive_dir,
                                       const std::string& oldest_kept_backup) {
   Result<backup::InputFile> file = backup::InputFile::open(oldest_kept_backup);

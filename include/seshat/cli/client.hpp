@@ -146,8 +146,8 @@ class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
 
-  // Enables TLS. Must be called before connect(). If `expected_certificate_name` is not empty, the server's certificate
-  // must contain that name. Returns an error if the files cannot be used.
+  // Enables TLS. Must be called before connect(). If `expected_certificate_name` is not empty, the
+  // server's certificate must contain that name. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& pem_files,
                                         const std::string& expected_certificate_name) {
     if (const auto load_error =
@@ -203,9 +203,9 @@ class Client {
     return std::move(replies->front());
   }
 
-  // Sends RESP-encoded requests as one pipeline, and returns the next `reply_count` replies. The replies
-  // must be small in total. They are read only after all requests are sent, so large replies could
-  // fill the buffers and stall the connection.
+  // Sends RESP-encoded requests as one pipeline, and returns the next `reply_count` replies. The
+  // replies must be small in total. They are read only after all requests are sent, so large
+  // replies could fill the buffers and stall the connection.
   [[nodiscard]] Result<std::vector<resp::Value>> send_pipeline(std::string requests,
                                                                std::size_t reply_count,
                                                                Deadline deadline) {
@@ -238,8 +238,8 @@ class Client {
  private:
   using Tcp = asio::ip::tcp;
 
-  // Starts an asynchronous socket operation by calling `start_operation(handler)`, and waits for its result.
-  // At the deadline, closes the socket to cancel the operation.
+  // Starts an asynchronous socket operation by calling `start_operation(handler)`, and waits for
+  // its result. At the deadline, closes the socket to cancel the operation.
   template <class StartOperation>
   [[nodiscard]] asio::error_code run_with_deadline(Deadline deadline,
                                                    StartOperation start_operation) {
@@ -374,8 +374,7 @@ struct Options {
   std::string database_to_move;  // --database: the number of the database to move
   std::string target_shard;      // --to: the number of the destination shard, or "new"
   // Flags of `seshat backup`, `seshat restore` and `seshat import`.
-  bool should_verify =
-      false;  // set by `seshat backup should_verify` and `seshat import --should_verify`
+  bool should_verify = false;  // set by `seshat backup verify` and `seshat import --verify`
   bool should_skip_unsupported = false;  // skip keys and writes that Seshat does not support
   bool should_follow_source = false;  // --follow: keep applying the source's writes after the copy
   bool should_finish_import = false;  // --finish: end an import that was started with --follow

@@ -131,7 +131,7 @@ namespace seshat::cli {
   return probe;
 }
 
-// Tries to listen on `addr`, and returns the outcome. `setting_name` names the address's setting.
+// Tries to listen on `addr`, and returns the outcome. `setting_name` is the address's setting.
 [[nodiscard]] inline PortProbeResult probe_listen_address(std::string_view setting_name,
                                                           const std::string& addr) {
   using Tcp = asio::ip::tcp;

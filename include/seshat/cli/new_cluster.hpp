@@ -165,7 +165,7 @@ class NewClusterWriter final : public backup::RecordSink {
       state_changed_condition_.notify_all();
     });
   }
-  // Waits until at most `max_batch_count` batches are in flight. Fails if a write or the node has failed.
+  // Waits until at most `max_batch_count` are in flight. Fails if a write or the node has failed.
   [[nodiscard]] Result<void> wait_for_in_flight_batches(std::size_t max_batch_count) {
     std::unique_lock lock(mutex_);
     state_changed_condition_.wait(

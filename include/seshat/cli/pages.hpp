@@ -274,7 +274,7 @@ inline std::vector<Flag> subcommand_completions() {
   return completions;
 }
 
-// Returns `text` in single quotes. `escaped_quote` is the shell's escape sequence for a single quote.
+// Returns `text` in single quotes. `escaped_quote` is how the shell escapes a single quote.
 inline std::string shell_quoted(std::string_view text, std::string_view escaped_quote) {
   std::string out = "'";
   for (const char c : text) {
@@ -403,7 +403,7 @@ inline constexpr auto kGeneratedFiles = std::to_array<GeneratedFile>({
     {"seshat.fish", detail::fish_completion},
 });
 
-// Returns the contents of the generated file named `file_name`, or nullopt if there is no such file.
+// Returns the contents of the generated file `file_name`, or nullopt if there is no such file.
 [[nodiscard]] inline std::optional<std::string> generate_file_contents(std::string_view file_name) {
   const auto found = std::ranges::find(kGeneratedFiles, file_name, &GeneratedFile::name);
   return found == kGeneratedFiles.end() ? std::nullopt : std::optional(found->make_contents());

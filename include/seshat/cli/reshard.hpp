@@ -116,9 +116,9 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& options
   return text;
 }
 
-// Polls the cluster's nodes until the resharding with the id `plan_id` has ended. Returns the last
-// reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
-// copy another set of keys.
+// Polls the cluster's nodes until the resharding `plan_id` has ended. Returns the last reply of
+// SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to copy
+// another set of keys.
 inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& options_per_member,
                                            std::uint64_t plan_id, std::uint64_t no_reply_timeout_ms,
                                            std::ostream& err) {

@@ -31,8 +31,8 @@ inline std::string hint_for_starting_node(const Options& options) {
          (options.node_id == 1 ? "" : " --id " + std::to_string(options.node_id));
 }
 
-// Opens `file` as a Seshat backup or a Redis dump. If the backup has an SQL database, `on_sql_chunk`
-// receives that database in chunks.
+// Opens `file` as a Seshat backup or a Redis dump. If the backup has an SQL database,
+// `on_sql_chunk` receives that database in chunks.
 inline Result<std::unique_ptr<backup::RecordSource>> open_backup_source(
     const Options& options, backup::InputFile& file,
     const backup::Writer::WriteCallback& on_sql_chunk = {}) {

@@ -54,8 +54,8 @@ inline const resp::Value* find_error(const resp::Value& reply) {
 
 using Words = std::vector<std::string_view>;
 
-// Calls `emit_command` with the commands that write the next batch of a collection's elements. Returns
-// whether more elements may remain.
+// Calls `emit_command` with the commands that write the next batch of a collection's elements.
+// Returns whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record,
                                   backup::ElementReader& element_reader,
                                   const std::function<void(const Words&)>& emit_command) {
@@ -88,9 +88,9 @@ inline bool emit_element_commands(const backup::Record& record,
   return element_count == kMaxElementsPerBatch;
 }
 
-// Calls `emit_command` with each Redis command that is needed to restore `record`. A large collection is
-// restored in several transactions. Each of them also sets the key's expiry time, if any, so that
-// clients never see the key without it.
+// Calls `emit_command` with each Redis command that is needed to restore `record`. A large
+// collection is restored in several transactions. Each of them also sets the key's expiry time, if
+// any, so that clients never see the key without it.
 inline void emit_record_commands(const backup::Record& record,
                                  const std::function<void(const Words&)>& emit_command) {
   if (record.type == backup::RecordType::kUser) {
@@ -238,9 +238,9 @@ class RunningClusterWriter final : public backup::RecordSink {
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
   [[nodiscard]] bool may_have_written_keys() const { return may_have_written_keys_; }
 
-  // Sends `request_count` pipelined requests to the leader, and returns the replies. A permanent error is
-  // returned as a reply. After a temporary failure all requests are sent again, so they must be
-  // idempotent.
+  // Sends `request_count` pipelined requests to the leader, and returns the replies. A permanent
+  // error is returned as a reply. After a temporary failure all requests are sent again, so they
+  // must be idempotent.
   [[nodiscard]] Result<std::vector<resp::Value>> call_pipelined(const std::string& encoded_requests,
                                                                 std::size_t request_count) {
     Result<std::vector<resp::Value>> replies = Error{};
@@ -378,8 +378,8 @@ class RunningClusterWriter final : public backup::RecordSink {
                           error_hint};
   }
 
-  // Checks that the database number `highest_database` exists in the cluster. Otherwise a SELECT would fail
-  // inside a batch, and the following keys would be written to the wrong database.
+  // Checks that `highest_database` exists in the cluster. Otherwise a SELECT would fail inside a
+  // batch, and the following keys would be written to the wrong database.
   [[nodiscard]] detail::CommandOutcome check_database_exists(std::uint32_t highest_database) {
     if (highest_database == 0) return {kDone};
     for (const std::uint32_t database : {highest_database, 0U}) {

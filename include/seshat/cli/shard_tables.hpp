@@ -22,7 +22,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Formats the list of integers in the field `field_name` of `row`, as in "1,2,3". A list longer than
+// Formats the list of integers in one field of `row`, as in "1,2,3". A list longer than
 // `max_shown_count` is abbreviated, as in "1,13,25,...,1021".
 inline std::string format_integer_list(const resp::Value& row, std::string_view field_name,
                                        std::size_t max_shown_count) {

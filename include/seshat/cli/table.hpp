@@ -127,7 +127,7 @@ class Table {
   return text.data();
 }
 
-// Formats the time since `event_time_ms`, for example "3 minutes ago". Returns "" if `event_time_ms` is 0.
+// Formats the time since `event_time_ms`, such as "3 minutes ago". Returns "" if that is 0.
 [[nodiscard]] inline std::string format_time_ago(std::uint64_t event_time_ms,
                                                  std::uint64_t now_ms) {
   if (event_time_ms == 0) return {};
@@ -229,8 +229,8 @@ class ProgressLine {
     return is_terminal_ && Clock::now() - last_drawn_at_ >= kRedrawInterval;
   }
 
-  // Redraws the line, with `done_amount` as a percentage of `total_amount`. Pass 0 for `total_amount` or `copied_bytes` if
-  // the value is unknown.
+  // Redraws the line, with `done_amount` as a percentage of `total_amount`. Pass 0 for
+  // `total_amount` or `copied_bytes` if the value is unknown.
   void redraw(std::uint64_t done_amount, std::uint64_t total_amount, std::uint64_t key_count,
               std::uint64_t copied_bytes) {
     last_drawn_at_ = Clock::now();

@@ -71,8 +71,8 @@ struct CallStats {
     for (const auto& [bucket_limit_us, call_count] : other.count_by_bucket_limit_us)
       count_by_bucket_limit_us[bucket_limit_us] += call_count;
   }
-  // Returns the calls made since the sample `earlier_stats`. Returns all calls if the counters were reset
-  // in between, by CONFIG RESETSTAT or a restart.
+  // Returns the calls made since `earlier_stats`. Returns all calls if the counters were reset in
+  // between, by CONFIG RESETSTAT or a restart.
   [[nodiscard]] CallStats delta_since(CallStats earlier_stats) const {
     if (count < earlier_stats.count) return *this;
     CallStats delta{count - earlier_stats.count};
@@ -141,8 +141,9 @@ class NodePoller {
     options_.retry_timeout_ms = 0;
   }
 
-  // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the result
-  // is empty and last_error() says why. `command_stats_name` is the command's name in the node's statistics.
+  // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the
+  // result is empty and last_error() says why. `command_stats_name` is the command's name in
+  // the node's statistics.
   [[nodiscard]] std::vector<resp::Value> send_pipeline(
       const std::string& command_stats_name,
       const std::vector<std::vector<std::string>>& requests) {
@@ -554,7 +555,7 @@ class RawTerminal {
   RawTerminal(const RawTerminal&) = delete;
   RawTerminal& operator=(const RawTerminal&) = delete;
 
-  // Draws `screen_text` over the old screen contents. Clearing the screen first would cause flicker.
+  // Draws `screen_text` over the old contents. Clearing the screen first would cause flicker.
   static void draw_screen(std::string_view screen_text, std::ostream& out) {
     winsize window_size{};
     const bool is_size_known =

@@ -104,8 +104,8 @@ inline std::string format_us_as_ms(std::uint64_t us) {
   return std::to_string(us / 1000) + "." + std::string(3 - fraction.size(), '0') + fraction;
 }
 
-// Returns the bar of '#' characters for `row`, on a time axis that ends at `trace_end_us`. A bar has at
-// least one character.
+// Returns the bar of '#' characters for `row`, on a time axis that ends at `trace_end_us`. A bar
+// has at least one character.
 inline std::string format_timeline_bar(const StepRow& row, std::uint64_t trace_end_us) {
   constexpr std::uint64_t kTimelineWidth = 40;
   const auto column_at = [&](std::uint64_t us) {

@@ -101,7 +101,7 @@ class FoundingDecider {
   [[nodiscard]] NodeId lowest_founder_id() const {
     return settings_.initial_members.begin()->first;
   }
-  // Records the decision to create a new cluster. `founder_incarnations` has the incarnation of each member.
+  // Records the decision to create a new cluster, with the incarnation of each member.
   void become_founder(const Incarnations& founder_incarnations) {
     node_origin_ = {settings_.initial_members, {}, founder_incarnations};
     own_report_.is_undecided = false;

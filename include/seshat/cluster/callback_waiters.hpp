@@ -23,8 +23,8 @@ class CallbackWaiters {
   // A single callback for success and failure. It receives null if the request was refused.
   using OutcomeOrNullCallback = std::function<void(const Outcome*)>;
 
-  // Returns a new Waiter that calls `done_callback` or `failure_callback` and then deletes itself. On a follower, a
-  // request with this Waiter is always forwarded to the leader.
+  // Returns a new Waiter that calls `done_callback` or `failure_callback` and then deletes itself.
+  // On a follower, a request with this Waiter is always forwarded to the leader.
   [[nodiscard]] Waiter& create_waiter(DoneCallback&& done_callback,
                                       FailureCallback&& failure_callback) {
     const std::uint64_t id = next_id_++;

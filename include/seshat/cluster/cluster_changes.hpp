@@ -173,7 +173,7 @@ class ClusterChangeCoordinator {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
-  // Queues a request about `target_node`. Every tick calls `poll_stage` to get the request's stage.
+  // Queues a request about `target_node`. Every tick calls `poll_stage` to get its stage.
   // `on_reply` is called when the request has succeeded, failed or timed out.
   void add_pending_request(NodeId target_node, std::function<RequestStage()> poll_stage,
                            ReplyCallback on_reply) {
@@ -236,12 +236,12 @@ class ClusterChangeCoordinator {
   void record_backup_time(std::uint64_t backup_time_ms, ReplyCallback on_reply);
   void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback on_reply);
   // Makes `request.node` the leader of the cluster-wide groups that this node leads. If
-  // `includes_all_groups` is set, also asks the leaders of the other cluster-wide groups to transfer their
-  // leadership.
+  // `includes_all_groups` is set, also asks the leaders of the other cluster-wide groups to
+  // transfer their leadership.
   void transfer_leadership(const AdminRequest& request, bool includes_all_groups,
                            ReplyCallback on_reply);
-  // Advances the transfer of one group's leadership to node `target_node`. If another node leads the group,
-  // that node is asked to transfer only if `includes_all_groups` is set.
+  // Advances the transfer of one group's leadership to `target_node`. If another node leads the
+  // group, that node is asked to transfer only if `includes_all_groups` is set.
   [[nodiscard]] RequestStage advance_leadership_transfer(Replica& replica, NodeId target_node,
                                                          bool includes_all_groups,
                                                          LeadershipTransfer& transfer);
@@ -306,7 +306,7 @@ class ClusterChangeCoordinator {
     return raft.configuration_index() <= raft.commit_index() &&
            raft.configuration() == membership_.desired_configuration();
   }
-  // Returns whether `node` has applied each group's log up to the index that `required_index_of` returns.
+  // Returns whether `node` has applied each group's log up to the index from `required_index_of`.
   template <class RequiredIndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, RequiredIndexOf required_index_of) const;
   // Returns whether `node` is a member of every cluster-wide group and has applied their current
@@ -653,8 +653,8 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
 }
 
 // Transfers the leadership of the groups in `cluster_wide_replicas_` to `request.node`. Asks each
-// group's leader once per term, and waits for groups without a leader. If `includes_all_groups` is false,
-// only the groups that this node leads are transferred.
+// group's leader once per term, and waits for groups without a leader. If `includes_all_groups` is
+// false, only the groups that this node leads are transferred.
 //
 // Once the target node has led a group, the request does not transfer that group again. The request
 // also gives up after kMaxLeaderTransferAttempts attempts in one group. Without these rules, two

@@ -6,7 +6,7 @@
 //   forward_write() ──────────── ForwardedRequest{id, operation} ─> adds a timestamp, then proposes
 //   waiter.on_done() <────────── ForwardedReply{id, outcome} ────── applies the write and replies
 //
-//   request_read_index() ─ ForwardedRequest{id, after_write_id} ──> confirms leadership (ReadIndex)
+//   request_read_index() ─────── ForwardedRequest{id, write id} ──> confirms leadership (ReadIndex)
 //   waiter.on_read_allowed() <── ForwardedReply{id, index, time} ── replies with its applied index
 //   once `index` is applied
 //
@@ -102,8 +102,9 @@ class RequestForwarder {
     ~Host() = default;
   };
 
-  // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply. `initial_request_id`
-  // should be random, so that request ids are not reused after a restart. `listener` may be null.
+  // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply.
+  // `initial_request_id` should be random, so that request ids are not reused after a restart.
+  // `listener` may be null.
   RequestForwarder(std::map<GroupId, Replica*> replicas, const Clock& clock,
                    std::uint64_t timeout_ms, std::uint64_t initial_request_id, Host& host,
                    RaftListener* listener = nullptr)
@@ -125,8 +126,8 @@ class RequestForwarder {
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
                               OperationType operation_type = OperationType::kCommand);
   // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable
-  // read. If the read must see an earlier write, pass the result of forward_write() as `after_write_id`.
-  // Otherwise pass 0.
+  // read. If the read must see an earlier write, pass the result of forward_write() as
+  // `after_write_id`. Otherwise pass 0.
   void request_read_index(GroupId group, std::uint64_t after_write_id, Waiter& waiter) {
     const bool follows_in_flight_write = has_write_in_flight(after_write_id);
     ReadBatch& batch = unsent_read_batches_[{group, follows_in_flight_write}];
@@ -134,9 +135,9 @@ class RequestForwarder {
       batch.after_write_id = std::max(batch.after_write_id, after_write_id);
     batch.read_waiters.push_back(&waiter);
   }
-  // Sends a read to the leader for execution. If the write `after_write_id` is still unanswered, holds
-  // the read back until the answer arrives. Otherwise the read could overtake the write, because
-  // reads and writes use separate send queues.
+  // Sends a read to the leader for execution. If the write `after_write_id` is still unanswered,
+  // holds the read back until the answer arrives. Otherwise the read could overtake the write,
+  // because reads and writes use separate send queues.
   void forward_read_to_leader(GroupId group, std::uint64_t after_write_id, std::string body,
                               Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_write_id)) {
@@ -336,7 +337,7 @@ class RequestForwarder {
   [[nodiscard]] bool has_active_listener() const {
     return raft_listener_ != nullptr && raft_listener_->is_listening;
   }
-  // Reports a request event to the listener. `trace_steps` are the trace steps that the leader sent, if
+  // Reports a request event to the listener. `trace_steps` are the steps that the leader sent, if
   // any. Call it only if has_active_listener().
   void report_request_event(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
                             const std::vector<TraceStep>* trace_steps = nullptr) const {
@@ -410,8 +411,9 @@ class RequestForwarder {
     return sent_requests_.extract(position);
   }
 
-  // Returns the log index of the last unanswered write that node `up_to_id.from` has forwarded for
-  // `up_to_id.group`. Ignores writes with ids above `up_to_id.id`. Returns 0 if there is no such write.
+  // Returns the log index of the last unanswered write that node `up_to_id.from` has forwarded
+  // for `up_to_id.group`. Ignores writes with ids above `up_to_id.id`. Returns 0 if there is
+  // no such write.
   [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& up_to_id) const {
     for (auto position = incoming_writes_.upper_bound(up_to_id);
          position != incoming_writes_.begin();) {
@@ -634,9 +636,9 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     replicas_.at(request.group)->notify_reader_when_applied(reply.index, *read_waiter);
 }
 
-// Fails the requests in flight for which `should_fail` is true. Writes fail with `write_refusal`; reads
-// fail with a timeout or a no-leader error. A waiter may send new requests from its on_failed()
-// callback. Those requests are not affected.
+// Fails the requests in flight for which `should_fail` is true. Writes fail with `write_refusal`;
+// reads fail with a timeout or a no-leader error. A waiter may send new requests from its
+// on_failed() callback. Those requests are not affected.
 template <class Predicate>
 void RequestForwarder::fail_requests_if(Predicate should_fail, Refusal write_refusal) {
   const std::uint64_t last_existing_id = last_request_id_;

@@ -75,8 +75,8 @@ struct ReconciledOrigin {
 };
 
 // Returns a hash of the founding settings. Until their cluster has an id, founders recognize each
-// other by this hash. The hash is FNV-1a over "id=addr," for each founder, then over `shard_count` if
-// that exceeds 1.
+// other by this hash. The hash is FNV-1a over "id=addr," for each founder, then over `shard_count`
+// if that exceeds 1.
 [[nodiscard]] inline std::uint64_t hash_founding_settings(
     const std::map<NodeId, std::string>& founders, std::uint32_t shard_count) {
   std::uint64_t hash = kFnv1aOffsetBasis;

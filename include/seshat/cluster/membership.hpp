@@ -98,8 +98,8 @@ class Membership {
     self_.shard_count = initial_shard_count(map);
     set_initial_members(initial_members_);
   }
-  // Returns whether `hello` has joined so recently that this node does not list it yet. The peer's
-  // cluster id proves the join: only a member could have given it that id.
+  // Returns whether the sender of `hello` has joined so recently that this node does not list it
+  // yet. The peer's cluster id proves the join: only a member could have given it that id.
   [[nodiscard]] bool is_from_unlisted_new_member(const Hello& hello) const {
     return is_from_this_cluster(hello) && !is_from_removed_member(hello) &&
            !member_addrs().contains(hello.node_id);

@@ -62,7 +62,7 @@ namespace detail {
   return found == map.shards.end() ? KeySet{} : found->owned_keys();
 }
 
-// Returns the id of a reusable empty shard that is not in `used_ids`, or else an id for a new shard.
+// Returns the id of a reusable empty shard that is not in `used_ids`, or else a new id.
 [[nodiscard]] inline GroupId pick_empty_or_new_shard(const ShardMap& map,
                                                      const std::set<GroupId>& used_ids) {
   for (const GroupInfo& shard : map.shards) {
@@ -71,9 +71,9 @@ namespace detail {
   return unused_group_id(map, used_ids);
 }
 
-// Divides `unit_count` key units (slots or databases), starting at `first_unit`, evenly among `target_shards`. Each
-// shard keeps as many of its current units as possible. Units that change their shard are added to
-// `incoming_keys`, under the new shard's id.
+// Divides `unit_count` key units (slots or databases), starting at `first_unit`, evenly among
+// `target_shards`. Each shard keeps as many of its current units as possible. Units that change
+// their shard are added to `incoming_keys`, under the new shard's id.
 inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit,
                                  KeyUnit unit_count, const std::set<GroupId>& target_shards,
                                  std::map<GroupId, KeySet>& incoming_keys) {
@@ -207,8 +207,8 @@ inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shard
 
 // Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
 inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
-  // The limit of `plan.recent_failure_count`. Each failure halves the size of the next move, if its keys can be
-  // split.
+  // The limit of `plan.recent_failure_count`. Each failure halves the size of the next move, if its
+  // keys can be split.
   constexpr std::uint32_t kMaxMoveSizeHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;

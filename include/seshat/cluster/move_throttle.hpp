@@ -68,7 +68,7 @@ class MoveThrottle {
     double reply_count = 0;
     double total_latency_us = 0;
 
-    // Adds the period `next_period`, after halving the weight of the earlier periods.
+    // Adds `next_period`, after halving the weight of the earlier periods.
     void decay_and_add(const PeriodTraffic& next_period) {
       *this = {duration_ms / 2 + next_period.duration_ms,
                request_count / 2 + next_period.request_count,

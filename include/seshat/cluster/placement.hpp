@@ -154,8 +154,8 @@ class Placement {
         !replica.is_transferring_leadership())
       transfer_to_preferred_leader(replica, false);
   }
-  // Returns the node that should lead the group. That is `preferred_node`, unless an eligible node has a
-  // higher node.leader_priority.
+  // Returns the node that should lead the group. That is `preferred_node`, unless an eligible node
+  // has a higher node.leader_priority.
   [[nodiscard]] NodeId choose_leader_by_priority(const Replica& replica,
                                                  NodeId preferred_node) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
@@ -172,7 +172,7 @@ class Placement {
   void on_move_finished(std::uint64_t move_number) { last_finished_move_number_ = move_number; }
 
   // ---- reports
-  // Adds the reachable voters and the state of the shards to `own_status`, this node's status report.
+  // Adds the reachable voters and the state of the shards to this node's status report.
   void add_shard_state_to(NodeStatus& own_status) const;
   // Records the status that node `from` has reported. Call it for this node's own status, too.
   void on_peer_status(NodeId from, const NodeStatus& status);
@@ -489,9 +489,9 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   copy_shards_into_map(map_with_keys);
 }
 
-// Returns `hosts` without the nodes that have been unreachable for `replace_unreachable_after_ms`. Those nodes
-// stay cluster members, and get new replicas when they return. Returns all hosts if a shard with
-// keys has no leader, or if fewer than `min_host_count` hosts are usable.
+// Returns `hosts` without the nodes that have been unreachable for `replace_unreachable_after_ms`.
+// Those nodes stay cluster members, and get new replicas when they return. Returns all hosts if a
+// shard with keys has no leader, or if fewer than `min_host_count` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t min_host_count) const {
   const auto has_leader_or_is_empty = [this](const ShardState& shard) {
@@ -694,7 +694,7 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
 }
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
-// the index `catch_up_index`. The member must also have applied the shard's configuration and the system
+// `catch_up_index`. The member must also have applied the shard's configuration and the system
 // group's log.
 inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft,
                                                             GroupId shard_id,

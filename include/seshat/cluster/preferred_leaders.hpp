@@ -43,10 +43,10 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
-// Takes one shard away from the node `visited_nodes.back()`, by giving the shard another preferred leader.
-// The node that gains a shard must have had at most `max_shard_count` shards. A chain of moves may be
-// needed: A passes one shard to B, and B passes another to C (an augmenting path). `visited_nodes` lists the
-// nodes that were already tried. Returns true on success.
+// Takes one shard away from `visited_nodes.back()`, by giving the shard another preferred leader.
+// The node that gains a shard must have had at most `max_shard_count` shards. A chain of moves may
+// be needed: A passes one shard to B, and B passes another to C (an augmenting path).
+// `visited_nodes` lists the nodes that were already tried. Returns true on success.
 inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards,
                                           std::vector<NodeId>& visited_nodes,
                                           std::ptrdiff_t max_shard_count) {

@@ -104,8 +104,8 @@ class PubSubRelay {
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers. `predecessor` is
-  // the id of its predecessor, which must be delivered first.
+  // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers.
+  // `predecessor` is the id of the message that must be delivered first.
   void deliver_message_from_log(GroupId group, Index entry_index, PubSubMessageId predecessor,
                                 bool is_sharded, std::string_view channel, std::string_view text) {
     const PubSubMessageId id{script_publisher_id(group), entry_index.value};
@@ -130,9 +130,8 @@ class PubSubRelay {
   [[nodiscard]] PubSubMessageId last_sent_message_id() const {
     return message_id_if_recent(last_sent_message_);
   }
-  // Records that the script at log index `entry_index` has published Pub/Sub messages, so that this
-  // node's later messages are delivered after them. Call it when a local client gets the script's
-  // reply.
+  // Records that the script at `entry_index` has published Pub/Sub messages, so that this node's
+  // later messages are delivered after them. Call it when a local client gets the script's reply.
   void on_script_published(GroupId group, Index entry_index) {
     SentMessage& last_message = last_script_messages_[group];
     last_message = {
@@ -209,9 +208,9 @@ class PubSubRelay {
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
-  // Returns the id of `message` if it was sent recently, or else an empty id. A new message must not
-  // name an old one as its predecessor. A recently started node has never received the old message,
-  // and would wait for it in vain.
+  // Returns the id of `message` if it was sent recently, or else an empty id. A new message must
+  // not name an old one as its predecessor. A recently started node has never received the old
+  // message, and would wait for it in vain.
   [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& message) const {
     return clock_.now_ms() < message.sent_at_ms + MessageReorderBuffer::kMaxWaitMs
                ? message.id

@@ -27,7 +27,7 @@ namespace seshat {
 struct RaftEvent {
   enum class Kind : std::uint8_t {
     kProposed,  // the leader appended entry `last_index` to its log in memory
-    // Entries `first_index` to `last_index` are being written to disk; `write_id` identifies the write.
+    // Entries `first_index` to `last_index` are being written to disk, as the write `write_id`.
     kWriting,
     kSynced,         // the write `write_id` and all earlier ones are on disk
     kCommitted,      // entries `first_index` to `last_index` are committed
@@ -62,7 +62,7 @@ struct RequestEvent {
     kRequestReadIndex,   // a read asks the leader which entry this node must have applied
     kConfirmLeadership,  // a read waits for a majority to confirm that this node still leads
     kCatchUp,            // a read waits until this node has applied earlier writes
-    kAwaitExpiry,  // a read has found an expired key, and waits for the log entry that removes the key
+    kAwaitExpiry,  // a read has found an expired key, and waits for the log entry that removes it
     kReadMemory,
     kReadDisk,
     kReply,
@@ -97,7 +97,8 @@ class RaftListener {
   // message.
   virtual void before_message_sent(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
-  // trace only if the request takes at least `min_duration_us`. A call of end_forwarded_trace() must follow.
+  // trace only if the request takes at least `min_duration_us`. A call of end_forwarded_trace()
+  // must follow.
   [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_duration_us*/) {
     return {};
   }

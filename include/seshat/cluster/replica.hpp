@@ -65,11 +65,13 @@ class Replica {
 
   // ---- clients
   // Appends `data` to the log and returns the entry's index. To see this write, a read must pass
-  // that index as `last_write_index`. If the proposal is refused, calls waiter.on_failed() and returns 0.
+  // that index as `last_write_index`. If the proposal is refused, calls waiter.on_failed() and
+  // returns 0.
   Index propose(std::string data, Waiter& waiter);
-  // Returns whether a linearizable read may access the state machine now. `last_write_index` is the index of
-  // the caller's last write, which the read must see. The function reads the clock on every call,
-  // because a cached time could make an expired lease look valid after the process was paused.
+  // Returns whether a linearizable read may access the state machine now. `last_write_index` is
+  // the index of the caller's last write, which the read must see. The function reads the clock
+  // on every call, because a cached time could make an expired lease look valid after the
+  // process was paused.
   [[nodiscard]] bool can_read_now(Index last_write_index) {
     if (has_disk_failed_) return false;
     const auto read_index = raft_.lease_read(dependencies_.clock.now_ms());
@@ -112,8 +114,8 @@ class Replica {
     raft_.transfer_leadership(dependencies_.clock.now_ms(), target, true);
   }
   // Callbacks with which the Replica's owner prepares for a leadership transfer.
-  // request_leadership_transfer() calls `request_transfer`, and the owner calls transfer_leadership_now()
-  // when it is ready.
+  // request_leadership_transfer() calls `request_transfer`, and the owner calls
+  // transfer_leadership_now() when it is ready.
   struct LeaderTransferHooks {
     // Requests a leadership transfer to the given node. Node id 0 leaves the choice to the
     // callback.
@@ -178,8 +180,8 @@ class Replica {
   void on_snapshot_transfer_started(NodeId peer, Index index) {
     raft_.sending_snapshot(peer, index);
   }
-  // Reports the end of a snapshot transfer to `peer`. `installed_index` is the snapshot's index, or 0 on
-  // failure.
+  // Reports the end of a snapshot transfer to `peer`. `installed_index` is the index of the
+  // snapshot, or 0 if the transfer has failed.
   void on_snapshot_transfer_ended(NodeId peer, Index installed_index) {
     raft_.snapshot_ended(dependencies_.clock.now_ms(), peer, installed_index);
     report_raft_state();
@@ -199,7 +201,7 @@ class Replica {
   }
 
   // Passes Raft's pending output to the disk, the network and the state machine. With
-  // `should_hold_proposals`, new proposals are held back, so that more of them share one disk write.
+  // `should_hold_proposals`, new proposals wait, so that more of them share one disk write.
   void process_ready(bool should_hold_proposals = false);
   // Refuses all waiting and future requests. Call it when the disk has failed. process_ready() must
   // not be called afterwards.
@@ -293,8 +295,8 @@ class Replica {
     if (has_disk_failed_) return Refusal::kDiskFailed;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  // Returns `last_write_index`, but at most the last log index. `last_write_index` is the index of a write that a read
-  // waits for. A new leader may have removed that write from the log. Without this limit, the read
+  // Returns `last_write_index`, but at most the last log index. A read waits for the write at that
+  // index, but a new leader may have removed the write from the log. Without this limit, the read
   // could then wait forever.
   [[nodiscard]] Index clamp_to_last_log_index(Index last_write_index) const {
     return std::min(last_write_index, raft_.log().last_index());

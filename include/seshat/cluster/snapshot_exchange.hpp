@@ -111,7 +111,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Handles a leader's offer of a snapshot: refuses the offer, or starts or resumes the transfer.
   void on_snapshot_offered(const SnapshotOffer& offer,
                            std::function<void(SnapshotOfferDecision)> send_decision);
-  // Starts installing a snapshot whose rows have all arrived. `send_reply` receives the final reply.
+  // Starts installing a snapshot whose rows have all arrived. `send_reply` gets the final reply.
   void on_snapshot_received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                             std::function<void(SnapshotReply)> send_reply);
   void on_connection_lost(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
@@ -198,7 +198,7 @@ class SnapshotExchange final : public SnapshotSender {
     for (const GroupId group : stale_groups) drop_incoming_snapshot(group);
   }
 
-  // Compacts the group's log if it has enough removable entries, or is larger than `threshold_bytes`.
+  // Compacts the group's log if it has enough removable entries, or exceeds `threshold_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t threshold_bytes);
   // Returns whether large entries are filling the log quickly. That is the case if, within a second
   // of the last compaction, another one could already free more than
@@ -457,8 +457,8 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
   }
   target_index = std::min(target_index, log_stats.durable_applied_index);
   if (target_index <= compacted_index) return;
-  // A small compaction is worthwhile only if the log is over its size limit (`threshold_bytes`), and
-  // the compaction frees at least a tenth of that limit.
+  // A small compaction is worthwhile only if the log is over its size limit (`threshold_bytes`),
+  // and the compaction frees at least a tenth of that limit.
   if (target_index - compacted_index < options_.snapshot_interval_entries) {
     const SnapshotStore& store = dependencies_.store;
     if (log_stats.size_bytes <= threshold_bytes) return;

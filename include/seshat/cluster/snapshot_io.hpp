@@ -43,8 +43,8 @@ class SnapshotStore {
                                                         std::uint64_t keep_size_bytes) const = 0;
   // Returns the approximate size of the log's entries up to and including `last_index`.
   [[nodiscard]] virtual std::uint64_t log_bytes_up_to(GroupId group, Index last_index) const = 0;
-  // Removes the applied entries up to and including `last_index`, once the applied state is durable. The
-  // store then calls StoreEvents::on_log_compacted().
+  // Removes the applied entries up to and including `last_index`, once the applied state is
+  // durable. The store then calls StoreEvents::on_log_compacted().
   virtual void compact_log(GroupId group, Index last_index) = 0;
   // Starts flushing the group's applied changes to disk, so that the group's log can be compacted.
   virtual void request_flush(GroupId group) = 0;

@@ -35,10 +35,11 @@ struct ApplyOptions {
 class StateMachine {
  public:
   virtual ~StateMachine() = default;
-  // Applies `entries`, which follow the last applied entry, and returns an Outcome for each applied
-  // entry. The call may stop early, but applies at least one entry. After an error, the state is
-  // unchanged and the batch must be discarded. Errors are deterministic, and so occur on every
-  // replica. The exceptions are a failed disk read and an error caused by ApplyOptions::must_finish_quickly.
+  // Applies `entries`, which follow the last applied entry, and returns an Outcome for
+  // each applied entry. The call may stop early, but applies at least one entry. After an
+  // error, the state is unchanged and the batch must be discarded. Errors are
+  // deterministic, and so occur on every replica. The exceptions are a failed disk read
+  // and an error caused by ApplyOptions::must_finish_quickly.
   [[nodiscard]] virtual Result<std::vector<Outcome>> apply(Batch& batch,
                                                            const std::vector<raft::Entry>& entries,
                                                            const ApplyOptions& options) = 0;

@@ -111,8 +111,8 @@ class Collection {
   // collection. The map must outlive this object.
   Collection(const OrderedMap& map, std::string_view data, ElementOrder order)
       : Collection(map, nullptr, data, order, {}) {}
-  // Opens a collection for writing. `allocate_id` is called to allocate an id if the collection outgrows
-  // one row and becomes a tree. The batch must outlive this object.
+  // Opens a collection for writing. `allocate_id` provides an id if the collection outgrows one row
+  // and becomes a tree. The batch must outlive this object.
   Collection(Batch& batch, std::string_view data, ElementOrder order, IdAllocator allocate_id)
       : Collection(batch, &batch, data, order, std::move(allocate_id)) {}
   Collection(const Collection&) = delete;
@@ -125,8 +125,8 @@ class Collection {
     return is_damaged_ ? Lookup::kFailed : page_rows_ ? page_rows_->read_status() : Lookup::kFound;
   }
 
-  // Charges `work_bytes` of work to the request's budget. If the budget is exceeded, marks the
-  // collection as failed and returns false.
+  // Charges `work_bytes` to the request's budget. If the budget is exceeded, marks the collection
+  // as failed and returns false.
   bool try_charge_work(std::uint64_t work_bytes) {
     is_over_work_budget_ = is_over_work_budget_ || !map_.try_charge_work(work_bytes);
     return !is_over_work_budget_;
@@ -162,9 +162,9 @@ class Collection {
   [[nodiscard]] std::string_view last_found_value() {
     return tree_ ? tree_->last_found_value() : last_found_value_;
   }
-  // Calls visit(element) for `count` elements from rank `first_rank` on. Stops early if the callback
-  // returns false. An element is valid only during its callback. Returns false if a row can't be
-  // read.
+  // Calls visit(element) for `count` elements from rank `first_rank` on. Stops early if the
+  // callback returns false. An element is valid only during its callback. Returns false if a row
+  // can't be read.
   template <class Visit>
   bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit);
   // Visits about `count` elements from `cursor` on, in hash order. Visits fewer if the elements are
@@ -269,8 +269,7 @@ inline std::string_view consume_metadata_prefix(std::string_view& data) {
   return encoded_metadata;
 }
 
-// Appends a collection's metadata (`encoded_metadata`) with its tag byte and length. Does nothing if `encoded_metadata` is
-// empty.
+// Appends a collection's metadata with its tag byte and length. Does nothing if it is empty.
 inline void append_metadata(std::string& out, std::string_view encoded_metadata) {
   if (encoded_metadata.empty()) return;
   out += kMetadataTag;
@@ -604,7 +603,7 @@ inline void Collection::insert_all_at(std::uint64_t rank,
   tree_->insert_all_at(rank, elements);
 }
 
-// Copies all pages of a collection to the id `copy_id`, for COPY and MOVE. Each row is read once and
+// Copies all pages of a collection to `copy_id`, for COPY and MOVE. Each row is read once and
 // copied unchanged, under the same page number. On success, returns kFound and makes `header` refer
 // to the copy.
 [[nodiscard]] inline Lookup copy_pages(Batch& batch, TreeHeader& header,

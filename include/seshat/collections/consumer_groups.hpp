@@ -135,8 +135,8 @@ class ConsumerGroup {
                              ConsumerFilter consumer_filter, Visit visit,
                              Direction direction = Direction::kForward);
 
-  // Records the entries `ids` as pending for `consumer_number`, and removes them from any other consumer.
-  // The ids must ascend.
+  // Records the entries `ids` as pending for the given consumer, and removes them from any other
+  // consumer. The ids must ascend.
   void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer_number,
                        std::uint64_t now_ms);
   // Adds or changes one pending entry. `old_entry` must be the current result of

@@ -209,7 +209,7 @@ class Hash {
       fields_by_expiry_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
     fields_by_expiry_->add_all(expiries);
   }
-  // Returns whether any field expires between now and the time `time_ms`.
+  // Returns whether any field expires between now and `time_ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t time_ms) {
     return fields_by_expiry_ && count_expired_by(time_ms) > expired_field_count_;
   }
@@ -231,7 +231,7 @@ class Hash {
   }
 
  private:
-  // Returns how many fields expire at or before the time `time_ms`.
+  // Returns how many fields expire at or before `time_ms`.
   [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t time_ms) {
     return fields_by_expiry_->count_scores_at_most(static_cast<double>(time_ms));
   }
@@ -280,9 +280,10 @@ class Hash {
     std::ranges::sort(live_field_ranks_);
     return true;
   }
-  // Finds the fields that never expire, and adds their ranks to live_field_ranks_. [first_rank, end_rank) is a
-  // range of fields_, and [expiry_first_rank, expiry_end_rank) is the matching range of fields_by_expiry_. If
-  // both have the same length, every field in the range expires. Otherwise each half is searched.
+  // Finds the fields that never expire, and adds their ranks to live_field_ranks_.
+  // [first_rank, end_rank) is a range of fields_, and [expiry_first_rank, expiry_end_rank) is the
+  // matching range of fields_by_expiry_. If both have the same length, every field in the range
+  // expires. Otherwise each half is searched.
   void collect_ranks_without_expiry(std::uint64_t first_rank, std::uint64_t end_rank,
                                     std::uint64_t expiry_first_rank,
                                     std::uint64_t expiry_end_rank) {

@@ -110,8 +110,8 @@ class PageRows {
   bool try_charge_search_work(std::uint64_t element_count = 1) {
     return try_charge_work(element_count * kWorkPerLookup);
   }
-  // Charges `work_bytes` to the request's work budget. Records a failure and returns false if the budget
-  // is exceeded.
+  // Charges `work_bytes` to the request's work budget. Records a failure and returns false if the
+  // budget is exceeded.
   bool try_charge_work(std::uint64_t work_bytes) {
     return map_.try_charge_work(work_bytes) || fail(Lookup::kNotInMemory);
   }
@@ -168,10 +168,10 @@ struct GarbageRows {
   bool is_complete = false;
 };
 
-// Finds up to `max_row_count` rows to delete for the garbage marker whose key is `marker_key`. Returns
+// Finds up to `max_row_count` rows to delete for the garbage marker at `marker_key`. Returns
 // kFound, or why a row could not be read. A subtree is swept from its leaves upwards, so that an
-// interrupted sweep can resume. `last_swept_key` is the last row that the previous call found for the
-// same marker.
+// interrupted sweep can resume. `last_swept_key` is the last row that the previous call found for
+// the same marker.
 [[nodiscard]] Lookup find_garbage_rows(const OrderedMap& map, std::string_view marker_key,
                                        std::size_t max_row_count, GarbageRows& garbage,
                                        std::string_view last_swept_key = {});
@@ -215,7 +215,7 @@ inline std::uint64_t PageRows::allocate_page() {
 
 namespace garbage_detail {
 
-// Returns the row key of `page_number`. `key_prefix` is the key prefix of the collection's rows.
+// Returns the row key of `page_number`. `key_prefix` is shared by all of the collection's rows.
 inline std::string page_row_key(std::string_view key_prefix, std::uint64_t page_number) {
   std::string row_key(key_prefix);
   append_page_number(row_key, page_number);

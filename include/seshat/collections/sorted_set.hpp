@@ -83,8 +83,7 @@ class SortedSet {
     if (score == std::numeric_limits<double>::infinity()) return size();
     return count_scores_below(std::nextafter(score, std::numeric_limits<double>::infinity()));
   }
-  // Calls visit(member, score) for `count` members from rank `first_rank` on, until the callback returns
-  // false.
+  // Calls visit(member, score) for `count` members from `first_rank` on, until it returns false.
   template <class Visit>
   bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
     return elements_.visit(first_rank, count, direction, [&](const Element& element) {
@@ -117,8 +116,8 @@ class SortedSet {
       member_tree->erase(Collection::hash_prefixed_key(member));
     return true;
   }
-  // Erases `count` members from rank `first_rank` on. The cost is O(log n) for each erased member. If
-  // most members are erased, the cost is O(log n) for each remaining member instead.
+  // Erases `count` members from rank `first_rank` on. The cost is O(log n) for each erased member.
+  // If most members are erased, the cost is O(log n) for each remaining member instead.
   void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // Makes erase_range() hold at most about 16 MB of members in memory at a time. The limit affects
   // which pages are written, so either all replicas must call this function, or none.
@@ -127,8 +126,8 @@ class SortedSet {
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kMaxMembersPerEraseStep = 65'536;
-  // The next two functions update the member-to-score tree for `count` members from rank `first_rank`
-  // on. Both return how many members they processed, which may be fewer than `count`.
+  // The next two functions update the member-to-score tree for `count` members from rank
+  // `first_rank` on. Both return how many members they processed, which may be fewer than `count`.
   std::uint64_t remove_range_from_member_tree(std::uint64_t first_rank, std::uint64_t count);
   std::uint64_t add_range_to_member_tree(std::uint64_t first_rank, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).

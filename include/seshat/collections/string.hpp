@@ -36,8 +36,8 @@ class String {
   static constexpr std::uint64_t kMaxUnpagedBytes = 2 * kPageBytes;
 
   // Opens a string from `data`, the stored value of its Redis key. If `is_paged` is false, `data`
-  // must outlive this object. `allocate_id` allocates an id when the string is split into pages. Without
-  // `allocate_id`, the string is never split.
+  // must outlive this object. `allocate_id` provides an id when the string is split into pages.
+  // Without `allocate_id`, the string is never split.
   String(const OrderedMap& map, std::string_view data, bool is_paged,
          Collection::IdAllocator allocate_id = {});
 
@@ -51,8 +51,8 @@ class String {
   // Returns the size of the pages that were read.
   [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
 
-  // Returns `byte_count` bytes from `offset` on, or fewer at the end of the string or after an error.
-  // The next read or change of this string invalidates the returned view.
+  // Returns `byte_count` bytes from `offset` on, or fewer at the end of the string or after an
+  // error. The next read or change of this string invalidates the returned view.
   [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t byte_count);
   // Returns the first `byte_count` bytes of a paged string, or the whole string if it is shorter.
   [[nodiscard]] std::string read_prefix(std::uint64_t byte_count) {

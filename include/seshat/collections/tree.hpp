@@ -68,9 +68,9 @@ class Tree {
   [[nodiscard]] SearchResult find(std::string_view key);
   [[nodiscard]] std::string_view last_found_value() { return found_element().value; }
 
-  // Calls visit(element) for `count` elements from rank `first_rank` on, until the callback returns
-  // false. kBackward visits the same elements in reverse order. Returns false if a row can't be
-  // read.
+  // Calls visit(element) for `count` elements from rank `first_rank` on, until the callback
+  // returns false. kBackward visits the same elements in reverse order. Returns false if a row
+  // can't be read.
   template <class Visit>
   bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit);
 
@@ -81,7 +81,7 @@ class Tree {
   void replace_at(std::uint64_t rank, std::string_view value);
   // Erases the element with this key. Returns whether it existed.
   bool erase(std::string_view key);
-  // Erases `count` elements from rank `first_rank` on. Whole subtrees are marked for later deletion.
+  // Erases `count` elements from `first_rank` on. Whole subtrees are marked for later deletion.
   void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // Bulk versions of put(), erase() and insert_at(). The keys must ascend. All changes to a leaf
   // are written together, and an unchanged leaf is not written. put_all() returns how many elements
@@ -121,8 +121,8 @@ class Tree {
     search_path_.reserve(kMaxLevels);
     return search_path_.emplace_back();
   }
-  // Reads page `page_number` into search_path_[depth]. If the page is a leaf, removes the deeper levels
-  // from search_path_. Returns false on failure.
+  // Reads page `page_number` into search_path_[depth]. If the page is a leaf, removes the deeper
+  // levels from search_path_. Returns false on failure.
   bool load_page_into_path(std::size_t depth, std::uint64_t page_number);
   // Reads and decodes page `page_number` into `node`. Returns false on failure.
   bool read_page(std::uint64_t page_number, PathNode& node);
@@ -170,8 +170,9 @@ class Tree {
                                           std::uint64_t& erased_count);
 
   // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and
-  // merges pages if needed. `count_delta` is the change in the number of elements. If `recheck_whole_path` is set,
-  // every page on the path is encoded and checked again, even if `count_delta` is 0.
+  // merges pages if needed. `count_delta` is the change in the number of elements. If
+  // `recheck_whole_path` is set, every page on the path is encoded and checked again, even if
+  // `count_delta` is 0.
   void write_leaf_and_rebalance(std::int64_t count_delta, bool recheck_whole_path = false);
   static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
@@ -180,8 +181,8 @@ class Tree {
     child.count = count;
   }
   void remove_empty_page(std::size_t depth);
-  // Splits the page search_path_[depth] in two. `changed_entry_index` is the position of the entry that made
-  // the page grow.
+  // Splits the page search_path_[depth] in two. `changed_entry_index` is the position of the entry
+  // that made the page grow.
   void split_page(std::size_t depth, std::size_t changed_entry_index);
   // Returns the position at which to split the page at `depth` of the search path.
   [[nodiscard]] std::size_t choose_split_index(std::size_t depth,
@@ -190,7 +191,7 @@ class Tree {
   [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
   bool try_merge_with_sibling(std::size_t depth);
   void collapse_root();
-  // Removes `count` elements, starting at rank `first_rank`, from the subtree of page `page_number`.
+  // Removes `count` elements, starting at `first_rank`, from the subtree at `page_number`.
   bool erase_in_subtree(std::uint64_t page_number, std::uint64_t first_rank, std::uint64_t count);
   // Frees the overflow rows or subtrees of entries that were removed from a page.
   void free_removed_entries(std::uint8_t level, std::vector<Entry> removed_entries);
@@ -256,9 +257,9 @@ inline bool Tree::decode_page(PathNode& node) {
   return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
 }
 
-// Reads page `page_number` into search_path_[depth]. The page is read even if search_path_ still holds
-// it from the last search. The reason is that each read is charged to the work budget. All replicas
-// must charge the same amount for a log entry, whatever their buffers hold.
+// Reads page `page_number` into search_path_[depth]. The page is read even if search_path_ still
+// holds it from the last search. The reason is that each read is charged to the work budget. All
+// replicas must charge the same amount for a log entry, whatever their buffers hold.
 inline bool Tree::load_page_into_path(std::size_t depth, std::uint64_t page_number) {
   if (depth == kMaxLevels) (void)page_rows_.fail();
   if (!page_rows_.read(page_number, page_buffer_)) return false;
@@ -434,8 +435,7 @@ bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, st
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Builds a leaf entry. Writes a large element to the overflow row `overflow_row`, or to a new row if `overflow_row`
-// is 0.
+// Builds a leaf entry. Writes a large element to `overflow_row`, or to a new row if that is 0.
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
                                    std::uint64_t overflow_row) {
   if (key.size() + value.size() <= kMaxInlineElementBytes) {
@@ -807,7 +807,7 @@ inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
   if (first_rank < root_.count && descend_to_rank(first_rank)) write_leaf_and_rebalance(0, true);
 }
 
-// Removes a range of elements from the subtree of page `page_number`. The subtree must not become empty.
+// Removes a range of elements from the subtree at `page_number`, which must not become empty.
 inline bool Tree::erase_in_subtree(std::uint64_t page_number, std::uint64_t first_rank,
                                    std::uint64_t count) {
   PathNode node;

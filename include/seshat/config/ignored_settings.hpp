@@ -37,8 +37,8 @@ namespace seshat {
 class IgnoredSettings {
  public:
   // Handles the arguments of CONFIG SET: stores the values of ignored settings, and appends all
-  // other names and values to `other_arguments`. If a value is invalid, stores nothing and returns an error
-  // text.
+  // other names and values to `other_arguments`. If a value is invalid, stores nothing and returns
+  // an error text.
   [[nodiscard]] std::optional<std::string> handle_config_set(
       std::span<const std::string_view> names_and_values,
       std::vector<std::string_view>& other_arguments);

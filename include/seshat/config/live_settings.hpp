@@ -133,8 +133,8 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
   return std::to_string(std::get<std::int64_t>(value));
 }
 
-// Returns the names and values of all settings, for CONFIG GET. `startup_config` is the configuration at
-// startup, and `live_config` is the current one.
+// Returns the names and values of all settings, for CONFIG GET. `startup_config` is the
+// configuration at startup, and `live_config` is the current one.
 [[nodiscard]] inline std::vector<std::pair<std::string, std::string>> all_setting_values(
     const Config& startup_config, const Config& live_config) {
   const auto address = split_host_port(startup_config.node.client_addr);
@@ -199,7 +199,7 @@ inline bool is_reloadable(std::string_view path, bool has_same_peer_tls_mode) {
   return std::ranges::find(kReloadablePaths, path) != kReloadablePaths.end();
 }
 
-// Parses a CONFIG SET value for the setting `definition`. On an error, returns nullopt and sets `error_text`.
+// Parses a CONFIG SET value for `definition`. On an error, returns nullopt and sets `error_text`.
 inline std::optional<config::Value> parse_config_set_value(
     const config::SettingDefinition& definition, std::string_view text, std::string& error_text) {
   if (definition.type == config::SettingType::kText) return std::string(text);
@@ -259,9 +259,9 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
 
 }  // namespace live_settings_detail
 
-// Finds the settings that differ between the previous load (`old_config`) and this load (`new_config`),
-// and applies them to the running configuration (`live_config`). Settings that need a restart are only
-// listed.
+// Finds the settings that differ between the previous load (`old_config`) and this load
+// (`new_config`), and applies them to the running configuration (`live_config`). Settings that need
+// a restart are only listed.
 [[nodiscard]] inline ReloadResult merge_reloaded_config(const Config& startup_config,
                                                         const Config& old_config,
                                                         const Config& new_config,

@@ -97,8 +97,8 @@ inline constexpr std::string_view kBareKeyCharacters =
   return std::nullopt;
 }
 
-// Suggests adding quotes if a line of TOML is invalid because a string is unquoted. `line_number` counts
-// from 1. The advice never shows a secret.
+// Suggests adding quotes if a line of TOML is invalid because a string is unquoted. `line_number`
+// counts from 1. The advice never shows a secret.
 [[nodiscard]] inline std::optional<std::string> advice_for_missing_quotes(std::string_view text,
                                                                           std::size_t line_number) {
   for (; line_number > 1 && !text.empty(); --line_number) {

@@ -65,8 +65,8 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 
 }  // namespace open_file_budget_detail
 
-// Divides `max_open_files` file descriptors among the parts of a node. Every part gets a small minimum, even
-// if the total then exceeds a very low `max_open_files`.
+// Divides `max_open_files` file descriptors among the parts of a node. Every part gets a small
+// minimum, even if the total then exceeds a very low limit.
 [[nodiscard]] inline OpenFileBudget open_file_budget(
     const Config& config, std::size_t max_open_files = open_file_limit()) {
   using open_file_budget_detail::kMaxOpenFileBudget;
@@ -94,8 +94,8 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
   return budget;
 }
 
-// Tries to raise the process's limit of open files to fit `client_files` connections. The system may
-// grant less. Returns how many of these connections fit.
+// Tries to raise the process's limit of open files to fit `client_files` connections. The system
+// may grant less. Returns how many of these connections fit.
 [[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
                                                             std::size_t client_files) {
   raise_open_file_limit(open_file_budget_detail::base_descriptor_count(config) +

@@ -48,8 +48,8 @@ struct RuleViolation {
 // The paths of settings that were set explicitly.
 using ExplicitlySetKeys = std::set<std::string, std::less<>>;
 
-// A rule between two integer settings: `limited_path` must be at most `percent` percent of `bounding_path`. If
-// `is_strict` is set, `limited_path` must stay below that bound.
+// A rule between two integer settings: `limited_path` must be at most `percent` percent of
+// `bounding_path`. If `is_strict` is set, `limited_path` must stay below that bound.
 struct RatioRule {
   std::string_view limited_path;
   std::string_view bounding_path;

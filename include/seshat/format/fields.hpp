@@ -4,7 +4,7 @@
 // Encoding and decoding these records with nanopb would take 70 % of the time of a SET. All other
 // records use nanopb (format/protobuf.hpp).
 //
-//   void describe(auto& field, SameIgnoringConst<Point> auto& point) {     in namespace seshat::codec
+//   void describe(auto& field, SameIgnoringConst<Point> auto& point) {   in namespace seshat::codec
 //     field(1, point.x);
 //     field(2, point.name);
 //   }
@@ -80,7 +80,7 @@ class FieldWriter {
  public:
   explicit FieldWriter(Out& out) : out_(out) {}
 
-  // Writes `value` as field number `field_number`: as a number, a string or a nested message.
+  // Writes `value` as field `field_number`: as a number, a string or a nested message.
   template <class T>
   void operator()(std::uint32_t field_number, const T& value) {
     if constexpr (PlainNumber<T> || TypedNumber<T>) {
@@ -146,7 +146,7 @@ class FieldReader {
  public:
   explicit FieldReader(std::string_view bytes) : wire_reader_(bytes) { advance_to_next_field(); }
 
-  // If the next field in the input has the number `field_number`, reads that field into `value`. If the
+  // If the next field in the input has this `field_number`, reads that field into `value`. If the
   // input has its fields in ascending order, one call of describe() reads them all.
   template <class T>
   void operator()(std::uint32_t field_number, T& value, std::size_t max_size = kNoSizeLimit) {
@@ -155,8 +155,9 @@ class FieldReader {
       advance_to_next_field();
     }
   }
-  // Calls consume_field(number, bytes) with the raw bytes of each following field. Stops at a field whose
-  // number is not between `first_field` and `last_field`. `consume_field` returns whether the bytes are valid.
+  // Calls consume_field(number, bytes) with the raw bytes of each following field. Stops at a field
+  // whose number is not between `first_field` and `last_field`. The callback returns whether the
+  // bytes are valid.
   void encoded(std::uint32_t first_field, std::uint32_t last_field, auto consume_field) {
     for (std::string_view bytes;
          next_field_number_ >= first_field && next_field_number_ <= last_field;

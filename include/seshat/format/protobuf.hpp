@@ -70,7 +70,7 @@ struct MessageWriter {
     }
   }
 
-  // Sets the nanopb field `nanopb_field` so that it encodes `value`.
+  // Sets `nanopb_field` so that it encodes `value`.
   template <class Message, class NanopbField, class T>
   void field(NanopbField& nanopb_field, const T& value) const {
     if constexpr (std::same_as<NanopbField, pb_callback_t>) {
@@ -136,7 +136,7 @@ struct DecodedFieldCopier {
   bool ok = true;  // false if decoding failed, or a number did not fit in its field
 };
 
-// Copies the next `size_bytes` input bytes to `out`. This is the read callback of nanopb's input stream.
+// Copies the next `size_bytes` of input to `out`. This is nanopb's read callback.
 inline bool read_input_stream_bytes(pb_istream_t* in, pb_byte_t* out, std::size_t size_bytes) {
   std::memcpy(out, in->state, size_bytes);
   in->state = static_cast<char*>(in->state) + size_bytes;

@@ -110,8 +110,8 @@ struct MachineState {
   Index removal_tracking_start_index = {};
   // These two fields let WATCH detect that an absent key may have been created and then flushed.
   // `last_key_creation_index` is the index of the last log entry that created any key.
-  // `creation_index_before_flush` is the value that `last_key_creation_index` had at the last flush or SWAPDB. Both
-  // are tracked from the index `removal_tracking_start_index` on.
+  // `creation_index_before_flush` is the value that `last_key_creation_index` had at the last flush
+  // or SWAPDB. Both are tracked from `removal_tracking_start_index` on.
   Index last_key_creation_index = {};
   Index creation_index_before_flush = {};
   DatabaseStates databases = {};

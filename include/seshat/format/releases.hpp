@@ -52,7 +52,7 @@ static_assert(
   return nullptr;
 }
 
-// Returns whether release `reader_version` can read a data directory that release `writer_version` has written.
+// Returns whether `reader_version` can read a data directory that `writer_version` has written.
 // Returns false if either release is unknown.
 [[nodiscard]] constexpr bool can_read_data_written_by(std::string_view reader_version,
                                                       std::string_view writer_version) {

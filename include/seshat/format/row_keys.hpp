@@ -70,8 +70,8 @@ inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
 // contain 48 bits of the hash.
 [[nodiscard]] inline std::uint64_t key_hash(std::string_view key) { return fnv1a(key); }
-// Writes the row key of a user's key to `out`. `storage_number` is the storage number of the key's
-// database, and `slot` must be slot_of(key).
+// Writes the row key of a user's key to `out`. `storage_number` identifies the key's database, and
+// `slot` must be slot_of(key).
 inline void build_value_row_key(std::uint32_t storage_number, Slot slot, std::string_view key,
                                 std::string& out) {
   const std::uint64_t hash = key_hash(key);
@@ -96,7 +96,7 @@ struct ValueRowKeyParts {
   std::uint64_t slot_and_hash = 0;   // determines the order of a database's rows
   std::string_view key;
 };
-// Splits the row key of a value into its parts. Returns nullopt if `row_key` is not the key of a value.
+// Splits the row key of a value into its parts. Returns nullopt for any other kind of row key.
 [[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row_key) {
   const bool has_storage_number = row_key.starts_with(kDatabaseValueRowPrefix);
   const std::size_t header_bytes =
@@ -116,8 +116,7 @@ struct ValueRowKeyParts {
   return key_parts;
 }
 
-// Returns the lowest row key for the slot and hash in `slot_and_hash`. `storage_number` is the database's
-// storage number.
+// Returns the lowest row key for `slot_and_hash` in the database with this `storage_number`.
 [[nodiscard]] inline std::string value_row_key_lower_bound(std::uint32_t storage_number,
                                                            std::uint64_t slot_and_hash) {
   std::string slot_and_hash_bytes;

@@ -31,8 +31,8 @@
 
 namespace seshat {
 
-// Returns the initial shard map of a cluster with `shard_count` shards. The initial members use this map
-// until their first leader has assigned the replicas and committed a map.
+// Returns the initial shard map of a cluster with `shard_count` shards. The initial members use
+// this map until their first leader has assigned the replicas and committed a map.
 [[nodiscard]] inline ShardMap initial_shard_map(std::uint32_t shard_count) {
   const bool has_multiple_shards = shard_count > 1;
   const std::uint32_t effective_shard_count = std::max(shard_count, 1U);
@@ -137,8 +137,8 @@ namespace seshat {
 // A ShardMap with lookup tables from slots and databases to shards.
 class RoutingTable {
  public:
-  // Builds the lookup tables. `is_map_known` is false on a joining node, which has no map yet and must
-  // not route requests.
+  // Builds the lookup tables. `is_map_known` is false on a joining node, which has no map yet and
+  // must not route requests.
   explicit RoutingTable(ShardMap map = initial_shard_map(1), bool is_map_known = true)
       : shard_map_(std::move(map)), has_shard_map_(is_map_known) {
     for (const GroupInfo& shard : shard_map_.shards) {

@@ -91,8 +91,9 @@ class SizeCounter {
 // flush() or the destructor.
 class Writer {
  public:
-  // Reserves room for `size_hint_bytes` more bytes in `out`; writing more is allowed. The capacity grows
-  // at least twofold, so that appending many small records does not copy the string each time.
+  // Reserves room for another `size_hint_bytes` in `out`; writing more is allowed. The
+  // capacity grows at least twofold, so that appending many small records does not copy the
+  // string each time.
   Writer(std::string& out, std::size_t size_hint_bytes) : out_(out) {
     const std::size_t needed_bytes = out.size() + size_hint_bytes;
     if (needed_bytes > out.capacity()) out.reserve(std::max(needed_bytes, 2 * out.capacity()));

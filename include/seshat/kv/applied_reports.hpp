@@ -173,7 +173,7 @@ struct KeyReadiness {
   // The value of `element_count` that wakes all blocked clients.
   static constexpr std::uint64_t kWakeAllWaiters = ~std::uint64_t{0};
   std::uint64_t element_count = 0;  // how many blocked clients can get an element
-  // How to merge two reports for one key: true adds their `element_count`, false keeps the later count.
+  // How to merge two reports for one key: true adds their counts, false keeps the later count.
   bool is_incremental = false;
   std::uint64_t ready_sequence = 0;  // the order in which keys gained elements; set by ReadyKeys
 };
@@ -249,8 +249,8 @@ class DatabaseStorageNumbers {
   }
 
   // ---- Applying
-  // If `next_databases` changes the storage number of any database, begins a seqlock write to warn readers.
-  // Call this function before the writes of the applied log entries become visible.
+  // If `next_databases` changes the storage number of any database, begins a seqlock write to warn
+  // readers. Call this function before the writes of the applied log entries become visible.
   void begin_renumbering(const DatabaseStates& next_databases) {
     if (seqlock_version_ % 2 == 0 && have_storage_numbers_changed(next_databases))
       ++seqlock_version_;

@@ -209,8 +209,8 @@ struct KeysAndOptions {
   Args options;
 };
 
-// Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `numkeys_position` is the position
-// of numkeys. On failure, writes an error reply and returns nullopt.
+// Splits "numkeys key ... options", as in SINTERCARD, into keys and options, starting at
+// `numkeys_position`. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<KeysAndOptions> parse_numkeys_arguments(
     Args args, std::size_t numkeys_position, resp::Writer& reply) {
   const auto numkeys = arguments::parse_integer_at_least(reply, args[numkeys_position], 1,
@@ -232,7 +232,7 @@ struct MultiPopArguments {
   std::uint64_t count = 1;
 };
 
-// Parses the arguments of LMPOP or ZMPOP. `front_keyword` and `back_keyword` are the keywords for the two ends,
+// Parses the arguments of LMPOP or ZMPOP. `front_keyword` and `back_keyword` name the two ends,
 // such as LEFT and RIGHT. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<MultiPopArguments> parse_multi_pop_arguments(
     Args args, std::string_view front_keyword, std::string_view back_keyword, resp::Writer& reply) {

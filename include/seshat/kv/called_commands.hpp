@@ -119,8 +119,8 @@ class ScriptCallRecorder {
     return text + monitor_lines_;
   }
 
-  // Parses a result of encode_report(). Calls on_stats(CommandCallStats) for each command's call counts,
-  // and on_monitored_call(database, quoted arguments) for each call recorded for MONITOR.
+  // Parses a result of encode_report(). Calls on_stats(CommandCallStats) for each command's call
+  // counts, and on_monitored_call(database, quoted arguments) for each call recorded for MONITOR.
   template <class OnStats, class OnMonitoredCall>
   static void parse_report(std::string_view report, OnStats on_stats,
                            OnMonitoredCall on_monitored_call) {

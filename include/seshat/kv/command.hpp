@@ -142,8 +142,8 @@ struct WriteCall {
   bool may_defer_slow_checks = false;
 
   [[nodiscard]] bool is_validation_only() const { return keyspace == nullptr; }
-  // Counts `work_units` against the work limit of the current log entry, and returns false if the limit
-  // is exceeded. Counts nothing if the cluster is older than `version`.
+  // Counts `work_units` against the work limit of the current log entry, and returns false if the
+  // limit is exceeded. Counts nothing if the cluster is older than `version`.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
                                                    std::uint64_t work_units) const {
     return command_to_apply == nullptr ||
@@ -179,8 +179,8 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   call.reply.error("ERR invalid expire time in '" + std::string(call.name) + "' command");
 }
 
-// Converts `expire_time` to milliseconds since 1970. The result may be in the past, or even negative. On
-// failure, writes an error reply and returns nullopt.
+// Converts `expire_time` to milliseconds since 1970. The result may be in the past, or even
+// negative. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_expiry_ms(
     const WriteCall& call, const ExpireTimeArgument& expire_time) {
   const auto parsed_time = resp::parse_integer(expire_time.text);
@@ -205,8 +205,8 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   return expires_at_ms;
 }
 
-// Converts `expire_time` to milliseconds since 1970. An argument of 0 or less is invalid, as in most Redis
-// commands. On failure, writes an error reply and returns nullopt.
+// Converts `expire_time` to milliseconds since 1970. An argument of 0 or less is invalid, as in
+// most Redis commands. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_expiry_ms(
     const WriteCall& call, const ExpireTimeArgument& expire_time) {
   const auto parsed_time = resp::parse_integer(expire_time.text);
@@ -593,8 +593,8 @@ void for_each_key(const Command& command, Args args, Visit visit) {
   for_each_key_position(command, args, [&](std::size_t position) { visit(args[position]); });
 }
 
-// Updates the last access times of the command's keys. Does nothing if `access_times` is null. `storage_number` is
-// the database's storage number.
+// Updates the last access times of the command's keys in the database with this `storage_number`.
+// Does nothing if `access_times` is null.
 inline void record_key_accesses(KeyAccessTimes* access_times, const Command& command, Args args,
                                 std::uint32_t storage_number) {
   if (access_times == nullptr || !access_times->is_recording() || command.has_flag(kNoTouch))

@@ -82,8 +82,8 @@ void write_string_set(const Names& names, resp::Writer& reply) {
 }
 
 // Begins a key specification, which tells clients where a command's keys are. Clients look for keys
-// from argument `start_position` onward, or after `keyword` if one is given. The caller must write the
-// remaining three fields of "find_keys".
+// from argument `start_position` onward, or after `keyword` if one is given. The caller must write
+// the remaining three fields of "find_keys".
 inline void begin_key_spec(std::string_view key_spec_flags, int start_position,
                            std::string_view find_keys_type, resp::Writer& reply,
                            std::string_view keyword = {}) {
@@ -107,8 +107,8 @@ inline void begin_key_spec(std::string_view key_spec_flags, int start_position,
   reply.map(3);
 }
 
-// Completes a key specification of the type "range". `last_key_offset` counts from the first key. A negative
-// `last_key_offset` counts from the end of the request.
+// Completes a key specification of the type "range". `last_key_offset` counts from the first key. A
+// negative offset counts from the end of the request.
 inline void end_range_key_spec(int last_key_offset, int step, int limit_divisor,
                                resp::Writer& reply) {
   reply.field("lastkey", last_key_offset);
@@ -209,8 +209,8 @@ inline void info(CommandTable commands, Args request, resp::Writer& reply) {
 
 namespace detail {
 
-// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `filter_type` is MODULE, ACLCAT or
-// PATTERN. MODULE never matches, because Seshat has no modules.
+// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `filter_type` is MODULE,
+// ACLCAT or PATTERN. MODULE never matches, because Seshat has no modules.
 inline bool matches_filter(const Command& command, std::string_view filter_type,
                            std::string_view filter_value, GlobMatcher& glob) {
   if (equals_ignoring_case(filter_type, "module")) return false;

@@ -99,7 +99,7 @@ class ExpiryScheduler final : public Waiter {
   // Makes the next round of scans read the expiry index from its beginning.
   void request_full_rescan() { earliest_added_expiry_ms_ = 0; }
 
-  // Returns the scan to run now, or nullopt if no scan is due. `leader_time_ms` is the leader's clock.
+  // Returns the scan to run now, or nullopt if none is due. `leader_time_ms` is the leader's clock.
   [[nodiscard]] std::optional<ExpiryScanRequest> begin_scan_if_due(std::uint64_t now_ms,
                                                                    std::uint64_t leader_time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
@@ -195,8 +195,8 @@ namespace expiry_detail {
 // expiry time. No live key expires before that time, so at worst the next scan runs too early.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
-// Adds the expired keys in one part of the expiry index to `expired_keys`. Part 0 covers the database with
-// the storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
+// Collects `expired_keys` from one part of the expiry index. Part 0 covers the database with the
+// storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
 inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedMap& map,
                                          const ExpiryScanRequest& scan_request,
@@ -265,9 +265,10 @@ inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedM
   return expired_keys;
 }
 
-// Returns an operation that removes expired keys. The keys in `expired_keys` may need several log entries,
-// and `removal_entry_number` selects one of them, counting from 0. `storage_number_texts` is a buffer that receives the keys'
-// database numbers. The operation's arguments point into `expired_keys` and `storage_number_texts`.
+// Returns an operation that removes expired keys. `expired_keys` may need several log entries,
+// and `removal_entry_number` selects one of them, counting from 0. `storage_number_texts` is a
+// buffer that receives the keys' storage numbers. The operation's arguments point into
+// `expired_keys` and `storage_number_texts`.
 [[nodiscard]] inline Operation make_removal_operation(
     const ExpiryScanResult& expired_keys, std::vector<std::string>& storage_number_texts,
     std::size_t removal_entry_number = 0) {

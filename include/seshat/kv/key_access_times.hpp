@@ -35,8 +35,8 @@ class KeyAccessTimes {
     now_s_.store(static_cast<std::uint32_t>(now_ms / 1000), std::memory_order_relaxed);
   }
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
-  // Records that `key` is used now. `storage_number` is the storage number of the key's database. Requires
-  // is_recording().
+  // Records that `key` is used now, in the database with this
+  // `storage_number`. Requires is_recording().
   void record_access(std::uint32_t storage_number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     std::atomic<std::uint32_t>& last_access_s = access_time_bucket(storage_number, key);
@@ -64,8 +64,8 @@ class KeyAccessTimes {
   // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
   using AccessTimes = std::array<std::atomic<std::uint32_t>, kBucketCount>;
 
-  // Returns the last access time, in seconds, of the hash bucket of `key`. `storage_number` is the storage
-  // number of the key's database.
+  // Returns the last access time, in seconds, of the hash bucket of `key`. `storage_number`
+  // identifies the key's database.
   [[nodiscard]] std::atomic<std::uint32_t>& access_time_bucket(std::uint32_t storage_number,
                                                                std::string_view key) {
     return (*last_access_times_)[(fnv1a(key) + storage_number * kSplitmix64Step) % kBucketCount];

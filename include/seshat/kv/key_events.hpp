@@ -315,8 +315,8 @@ inline void KeyEventCollector::begin_command(std::span<const std::string_view> a
 
 namespace key_event_detail {
 
-// Returns the argument after the keys of a command like LMPOP, or "" if there is none. args[numkeys_index] is
-// the number of keys.
+// Returns the argument after the keys of a command like LMPOP, or "" if there is none.
+// args[numkeys_index] is the number of keys.
 inline std::string_view argument_after_keys(std::span<const std::string_view> args,
                                             std::size_t numkeys_index) {
   std::size_t key_count = 0;

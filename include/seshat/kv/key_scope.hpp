@@ -70,8 +70,8 @@ inline constexpr std::string_view kSortPatternsError =
 }
 
 // Returns the error text if the command needs data outside one shard, or "" if it does not.
-// `is_database_in_one_shard` means that the selected database lies entirely in one shard. The keys that the
-// command names are not checked here.
+// `is_database_in_one_shard` means that the selected database lies entirely in one shard. The keys
+// that the command names are not checked here.
 [[nodiscard]] inline std::string_view find_cross_shard_error(const Command& command, Args args,
                                                              bool is_database_in_one_shard) {
   switch (command.access_scope) {

@@ -51,8 +51,8 @@ namespace seshat {
 // the entry's last few scripts is free too, because every replica still has those scripts cached.
 class ScriptCompileTracker {
  public:
-  // Records that the log entry runs the script `script_id`. Returns whether compiling the script counts
-  // against the entry's work limit.
+  // Records that the log entry runs the script `script_id`. Returns whether compiling the script
+  // counts against the entry's work limit.
   [[nodiscard]] bool record_script_run(std::uint64_t script_id) {
     if (std::ranges::find(recent_script_ids_, script_id) != recent_script_ids_.end()) return false;
     recent_script_ids_[compilation_count_ % recent_script_ids_.size()] = script_id;
@@ -109,8 +109,8 @@ class Keyspace {
     }
   };
 
-  // Creates the view through which the log entry `entry_index` reads and changes keys. `state.time_ms`
-  // must already include the entry's timestamp.
+  // Creates the view through which the log entry `entry_index` reads and changes keys.
+  // `state.time_ms` must already include the entry's timestamp.
   Keyspace(Batch& batch, MachineState& state, Index entry_index, ScratchBuffers& scratch,
            const Budget& budget = {Budget::kUnlimited})
       : unbudgeted_rows_(batch),
@@ -129,7 +129,7 @@ class Keyspace {
   [[nodiscard]] Index entry_index() const { return entry_index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return machine_state_.time_ms; }
   [[nodiscard]] ClusterVersion cluster_version() const { return machine_state_.cluster_version; }
-  // Charges `work_units` of work to the log entry if the cluster version is at least `version`. Returns
+  // Charges `work_units` to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
                                                    std::uint64_t work_units) {
@@ -220,7 +220,7 @@ class Keyspace {
   }
   // Removes `key` and returns whether it existed. The rows of an expired key are removed, too.
   bool erase(std::string_view key) { return erase(key, PageHandling::kDrop); }
-  // Renames a key, keeping its value and expiry time. Returns false if the key `source_key` is absent.
+  // Renames a key, keeping its value and expiry time. Returns false if `source_key` is absent.
   bool rename(std::string_view source_key, std::string_view destination_key);
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
@@ -243,8 +243,8 @@ class Keyspace {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kWriteToCopyCostRatio : 0);
   }
-  // Returns how much memory this log entry may use. `max_reply_bytes` is the size limit for the entry's
-  // replies, and `max_memory_bytes` is the configured memory limit for one write.
+  // Returns how much memory this log entry may use. `max_reply_bytes` is the size limit for the
+  // entry's replies, and `max_memory_bytes` is the configured memory limit for one write.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t max_reply_bytes,
                                                  std::uint64_t max_memory_bytes) const {
     if (cluster_version() == ClusterVersion::k1_0 || budgeted_rows_.budget().must_finish_quickly)
@@ -277,13 +277,13 @@ class Keyspace {
   // memory limits.
   [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
   void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
-  // Sets the high bits of each new collection id to `prefix`, which is this shard's group id. New ids
-  // then can't collide with the ids of collections that were moved here from another shard.
+  // Sets the high bits of each new collection id to `prefix`, which is this shard's group id. New
+  // ids then can't collide with the ids of collections that were moved here from another shard.
   void set_collection_id_prefix(std::uint64_t prefix) { collection_id_prefix_ = prefix; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry_index) { random_seed_ = entry_index.value; }
-  // Makes sure that the scan for expired keys finds keys that expire at `expires_at_ms` or later, even if
-  // the scan has already passed that time (kv/expiry.hpp).
+  // Makes sure that the scan for expired keys finds keys that expire at `expires_at_ms` or later,
+  // even if the scan has already passed that time (kv/expiry.hpp).
   void schedule_expiry_scan(std::uint64_t expires_at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, expires_at_ms);
     ++new_expiry_count_;
@@ -378,8 +378,8 @@ class Keyspace {
   [[nodiscard]] bool is_loaded_key_expired() const {
     return loaded_row_exists_ && has_expired(loaded_value_, expiry_cutoff_ms());
   }
-  // Updates the expiry index and the count of expiring keys for a change to the loaded key. `new_value`
-  // is the key's new value, or null if the key is being removed.
+  // Updates the expiry index and the count of expiring keys for a change to the loaded key.
+  // `new_value` is null if the key is being removed.
   void update_expiry_index(const StoredValue* new_value);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
   void add_expiry_events();
@@ -388,8 +388,7 @@ class Keyspace {
   // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, PageHandling page_handling);
-  // Schedules the loaded key's old pages for deletion. Keeps them if the new value, `new_value`, still
-  // uses them.
+  // Schedules the loaded key's old pages for deletion. Keeps them if `new_value` still uses them.
   void mark_old_pages_as_garbage(const StoredValue& new_value);
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
@@ -468,8 +467,8 @@ struct WatchToken {
 
   friend bool operator==(const WatchToken&, const WatchToken&) = default;
 };
-// Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `storage_number`
-// is the database's storage number. The caller must set `token.database`.
+// Reads what WATCH must remember about `key` into `token`, and returns kFound on success.
+// `storage_number` identifies the database. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
                                       const ExpiryCheckTimes& expiry_check_times, WatchToken& token,
                                       std::uint32_t storage_number = 0);
@@ -808,8 +807,8 @@ inline Index Keyspace::last_removal_index() {
   return has_read_failed_ ? Index{} : Index{read_big_endian(value_buffer_)};
 }
 
-// Records the removal of the currently loaded key, so that WATCH can detect it. `removal_index` is a log
-// entry at which the key still existed.
+// Records the removal of the currently loaded key, so that WATCH can detect it. `removal_index` is
+// a log entry at which the key still existed.
 inline void Keyspace::record_key_removal(Index removal_index) {
   if (machine_state_.removal_tracking_start_index == Index{}) return;
   if (removal_index != entry_index_ && last_removal_index() >= removal_index) return;

@@ -60,8 +60,8 @@ inline constexpr char kProgressKeyPrefix = '\x78';
   return key_unit_of(database, slot_of_command(args));
 }
 
-// Returns the row key of a DeliveryProgress. `unit` is the slot or database, and `source_table` is the
-// outbox table.
+// Returns the row key of a DeliveryProgress. `unit` is the slot or database, and `source_table` is
+// the outbox table.
 [[nodiscard]] inline std::string delivery_progress_key(KeyUnit unit,
                                                        std::string_view source_table) {
   std::string key(1, kProgressKeyPrefix);
@@ -108,7 +108,7 @@ struct CommandBatch {
 // keeps the errors of the latest batch of commands.
 class DeliveryProgress {
  public:
-  // Decodes the result of serialize(). An empty `encoded_progress` means that nothing was executed yet.
+  // Decodes the result of serialize(). An empty string means that nothing was executed yet.
   explicit DeliveryProgress(std::string_view encoded_progress = {}) {
     if (encoded_progress.size() < 16) return;
     last_batch_number_ = read_big_endian(encoded_progress.substr(0, 8));
@@ -116,8 +116,8 @@ class DeliveryProgress {
     last_batch_errors_ = encoded_progress.substr(16);
   }
 
-  // Records the outbox row `row_id` of `batch_number` as the last one executed. Returns false if that row was
-  // executed before.
+  // Records the outbox row `row_id` of batch `batch_number` as the last one executed. Returns false
+  // if that row was executed before.
   [[nodiscard]] bool try_mark_executed(std::uint64_t batch_number, std::uint64_t row_id) {
     if (std::pair(batch_number, row_id) <= std::pair(last_batch_number_, last_executed_row_id_))
       return false;
@@ -137,7 +137,7 @@ class DeliveryProgress {
         .append("\n");
   }
 
-  // Returns the encoded errors of `batch_number`, or "" if `batch_number` is not the last executed batch.
+  // Returns the encoded errors of batch `batch_number`, or "" if it is not the last one executed.
   [[nodiscard]] std::string errors_of_batch(std::uint64_t batch_number) const {
     return batch_number == last_batch_number_ ? last_batch_errors_ : std::string();
   }

@@ -356,8 +356,8 @@ inline bool is_unsupported_redis_command(std::string_view name, CommandTable com
          name.starts_with("debug|");
 }
 
-// Validates the command or category name in an ACL rule. `is_allow_rule` is true for a "+" rule. Returns
-// an error text, or "" if the name is valid.
+// Validates the command or category name in an ACL rule. `is_allow_rule` is true for a "+" rule.
+// Returns an error text, or "" if the name is valid.
 inline std::string_view validate_name_in_acl_rule(std::string_view name, bool is_allow_rule,
                                                   CommandTable commands) {
   if (name.starts_with('@')) {

@@ -58,8 +58,8 @@ struct BgsaveStatus {
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
 class RemoteReadHandler {
  public:
-  // Executes the read in `encoded_request` and passes the result to `waiter` as Outcome::reply. The caller has
-  // already waited for the local replica to catch up.
+  // Executes the read in `encoded_request` and passes the result to `waiter` as Outcome::reply. The
+  // caller has already waited for the local replica to catch up.
   virtual void execute_read(GroupId group, const std::string& encoded_request, Waiter& waiter) = 0;
 
  protected:
@@ -118,15 +118,15 @@ class ReplicatedStore {
   [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
-  // Returns whether this node may have led the group within the last `period_ms` milliseconds. If so, a
-  // Redis Cluster client whose slot map is that old may still list this node as the master.
+  // Returns whether this node may have led the group within the last `period_ms`. If so, a Redis
+  // Cluster client whose slot map is that old may still list this node as the master.
   [[nodiscard]] virtual bool may_have_led_within(GroupId group, std::uint64_t period_ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
   // and reads must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
-  // Runs a read on the group's leader. `encoded_request` is the encoded request for the leader's
-  // RemoteReadHandler, and waiter.on_done() gets the reply.
+  // Runs a read on the group's leader. `encoded_request` goes to the leader's RemoteReadHandler,
+  // and waiter.on_done() gets the reply.
   virtual void read_remotely(GroupId group, WriteTicket after_write, std::string encoded_request,
                              Waiter& waiter) = 0;
   // Returns whether the group has no reachable leader but should elect one soon, so that requests
@@ -151,12 +151,12 @@ class ReplicatedStore {
   // believe that this node is the master of those slots.
   [[nodiscard]] virtual KeyUnitBitset recently_moved_slots() const = 0;
 
-  // Returns whether this node may serve a read now (see Replica). `is_readonly_client` means that the client
-  // sent READONLY, so a follower may serve the read.
+  // Returns whether this node may serve a read now (see Replica). `is_readonly_client` means that
+  // the client sent READONLY, so a follower may serve the read.
   [[nodiscard]] virtual bool can_read_now(GroupId group, WriteTicket after_write,
                                           bool is_readonly_client) = 0;
-  // Notifies `waiter` as soon as this node may serve a read. `after_write` identifies a write that the
-  // read must see.
+  // Notifies `waiter` as soon as this node may serve a read. `after_write` identifies a write that
+  // the read must see.
   virtual void notify_when_readable(GroupId group, WriteTicket after_write, bool is_readonly_client,
                                     Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
@@ -183,8 +183,8 @@ class ReplicatedStore {
   // Runs `work` on the thread pool, where lookups may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;
-  // Returns the clock values that a read uses to decide whether a key has expired. `is_readonly_client`
-  // means that the client sent READONLY.
+  // Returns the clock values that a read uses to decide whether a key has expired.
+  // `is_readonly_client` means that the client sent READONLY.
   [[nodiscard]] virtual ExpiryCheckTimes expiry_check_times(GroupId group,
                                                             bool is_readonly_client) const = 0;
   // Returns the cluster's version, as far as this node knows it. It never decreases.

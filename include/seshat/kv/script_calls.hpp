@@ -84,8 +84,8 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
   return "ERR Unknown Redis command called from script";
 }
 
-// Returns whether `user_permissions` may run the command, for redis.acl_check_cmd(). Returns nullopt if the
-// command is unknown. A null `user_permissions` may do everything.
+// Returns whether `user_permissions` allow the command, for redis.acl_check_cmd(). Returns nullopt
+// if the command is unknown. If `user_permissions` is null, everything is allowed.
 [[nodiscard]] inline std::optional<bool> is_permitted_by_acl(
     const CommandIndex& known_commands, Args args, const ScriptPermissions* user_permissions) {
   const Command* const command = known_commands.find(args);

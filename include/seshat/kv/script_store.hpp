@@ -93,7 +93,7 @@ class ScriptStore {
     if (lookup != Lookup::kFound) sha1_list.clear();
     return sha1_list;
   }
-  // Returns the byte offset of `sha1` in `sha1_list`, or npos. `sha1_list` is a concatenation of SHA-1s.
+  // Returns the byte offset of `sha1` in `sha1_list` (concatenated SHA-1s), or npos.
   [[nodiscard]] static std::size_t find_sha1_offset(std::string_view sha1_list,
                                                     std::string_view sha1) {
     for (std::size_t i = 0; i < sha1_list.size(); i += kSha1Bytes) {

@@ -149,8 +149,8 @@ class KeyValueStateMachine final : public StateMachine {
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
-  // Returns an operation's memory and work limits. `must_finish_quickly` means that the entry is applied on
-  // the event loop. `is_first_in_batch` means that the entry is the first of its batch.
+  // Returns an operation's memory and work limits. `must_finish_quickly` means that the entry is
+  // applied on the event loop. `is_first_in_batch` means that the entry is the first of its batch.
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
                                                    std::size_t entry_bytes,
                                                    bool must_finish_quickly,

@@ -180,9 +180,9 @@ class ArgumentReader {
   bool failed_ = false;
 };
 
-// Encodes a transaction as the arguments of a log entry. `number_texts` receives the text of all numeric
-// arguments. The returned views point into `watched_keys`, `number_texts` and the commands' words, so the
-// caller must not change these afterwards.
+// Encodes a transaction as the arguments of a log entry. `number_texts` receives all numeric
+// arguments. The returned views point into `watched_keys`, `number_texts` and the commands' words,
+// so the caller must not change these afterwards.
 [[nodiscard]] inline std::vector<std::string_view> encode_transaction(
     const std::vector<WatchedKey>& watched_keys, const std::vector<CommandInDatabase>& commands,
     std::vector<std::string>& number_texts) {

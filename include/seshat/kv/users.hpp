@@ -94,8 +94,8 @@ struct User {
 
 inline constexpr std::string_view kUnknownCommandError = "Unknown command or category name in ACL";
 // A function that validates the command or category `name` (in lower case) of an ACL rule. It
-// returns an error text, or "" if the name is valid. `is_allow_rule` is true if the rule begins with +. If
-// the function is empty, all names are valid.
+// returns an error text, or "" if the name is valid. `is_allow_rule` is true if the rule begins
+// with +. If the function is empty, all names are valid.
 using CommandNameValidator =
     std::function<std::string_view(std::string_view name, bool is_allow_rule)>;
 
@@ -174,8 +174,8 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
 
 // ---- Rules about keys and channels --------------------------------------------------------------
 
-// Returns why `pattern` can't be added to a list of `pattern_count` patterns, or an empty string. The
-// limits exist because every request of the user is matched against the list.
+// Returns why `pattern` can't be added to a list of `pattern_count` patterns, or an empty string.
+// The limits exist because every request of the user is matched against the list.
 inline std::string_view validate_pattern_limits(std::string_view pattern,
                                                 std::size_t pattern_count) {
   constexpr std::size_t kMaxPatterns = 4096;

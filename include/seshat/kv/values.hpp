@@ -48,7 +48,7 @@ struct ReadScratch {
   bool is_budget_exceeded = false;  // the command exceeded its Budget, so its reply is invalid
 };
 
-// Reads the value of a key, even if it has expired. `storage_number` is the database's storage number.
+// Reads the value of a key, even if it has expired. `storage_number` identifies the database.
 // `value.data` points into `scratch.encoded_row`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t storage_number, Slot slot,
                                 std::string_view key, ReadScratch& scratch, StoredValue& value);
@@ -56,8 +56,8 @@ struct ReadScratch {
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key,
                                 std::string& row_buffer, StoredValue& value,
                                 std::uint32_t storage_number = 0);
-// Decodes the stored row `encoded_value` into `value`, whose data then points into `encoded_value`. Returns
-// kFailed if the row is damaged.
+// Decodes the stored row `encoded_value` into `value`, whose data then points into that row.
+// Returns kFailed if the row is damaged.
 [[nodiscard]] Lookup decode_value_row(std::string_view encoded_value, StoredValue& value);
 // Returns whether the value is a hash that stores expiry times for its fields.
 [[nodiscard]] inline bool has_field_expiry_times(const StoredValue& value) {

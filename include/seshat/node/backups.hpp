@@ -93,10 +93,10 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent enough for a backup. With several shards, `write_pause_transaction_id` is
-  // the transaction that blocks writes to all of them. That transaction must still be open in the
-  // snapshot. With one shard, `write_pause_transaction_id` is empty, and the shard must own all keys. Call
-  // load_snapshot_info() first.
+  // Returns whether the snapshot is consistent enough for a backup. With several shards,
+  // `write_pause_transaction_id` is the transaction that blocks writes to all of them. That
+  // transaction must still be open in the snapshot. With one shard, the id is empty, and the shard
+  // must own all keys. Call load_snapshot_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId write_pause_transaction_id) const {
     std::string row;
     if (write_pause_transaction_id == TransactionId{})
@@ -106,8 +106,8 @@ class BackupRecordReader {
   // Makes read_next_chunk() also return the ACL users.
   void include_acl_users() { must_load_acl_users_ = true; }
 
-  // Returns about `target_bytes` of encoded backup records, and at least one record if any are left.
-  // Skips keys that had expired by the time of the snapshot's last write.
+  // Returns about `target_bytes` of encoded backup records, and at least one record if any are
+  // left. Skips keys that had expired by the time of the snapshot's last write.
   [[nodiscard]] Result<std::string> read_next_chunk(std::size_t target_bytes) {
     std::string records;
     bool is_damaged = !append_user_records(target_bytes, records) ||

@@ -37,8 +37,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     std::function<void(std::function<void()>)> post;
   };
 
-  // Creates the store. `coordinator_id` becomes part of transaction ids, and `first_request_id` is the id of the
-  // first forwarded request. Both must be random, so that ids differ in each process.
+  // Creates the store. `coordinator_id` becomes part of transaction ids, and `first_request_id`
+  // goes to the first forwarded request. Both must be random, so that ids differ in each process.
   ClientStore(Environment environment, RaftListener& raft_listener, std::uint64_t coordinator_id,
               std::uint64_t first_request_id)
       : environment_(std::move(environment)),
@@ -152,8 +152,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (placement().leader(group) == NodeId{}) return std::nullopt;
     return environment_.groups[group].raft().is_leader();
   }
-  // Returns whether this node may have led the group within the last `window_ms` milliseconds. Always
-  // returns true on the group's preferred leader, which may have led before it restarted.
+  // Returns whether this node may have led the group within the last `window_ms`. Always returns
+  // true on the group's preferred leader, which may have led before it restarted.
   [[nodiscard]] bool may_have_led_within(GroupId group, std::uint64_t window_ms) const override {
     return routing_table().find_group(group)->preferred_leader == environment_.local_member.id() ||
            environment_.groups[group].may_have_led_within_ms(window_ms);

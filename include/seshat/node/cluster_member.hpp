@@ -262,7 +262,7 @@ class ClusterMember final : public Group,
     const LogAndVoteSummary summary = log_and_vote_summary();
     return membership_.make_hello(summary.are_all_logs_empty, summary.has_voted_for_other_node);
   }
-  // Returns the groups in `shard_map`. Omits the SQL group if SQL is disabled. Any thread may call it.
+  // Returns the groups in `shard_map`, without the SQL group if SQL is off. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
     std::vector<GroupInfo> groups = all_groups_of(shard_map);
     std::erase_if(groups, [this](const GroupInfo& group) {

@@ -77,7 +77,7 @@ class TransactionCoordinator {
     bool is_caught_up = false;  // the replica knows a leader and is not far behind it
   };
 
-  // Creates a coordinator. `coordinator_id` is a random number that makes its transaction ids unique.
+  // Creates a coordinator. `coordinator_id` is random, and makes its transaction ids unique.
   TransactionCoordinator(ReplicatedStore& store, const NodeClock& clock,
                          std::uint64_t coordinator_id)
       : store_(store), clock_(clock), coordinator_id_(coordinator_id) {}

@@ -76,8 +76,8 @@ class CommitStallDetector {
  public:
   static constexpr std::uint64_t kStallThresholdMs = 5000;
 
-  // Samples the commit index; call it every tick. `has_pending_writes` means that some entries are not
-  // committed yet, or that the log refuses new ones.
+  // Samples the commit index; call it every tick. `has_pending_writes` means that some entries are
+  // not committed yet, or that the log refuses new ones.
   void record_sample(std::uint64_t now_ms, bool has_pending_writes, Index commit_index) {
     if (!has_pending_writes || commit_index != last_commit_index_) no_progress_since_ms_.reset();
     if (has_pending_writes && !no_progress_since_ms_) no_progress_since_ms_ = now_ms;

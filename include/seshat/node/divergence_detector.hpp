@@ -89,8 +89,8 @@ class DivergenceDetector {
  public:
   explicit DivergenceDetector(const Logger& logger) : logger_(logger) {}
 
-  // Compares the digests in `own_status` with the last reports of other nodes. Returns an error text if a
-  // majority contradicts this node's data, and nullopt otherwise. Skips a group while its
+  // Compares the digests in `own_status` with the last reports of other nodes. Returns an error
+  // text if a majority contradicts this node's data, and nullopt otherwise. Skips a group while its
   // membership is changing.
   [[nodiscard]] std::optional<std::string> find_divergence(
       const NodeStatus& own_status, const ClusterMember& local_member,

@@ -49,8 +49,8 @@ class Group {
   }
   // Does the group's periodic work.
   virtual void tick() = 0;
-  // Passes the Raft output of this loop iteration to the disk and the network. If `may_delay_proposals`
-  // is set, new proposals may wait for a larger batch (see BatchingPolicy).
+  // Passes the Raft output of this loop iteration to the disk and the network. If
+  // `may_delay_proposals` is set, new proposals may wait for a larger batch (see BatchingPolicy).
   virtual void end_loop_iteration(bool /*may_delay_proposals*/) { replica_->process_ready(); }
   // Called after the storage has applied entries or installed a snapshot.
   virtual void on_state_machine_changed() {}

@@ -68,8 +68,8 @@ class LocalGroups final : public LogStore {
   }
   // Makes each idle leader do a test write if the node's pending disk work has made no progress for
   // a while. Without a write, an idle leader would not notice that its disk has stalled. Call this
-  // function every tick. `is_reading_metadata` means that the membership and shard map are being read from
-  // the disk.
+  // function every tick. `is_reading_metadata` means that the membership and shard map are being
+  // read from the disk.
   void probe_disk_if_stalled(bool is_reading_metadata) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool has_pending_disk_work = is_reading_metadata;
@@ -131,7 +131,7 @@ class LocalGroups final : public LogStore {
            batching_policy_.should_wait_for_more_writes(summed_indexes, clock_.steady_now());
   }
   // Warns the groups of a large write, so that they do not mistake the busy disk for a stalled one.
-  // `skipped_group` names a group to skip.
+  // `skipped_group` is not warned.
   void warn_groups_of_large_write(std::size_t size_bytes, std::optional<GroupId> skipped_group) {
     constexpr std::size_t kLargeWriteBytes = 1 << 20;
     if (size_bytes < kLargeWriteBytes) return;

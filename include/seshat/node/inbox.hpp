@@ -57,8 +57,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
         });
   }
   // Makes the event loop process the queued storage events. If the calling thread has time to spare
-  // (`may_run_long`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's own
-  // thread.
+  // (`may_run_long`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's
+  // own thread.
   void on_batch_end(bool may_run_long) override {
     if (environment_.mailbox.try_claim_wake_up())
       may_run_long ? environment_.event_loop_callbacks.run_loop_iteration()

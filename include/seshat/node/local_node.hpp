@@ -130,8 +130,9 @@ class LocalNode {
   virtual void set_peer_security(PeerSecurity security) = 0;
   // Applies new values of limits.max_steps_per_write and limits.max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;
-  // Sets the rate limit for moving keys between shards. With 0, the rate adapts to client latency
-  // (cluster/move_throttle.hpp). `get_latency_histogram` returns the histogram of all requests so far.
+  // Sets the rate limit for moving keys between shards. With 0, the rate adapts to client
+  // latency (cluster/move_throttle.hpp). `get_latency_histogram` returns the histogram of all
+  // requests so far.
   virtual void set_move_rate_limit(std::uint64_t mb_per_sec,
                                    std::function<Histogram()> get_latency_histogram) = 0;
   // Sets cluster.dial: the addresses to dial instead of those that members advertise.

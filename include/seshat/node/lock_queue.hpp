@@ -5,10 +5,10 @@
 // entry that unlocks its keys. A stream of transactions therefore can't starve the operation.
 //
 // Deadlock: a transaction gives up instead of waiting for a transaction with a higher lock priority
-// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::lock_priority) grows with
-// the time that a request has waited. Transactions with priority 0 may wait for each other. Their
-// waits can't form a cycle, because such a transaction never waits in one shard while it holds
-// locks in a higher-numbered one.
+// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::lock_priority)
+// grows with the time that a request has waited. Transactions with priority 0 may wait for each
+// other. Their waits can't form a cycle, because such a transaction never waits in one shard while
+// it holds locks in a higher-numbered one.
 //
 // Invariants: 1. Each Waiter is called once: by this queue, or by the Replica after the append.
 //             2. Only a leader has queued operations.
@@ -115,9 +115,9 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether the operation `queued` can run (kAllowed), must wait (kWait), or must be retried
-  // by its proposer (kReroute). `position` is the operation's place in the queue. The prepare step of
-  // a two-phase commit never overtakes earlier operations that wait for the same locks.
+  // Returns whether the queued operation can run (kAllowed), must wait (kWait), or must be retried
+  // by its proposer (kReroute). `position` is the operation's place in the queue. The prepare step
+  // of a two-phase commit never overtakes earlier operations that wait for the same locks.
   [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& queued,
                                                                   Queue::iterator position) const {
     const ShardAccessState& access_state = *access_state_.current();

@@ -129,8 +129,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
       rows.front().append_to(encoded_rows);
     return encoded_rows;
   }
-  // Runs `read_rows` on a storage thread with the shard's data, and then resumes the task. `read_rows`
-  // returns false on a read error.
+  // Runs `read_rows` on a storage thread with the shard's data, and then resumes the task.
+  // `read_rows` returns false on a read error.
   void read_in_background(GroupId shard, DiskReadKind read_kind,
                           std::function<bool(const OrderedMap&)> read_rows) {
     is_action_in_flight_ = true;
@@ -157,8 +157,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   bool has_read_failed_ = false;
 
  private:
-  // Proposes `encoded_pending_step_` to the shard's log. Retries after a pause if try_accept_step_outcome()
-  // returns false.
+  // Proposes `encoded_pending_step_` to the shard's log. Retries after a pause if
+  // try_accept_step_outcome() returns false.
   void propose_pending_step() {
     constexpr std::uint64_t kRetryDelayMs = 50;
     if (store_.replica_generation(pending_step_shard_) != 0) throttle_.count_migration_log_entry();
@@ -198,8 +198,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 // Copies the keys of one move from the source shard to the target shard, while clients use them.
 class MoveSender final : public MoveTask {
  public:
-  // Creates the sender for `move`, which must be the move in the current shard map. `process_token` is a
-  // random id of this process.
+  // Creates the sender for `move`, which must be the move in the current shard map. `process_token`
+  // is a random id of this process.
   MoveSender(const Environment& environment, const Move& move, std::uint64_t process_token)
       : MoveTask(environment, move.number),
         move_(move),

@@ -32,9 +32,9 @@ namespace seshat {
 // keeps those rows for a lagging node, the task stops waiting after a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
-  // Creates the task for the move in `shard_map`. Normally the system group's leader runs this task. A
-  // fallback task (`is_fallback`) starts a second later, and does not wait until old rows are
-  // deleted.
+  // Creates the task for the move in `shard_map`. Normally the system group's leader runs this
+  // task. A fallback task (`is_fallback`) starts a second later, and does not wait until old rows
+  // are deleted.
   MoveFinisher(const Environment& environment, const ShardMap& shard_map, bool is_fallback)
       : MoveTask(environment, shard_map.move->number),
         finish_step_{.kind = Kind::kFinish,
@@ -195,8 +195,8 @@ class MoveRunner final : private MoveHost {
     std::uint64_t rate_limit_mb_per_sec;  // the setting cluster.move_mb_per_sec
   };
 
-  // Creates the runner of this node's key moves. `process_token` is a random id of this process. A changed
-  // token shows that the sending node has restarted during a move.
+  // Creates the runner of this node's key moves. `process_token` is a random id of this process. A
+  // changed token shows that the sending node has restarted during a move.
   MoveRunner(Environment environment, ClientStore& store, std::uint64_t process_token)
       : environment_(std::move(environment)),
         store_(store),
@@ -379,8 +379,8 @@ class MoveRunner final : private MoveHost {
     });
   }
 
-  // Runs `task` for the key move with the id `move_number`, and creates the task if needed. First stops
-  // and removes a task that belongs to another move. If `move_number` is 0, only removes the task.
+  // Runs `task` for the key move `move_number`, and creates the task if needed. First stops and
+  // removes a task that belongs to another move. If `move_number` is 0, only removes the task.
   template <class Task, class... Arguments>
   void run_or_stop_task(std::shared_ptr<Task>& task, std::uint64_t move_number,
                         const Arguments&... arguments) {

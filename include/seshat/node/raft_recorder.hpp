@@ -125,7 +125,7 @@ struct RequestTimes {
   }
 };
 
-// Builds the trace steps of an answered request from its recorded `request_times`.
+// Builds the trace steps of an answered request from the times recorded for it.
 [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
                                                        const RequestTimes& request_times);
 
@@ -494,8 +494,8 @@ inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
   return entry_times;
 }
 
-// Adds the event's time to `entry_times` if the event concerns entry `index`. Only the first event of
-// each kind counts. `write_id` remembers, between calls, which disk write contains the entry.
+// Adds the event's time to `entry_times` if the event concerns entry `index`. Only the first event
+// of each kind counts. `write_id` remembers, between calls, which disk write contains the entry.
 inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index index,
                                              std::uint64_t& write_id, EntryTimes& entry_times) {
   const auto set_time_once_if = [&](std::uint64_t& at_us, bool is_match) {

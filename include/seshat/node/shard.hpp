@@ -135,9 +135,9 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `window_ms` milliseconds. If the shard
-  // had data when this node stepped down, `window_ms` is raised to at least kMaxScanDurationMs. That lets
-  // clients finish a SCAN on the former leader.
+  // Returns whether this node may have led the shard in the last `window_ms` milliseconds. If the
+  // shard had data when this node stepped down, `window_ms` is raised to at least
+  // kMaxScanDurationMs. That lets clients finish a SCAN on the former leader.
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t window_ms) const {
     const std::uint64_t since_step_down_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.

@@ -67,9 +67,9 @@ struct ShardReport {
 // replica.
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
-  // Creates the notifier for `groups`. Set `redirects_clients` if clients use the Redis Cluster protocol.
-  // Such clients subscribe on every master. To avoid duplicates, only a shard's leader then
-  // delivers the keyspace events of a sharded database.
+  // Creates the notifier for `groups`. Set `redirects_clients` if clients use the Redis Cluster
+  // protocol. Such clients subscribe on every master. To avoid duplicates, only a shard's leader
+  // then delivers the keyspace events of a sharded database.
   ShardChangeNotifier(LocalGroups& groups, ClusterMember& local_member, PubSubRelay& pubsub_relay,
                       const Clock& clock, bool redirects_clients)
       : groups_(groups),
@@ -215,8 +215,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& state) const {
     return clock_.now_ms() < state.first_report_deadline_ms;
   }
-  // Makes the shard track the kinds of key changes in `wanted_reports`. Returns false if some changes may be
-  // missed because log entries are already being applied.
+  // Makes the shard track the kinds of key changes in `wanted_reports`. Returns false if some
+  // changes may be missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wanted_reports) {
     const bool tracks_ready_keys =
         !wanted_reports.wants_ready_keys || groups_[id].start_tracking_ready_keys();

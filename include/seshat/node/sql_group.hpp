@@ -72,8 +72,9 @@ class SqlGroup final : public Group, public sql::RaftGroup {
 
   // ---- the event loop
   void tick() override;
-  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `configuration` lists
-  // the voters and learners of the cluster. Call this function every tick, even before start().
+  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `configuration`
+  // lists the voters and learners of the cluster. Call this function every tick,
+  // even before start().
   void update_cluster_view(const raft::Configuration& configuration,
                            const std::optional<ClusterMembership>& membership_record,
                            bool is_disk_low);
@@ -138,7 +139,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
               }));
         });
   }
-  // Reads up to about 4 MB of PostgreSQL's WAL. `first_piece_number` is the number of the first piece to read.
+  // Reads up to about 4 MB of PostgreSQL's WAL, starting at `first_piece_number`.
   // Blocks on the disk.
   [[nodiscard]] Result<std::vector<sql::WalPiece>> read_wal(
       std::uint64_t first_piece_number) override {
@@ -157,8 +158,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     const std::lock_guard lock(mutex_);
     return group_view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
   }
-  // Checks with a linearizable read that this node leads in `term`, and passes the result to
-  // `on_done`.
+  // Checks with a linearizable read that this node leads in `term`. `on_done` gets the result.
   void confirm_leadership(Term term, DoneCallback on_done) override {
     environment_.post([this, term, on_done = std::move(on_done)] {
       if (!replica_ || raft().current_term() != term) return on_done(false);
@@ -167,8 +167,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
                   [on_done](const Outcome* outcome) { on_done(outcome != nullptr); }));
     });
   }
-  // Queues `on_replicated` until the committed entries are replicated; see
-  // sql::RaftGroup::await_replica_majority().
+  // Queues `on_replicated` until the committed entries are
+  // replicated; see sql::RaftGroup::await_replica_majority().
   void await_replica_majority(Term term, std::function<void()> on_replicated) override {
     constexpr std::size_t kMaxReplicationWaiters = 1024;
     const std::lock_guard lock(mutex_);

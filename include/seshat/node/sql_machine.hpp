@@ -60,7 +60,7 @@ class SqlStateMachine final : public StateMachine {
     wal_metadata_ = std::move(wal_metadata);
     return outcomes;
   }
-  // Loads the state machine's state and the WAL metadata from `rows`.
+  // Loads the MachineState and the WAL metadata from `rows`.
   [[nodiscard]] Result<MachineState> load_state(const OrderedMap& rows) override {
     Result<MachineState> state = detail::read_machine_state(rows, kMachineStateRowKey);
     if (!state) return state;
@@ -79,8 +79,8 @@ class SqlStateMachine final : public StateMachine {
   // Returns the hashes of recent writes, which replicas compare to detect divergence.
   [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
 
-  // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first_piece_number`. Stops at
-  // a missing piece, or when the total size reaches `max_bytes`.
+  // Returns consecutive pieces of PostgreSQL's WAL, starting at `first_piece_number`. Stops at a
+  // missing piece, or when the total size reaches `max_bytes`.
   [[nodiscard]] static Result<std::vector<sql::WalPiece>> read_wal(const OrderedMap& rows,
                                                                    std::uint64_t first_piece_number,
                                                                    std::size_t max_bytes) {
@@ -133,8 +133,8 @@ class SqlStateMachine final : public StateMachine {
     return wal_metadata.is_established;
   }
 
-  // Deletes the WAL pieces with numbers below `first_kept_piece`. Returns false if there are no such pieces,
-  // or if `first_kept_piece` is beyond the log's end.
+  // Deletes the WAL pieces with numbers below `first_kept_piece`. Returns false if there are no
+  // such pieces, or if `first_kept_piece` is beyond the log's end.
   [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t first_kept_piece,
                                              sql::WalMetadata& wal_metadata) {
     if (first_kept_piece <= wal_metadata.first_piece_number ||

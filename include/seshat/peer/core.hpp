@@ -464,9 +464,8 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
   return arguments;
 }
 
-// Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `client_context`. The channel
-// tries the IP addresses in `candidate_ips` in order. If `candidate_ips` is empty, gRPC resolves the host
-// name.
+// Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `client_context`.
+// The channel tries `candidate_ips` in order. If there are none, gRPC resolves the host name.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> open_peer_channel(
     NetworkCore& core, const std::string& addr, const IpAddresses& candidate_ips,
     grpc::ClientContext& client_context, grpc::ChannelArguments arguments) {

@@ -98,8 +98,8 @@ class AppendEntriesQueue {
            last_entry.index == later.append_entries_rpc().prev_log_index &&
            last_entry.term == later.append_entries_rpc().prev_log_term;
   }
-  // Removes and returns the first entries of `remaining_part`: as many as fit into `max_size_bytes`, but at
-  // least one. `remaining_part` must be larger than `max_size_bytes`.
+  // Removes and returns the first entries of `remaining_part`: as many as fit into
+  // `max_size_bytes`, but at least one. `remaining_part` must be larger than `max_size_bytes`.
   [[nodiscard]] static QueuedAppend split_off_first_entries(QueuedAppend& remaining_part,
                                                             std::size_t max_size_bytes) {
     std::vector<raft::Entry> entries =

@@ -209,8 +209,8 @@ class PeerEvents {
  public:
   // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
   // refusal ends the stream. The implementation must verify the caller's identity in `hello`, and
-  // refuse a caller that claims this node's id. The reply may leave HelloReply::receiver_hello empty. It then
-  // defaults to this node's own identity, from set_hello().
+  // refuse a caller that claims this node's id. The reply may leave HelloReply::receiver_hello
+  // empty. It then defaults to this node's own identity, from set_hello().
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
   // Delivers a frame from a peer whose handshake was accepted. `incarnation` is the id of the
   // peer's data directory. There is no flow control, so the implementation must bound its queue and
@@ -220,7 +220,7 @@ class PeerEvents {
   // implementation may therefore process the frames here and send messages. This function may take
   // some milliseconds but must not block, because nothing is received during the call.
   virtual void on_frame_batch_end() {}
-  // Called when `peer` has accepted this node's stream. `peer_hello` is the peer's description of itself.
+  // Called when `peer` has accepted this node's stream. `peer_hello` describes the peer.
   virtual void on_peer_up(NodeId peer, Hello peer_hello) = 0;
   // Called each time `peer` refuses this node's stream. `refusal` says why, and which node
   // answered. The peer is dialed again every second.
@@ -453,8 +453,8 @@ class PeerLink {
     return !non_raft_queues_[queue_index].messages.empty() &&
            non_raft_queues_[queue_index].messages.front().second > max_frame_bytes_per_queue();
   }
-  // Returns whether the next message in the queue `queue_index` can be sent now in one frame. Returns
-  // false while a large value from the same queue is being sent.
+  // Returns whether the next message in the queue `queue_index` can be sent now in one frame.
+  // Returns false while a large value from the same queue is being sent.
   [[nodiscard]] bool can_send_next_message_whole(std::size_t queue_index) const {
     const bool is_empty = queue_index == kEntryQueueIndex
                               ? entry_queue_.empty()
@@ -494,12 +494,13 @@ class PeerLink {
   }
   // Returns a frame that announces the next large value. Later frames carry the value in pieces.
   [[nodiscard]] Frame take_large_value_header();
-  // Builds a frame from queued messages that need no splitting, and adds their size to
-  // `frame_size_bytes`.
+  // Builds a frame from queued messages that need no splitting.
+  // Adds the size of these messages to `frame_size_bytes`.
   [[nodiscard]] Frame take_small_messages_frame(std::size_t& frame_size_bytes,
                                                 bool should_take_only_urgent);
   void move_urgent_messages_to_frame(Frame& frame, std::size_t& frame_size_bytes);
-  // Moves queued AppendEntries into `frame`, up to max_frame_bytes_per_queue(), and returns their size.
+  // Moves queued AppendEntries into `frame`, up to max_frame_bytes_per_queue(). Returns the size of
+  // the moved messages.
   [[nodiscard]] std::size_t move_entries_to_frame(Frame& frame) {
     std::size_t size_bytes = 0;
     while (can_send_next_message_whole(kEntryQueueIndex) &&
@@ -510,7 +511,8 @@ class PeerLink {
     }
     return size_bytes;
   }
-  // Moves messages of one send queue into `frame`, up to max_frame_bytes_per_queue(), and returns their size.
+  // Moves messages of one send queue into `frame`, up to max_frame_bytes_per_queue(). Returns the
+  // size of the moved messages.
   [[nodiscard]] std::size_t move_queued_messages_to_frame(std::size_t queue_index, Frame& frame) {
     std::size_t size_bytes = 0;
     for (; can_send_next_message_whole(queue_index);

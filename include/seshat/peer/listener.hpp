@@ -104,11 +104,11 @@ class IncomingPeerStream final : public IncomingStream,
   [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& buffer);
   // Handles the first frame, which must be a handshake. Returns an error text for any other frame.
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
-  // Passes `frame` to PeerEvents::on_frame(). First removes misaddressed messages and any stale
-  // status.
+  // Passes `frame` to PeerEvents::on_frame().
+  // First removes misaddressed messages and any stale status.
   void deliver_frame(Frame frame);
-  // Tells the peer that `total_received_bytes` bytes have arrived in total. The acknowledgement is postponed
-  // while a write is in progress. Pass 0 to send a postponed acknowledgement, if any.
+  // Tells the peer that `total_received_bytes` have arrived so far. The acknowledgement is
+  // postponed while a write is in progress. Pass 0 to send a postponed acknowledgement, if any.
   void acknowledge_bytes(std::uint64_t total_received_bytes);
   // Records in the peer's PeerLink that a frame has arrived.
   void record_frame_receipt() {
@@ -440,8 +440,8 @@ class GrpcListener final {
     core_->is_accepting_calls = false;
     core_->state_changed.notify_all();
   }
-  // Starts a Stream for an incoming call, and stores the stream in the map `streams`. Refuses the
-  // call if the node is stopping or `limit` is reached.
+  // Starts a Stream for an incoming call, and stores the stream in `streams`. Refuses the call if
+  // the node is stopping or `limit` is reached.
   template <class Stream>
   void start_or_reject_stream(std::unique_ptr<ServerCall> server_call,
                               std::map<Stream*, std::shared_ptr<Stream>>& streams,

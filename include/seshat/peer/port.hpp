@@ -73,8 +73,8 @@ class PeerPort {
   // Closes the port. Connections stay open.
   void stop() { acceptors_.stop(); }
 
-  // Marks the connection from `grpc_address` as authenticated. `grpc_address` is an address in gRPC's format, such
-  // as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
+  // Marks the connection from `grpc_address` as authenticated. The address is in gRPC's format,
+  // such as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
   void mark_authenticated(std::string_view grpc_address);
 
  private:

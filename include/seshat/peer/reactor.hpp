@@ -74,13 +74,13 @@ class CallbackQueue {
       : completion_queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
-  // Runs callbacks as their operations complete. Calls `after_each_callback` after each callback. Returns once
-  // close() was called and all gRPC calls have ended. This is the main function of the callback
-  // thread, which is named "seshat-peers".
+  // Runs callbacks as their operations complete. Each is followed by `after_each_callback`. Returns
+  // once close() was called and all gRPC calls have ended. This is the main function of the
+  // callback thread, which is named "seshat-peers".
   void run(const std::function<void()>& after_each_callback = [] {});
-  // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread. `start_operation`
-  // must begin the operation, with `callback` as its callback. Returns true if the operation completed
-  // at once; `callback` is then not called.
+  // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread.
+  // `start_operation` must begin the operation, with `callback` as its completion handler. Returns
+  // true if the operation completed at once; `callback` is then not called.
   [[nodiscard]] bool try_complete_inline(const CompletionCallback& callback,
                                          const std::function<void()>& start_operation);
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must be
@@ -169,8 +169,8 @@ class ClientStreamReactor : public StreamReactor {
 
   virtual void on_done(const grpc::Status& status) = 0;
 
-  // Opens the stream, writes `write_buffer`, and starts to read into `read_buffer`. Call it once, before any other
-  // operation.
+  // Opens the stream, writes `write_buffer`, and starts to read into `read_buffer`. Call it once,
+  // before any other operation.
   void open_stream(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
                    const grpc::ByteBuffer& write_buffer, grpc::ByteBuffer& read_buffer);
   void read(grpc::ByteBuffer& read_buffer) {
@@ -183,9 +183,9 @@ class ClientStreamReactor : public StreamReactor {
     call_->Write(write_buffer, write_callback_.completion_queue_tag());
   }
 
-  // Writes `write_buffer`. Returns true if the write completed at once; on_write_done() is then not called.
-  // Large writes always complete later, on the callback thread. The caller must hold a reference
-  // (add_ref()).
+  // Writes `write_buffer`. Returns true if the write completed at once; on_write_done() is then not
+  // called. Large writes always complete later, on the callback thread. The caller must hold a
+  // reference (add_ref()).
   [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& write_buffer) {
     constexpr std::size_t kMaxInlineWriteBytes = 128 << 10;
     if (write_buffer.Length() > kMaxInlineWriteBytes) {

@@ -235,7 +235,8 @@ class IncomingSnapshotStream final : public IncomingStream,
   bool has_sent_final_reply_ = false;  // the final reply has been queued or sent
 };
 
-// Returns what is wrong with `encoded_rows`, or nullopt. `previous_key` is the key of the preceding row.
+// Returns what is wrong with `encoded_rows`, or nullopt. `previous_key` is the key of the row that
+// precedes these rows.
 [[nodiscard]] inline std::optional<std::string> why_rows_are_invalid(
     std::string_view encoded_rows, std::string_view previous_key) {
   std::string_view key;

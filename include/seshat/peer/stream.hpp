@@ -71,8 +71,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
     last_received_at_ms_ = core_->now_ms();
   }
   // Returns whether this stream has recently told the peer that the peer's frames arrive
-  // (Frame::confirms_receipt). Returns false while this stream is busy with bulk data, which may delay that
-  // confirmation.
+  // (Frame::confirms_receipt). Returns false while this stream is busy with bulk data, which may
+  // delay that confirmation.
   [[nodiscard]] bool has_recently_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
     return !peer_.link.is_carrying_bulk_data() && confirmation_sent_at_ms_ &&

@@ -22,9 +22,9 @@ inline constexpr std::string_view kLuaUnavailableError =
     "ERR this program was built without Lua, so it can't run scripts; `make help` says how to "
     "build it with Lua";
 
-// Reserves address space for `thread_count` threads that run scripts. Returns false if the system refuses.
-// Call this function at startup. A later failure would be fatal, because the node can't skip a
-// script in the Raft log.
+// Reserves address space for `thread_count` threads that run scripts. Returns false if the system
+// refuses. Call this function at startup. A later failure would be fatal, because the node can't
+// skip a script in the Raft log.
 [[nodiscard]] inline bool try_reserve_arenas([[maybe_unused]] std::size_t thread_count) {
 #ifdef SESHAT_WITH_LUA
   return Arena::try_reserve_address_space(thread_count);

@@ -131,8 +131,9 @@ inline DoubleDouble double_double_log(double x) {
   return sum + sum + DoubleDouble{static_cast<double>(exponent), 0} * kLn2;
 }
 
-// Evaluates the polynomial whose coefficients, from degree 0 up, are `leading_coefficients` and then
-// `tail_coefficients`. The tail's terms must be so small that their rounding errors do not matter.
+// Evaluates the polynomial whose coefficients, from degree 0 up, are `leading_coefficients` and
+// then `tail_coefficients`. The tail's terms must be so small that their rounding errors
+// do not matter.
 template <std::size_t kLeadingCount, std::size_t kTailCount>
 DoubleDouble evaluate_polynomial(
     DoubleDouble x, const std::array<DoubleDouble, kLeadingCount>& leading_coefficients,

@@ -512,8 +512,8 @@ inline int decode(lua_State* lua) {
 
 inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
-// Pushes the value of `setting`. If the script passed an argument at `argument_index`, first assigns that
-// argument to `setting`.
+// Pushes the value of `setting`. If the script passed an argument at `argument_index`, first
+// assigns that argument to `setting`.
 inline int update_and_push_setting(lua_State* lua, int argument_index, int& setting, int minimum,
                                    int maximum = kMaxInt) {
   if (!lua_isnoneornil(lua, argument_index)) {
@@ -536,8 +536,8 @@ inline int update_and_push_setting(lua_State* lua, int argument_index, bool& set
   return 1;
 }
 
-// Gets or sets the cjson setting selected by the member pointer kSettingMember. For an integer setting,
-// kMinAndMax holds the minimum and, optionally, the maximum.
+// Gets or sets the cjson setting selected by kSettingMember. For an integer setting, kMinAndMax
+// holds the minimum and, optionally, the maximum.
 template <auto kSettingMember, int... kMinAndMax>
 int get_or_set_setting(lua_State* lua) {
   return update_and_push_setting(lua, 1, Runtime::from_lua_state(lua).json_settings.*kSettingMember,

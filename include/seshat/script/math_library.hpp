@@ -29,8 +29,8 @@ namespace seshat::script {
 
 namespace math_library {
 
-// Wraps the math function kFunction as a Lua function. Each call charges kStepsPerCall to the script's
-// work limit.
+// Wraps the math function kFunction as a Lua function. Each call charges kStepsPerCall to the
+// script's work limit.
 template <double (*kFunction)(double), std::uint64_t kStepsPerCall = 200>
 int call_unary_function(lua_State* lua) {
   charge_steps(lua, kStepsPerCall);

@@ -26,7 +26,7 @@ namespace msgpack_library {
 
 inline constexpr int kMaxPackNestingDepth = 16;  // tables that are nested deeper are packed as nil
 
-// Appends the `type_byte` byte, followed by `number` as `size_bytes` big-endian bytes.
+// Appends `type_byte`, followed by `number` as a big-endian integer of `size_bytes`.
 inline void append_tagged_number(StringBuilder& out, std::uint8_t type_byte, std::uint64_t number,
                                  std::size_t size_bytes) {
   out.append(static_cast<char>(type_byte));
@@ -75,7 +75,7 @@ inline void append_string(StringBuilder& out, std::string_view text) {
   out.append(text);
 }
 
-// Appends the header of an array or a map. `short_form_type_byte` is the type byte to use for up to 15 elements,
+// Appends the header of an array or a map. `short_form_type_byte` is used for up to 15 elements,
 // and `type_byte_for_16_bit_count` for up to 65535.
 inline void append_container_header(StringBuilder& out, std::size_t count,
                                     std::uint8_t short_form_type_byte,
@@ -204,7 +204,7 @@ class Decoder {
     unread_input_.remove_prefix(size);
     return bytes;
   }
-  // Reads a big-endian unsigned integer of `size_bytes` bytes.
+  // Reads a big-endian unsigned integer of `size_bytes`.
   [[nodiscard]] std::uint64_t take_unsigned_integer(std::size_t size_bytes) {
     return read_big_endian(take_bytes(size_bytes));
   }

@@ -252,7 +252,7 @@ class OperatorRewriter {
     return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
            text.find_first_of("123456789") != text.npos;
   }
-  // Turns an operator into a call. `operator_offset` is the operator's offset. The left operand starts at
+  // Turns the operator at `operator_offset` into a call. The left operand starts at
   // `left_operand_start`, and the right operand ends with the previous token.
   void replace_operator_with_call(std::size_t left_operand_start, std::size_t operator_offset) {
     add_edit(left_operand_start, EditKind::kCallOpening, source_[operator_offset]);

@@ -43,7 +43,7 @@ inline int call_metamethod(lua_State* lua, const char* metamethod_name) {
 }
 
 // Applies the arithmetic operator `operation` to the two Lua arguments. If either is not a number,
-// calls the metamethod named `metamethod_name` instead.
+// calls the metamethod `metamethod_name` instead.
 template <class Operation>
 int apply_operator(lua_State* lua, const char* metamethod_name, Operation operation) {
   // Keep exactly two operands. The right-hand operand may be a call, which can return any number of

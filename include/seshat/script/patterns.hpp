@@ -38,7 +38,7 @@ class PatternMatcher {
       charge_steps(lua, pattern_.size() / kBytesCopiedPerStep);
   }
 
-  // Returns the end of the match that begins at offset `subject_offset`, or kNoMatch if there is none.
+  // Returns the end of the match that begins at `subject_offset`, or kNoMatch if there is none.
   [[nodiscard]] std::size_t match(std::size_t subject_offset) {
     capture_count_ = 0;
     recursion_depth_ = 0;
@@ -56,8 +56,7 @@ class PatternMatcher {
     return static_cast<int>(result_count);
   }
 
-  // Pushes one capture of the last match onto the Lua stack. `capture_index` is the capture's zero-based
-  // index.
+  // Pushes one capture of the last match onto the Lua stack. `capture_index` is zero-based.
   void push_capture(std::size_t capture_index, std::size_t match_begin, std::size_t match_end) {
     if (capture_index >= capture_count_) {
       if (capture_index != 0) raise_error(lua_, "invalid capture index");
@@ -84,8 +83,8 @@ class PatternMatcher {
   // How many match attempts accumulate before they are charged to the script's work limit.
   static constexpr std::uint32_t kMaxUnchargedAttempts = 256;
 
-  // In the functions below, `subject_offset` is an offset in the subject (the string being searched), and
-  // `pattern_offset` is an offset in the pattern.
+  // In the functions below, `subject_offset` is an offset in the subject (the string being
+  // searched), and `pattern_offset` is an offset in the pattern.
 
   [[nodiscard]] std::size_t match_remaining_pattern(std::size_t subject_offset,
                                                     std::size_t pattern_offset) {
@@ -100,9 +99,9 @@ class PatternMatcher {
     return match_end;
   }
 
-  // Matches one item of the pattern. If matching should continue, advances `subject_offset` and `pattern_offset`, and
-  // returns kContinueMatching. Otherwise returns the final result: the end of the match, or
-  // kNoMatch.
+  // Matches one item of the pattern. If matching should continue, advances `subject_offset` and
+  // `pattern_offset`, and returns kContinueMatching. Otherwise returns the final result: the end of
+  // the match, or kNoMatch.
   [[nodiscard]] std::size_t match_item(std::size_t& subject_offset, std::size_t& pattern_offset) {
     const char c = pattern_[pattern_offset];
     const char next_char =
@@ -150,8 +149,8 @@ class PatternMatcher {
     return is_match ? kContinueMatching : kNoMatch;
   }
 
-  // Matches the pattern item [pattern_offset, item_end) as often as possible, then backtracks until the rest of
-  // the pattern matches. Returns the end of the match, or kNoMatch.
+  // Matches the pattern item [pattern_offset, item_end) as often as possible, then backtracks until
+  // the rest of the pattern matches. Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_greedy(std::size_t subject_offset, std::size_t pattern_offset,
                                          std::size_t item_end) {
     std::size_t repeat_count = 0;
@@ -200,8 +199,8 @@ class PatternMatcher {
     return match_end;
   }
 
-  // Matches Lua's %bxy at position `subject_offset` of the subject. `pattern_offset` is the position of x in the pattern.
-  // Returns the end of the match, or kNoMatch.
+  // Matches Lua's %bxy at `subject_offset`. `pattern_offset` is the position of x. Returns the end
+  // of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_balanced(std::size_t subject_offset, std::size_t pattern_offset) {
     if (pattern_offset + 2 > pattern_.size()) raise_error(lua_, "unbalanced pattern");
     const char opening_char = pattern_[pattern_offset];
@@ -233,8 +232,8 @@ class PatternMatcher {
                                                                  : kNoMatch;
   }
 
-  // Matches %f[set]. Returns true if the character at offset `subject_offset` is in the set and the previous
-  // character is not. Both ends of the subject count as '\0'.
+  // Matches %f[set]. Returns true if the character at `subject_offset` is in the set and the
+  // previous character is not. Both ends of the subject count as '\0'.
   [[nodiscard]] bool match_frontier(std::size_t subject_offset, std::size_t set_begin,
                                     std::size_t set_end) {
     const char previous_char = subject_offset == 0 ? '\0' : subject_[subject_offset - 1];
@@ -245,8 +244,7 @@ class PatternMatcher {
 
   // ---- Single characters
 
-  // Returns the offset just after a pattern item such as "x", "%d" or "[a-z]". `pattern_offset` is the item's
-  // offset.
+  // Returns the offset just after the item at `pattern_offset`, such as "x", "%d" or "[a-z]".
   [[nodiscard]] std::size_t find_pattern_item_end(std::size_t pattern_offset) {
     const char c = pattern_[pattern_offset++];
     if (c == '%') {
@@ -268,7 +266,8 @@ class PatternMatcher {
     return pattern_offset + 1;
   }
 
-  // Returns whether the subject's character at `subject_offset` matches the pattern item [pattern_offset, item_end).
+  // Returns whether the character at `subject_offset` matches the pattern item
+  // that occupies [pattern_offset, item_end).
   [[nodiscard]] bool match_one_character(std::size_t subject_offset, std::size_t pattern_offset,
                                          std::size_t item_end) {
     charge_match_attempts();
@@ -286,8 +285,8 @@ class PatternMatcher {
     }
   }
 
-  // Returns whether `c` is in a set such as "[a-z]". The set occupies the offsets [pattern_offset, set_end) of
-  // the pattern.
+  // Returns whether `c` is in a set such as "[a-z]". The set occupies the offsets
+  // [pattern_offset, set_end) of the pattern.
   [[nodiscard]] bool is_in_character_set(char c, std::size_t pattern_offset, std::size_t set_end) {
     const auto code = static_cast<unsigned char>(c);
     const std::size_t closing_bracket_offset = set_end - 1;
@@ -312,8 +311,7 @@ class PatternMatcher {
     return is_negated;
   }
 
-  // Returns whether `c` is in a Lua character class. `class_letter` is the class's letter, such as 'd' for
-  // %d.
+  // Returns whether `c` is in the Lua character class `class_letter`, such as 'd' for %d.
   [[nodiscard]] static bool is_in_character_class(char c, char class_letter) {
     const auto code = static_cast<unsigned char>(c);
     const bool is_digit = c >= '0' && c <= '9';

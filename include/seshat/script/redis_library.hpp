@@ -242,8 +242,8 @@ inline int breakpoint(lua_State* lua) {
 
 // ---- Functions of libraries ---------------------------------------------------------------------
 
-// Returns the string or number at `index` as a string. For any other type, raises an error with the
-// text `error_message`.
+// Returns the string or number at `index` as a string. For any other type, raises a Redis error
+// with `error_message`.
 inline std::string string_or_raise(lua_State* lua, int index, std::string_view error_message) {
   if (lua_isstring(lua, index) == 0) raise_redis_error(lua, error_message);
   return std::string(string_at(lua, index));

@@ -95,8 +95,8 @@ class RespToLuaConverter {
     unread_input_.remove_prefix(end + 2);
     return line;
   }
-  // Consumes and returns the contents of a bulk or verbatim string. `length_field` is the length field from
-  // the string's header.
+  // Consumes and returns the contents of a bulk or verbatim string. `length_field` comes from the
+  // string's header.
   [[nodiscard]] std::string_view take_bulk_string(std::string_view length_field) {
     const std::string_view text =
         unread_input_.substr(0, static_cast<std::size_t>(parse_integer_or_zero(length_field)));
@@ -122,8 +122,8 @@ class RespToLuaConverter {
       lua_rawseti(lua_, -2, static_cast<int>(i));
     }
   }
-  // Reads a map or a set, and pushes {field_name = table}. Members of a set become keys with the value
-  // true.
+  // Reads a map or a set, and pushes {field_name = table}. The members of a set become keys with
+  // the value true.
   void push_map_or_set(const char* field_name, std::int64_t count, bool is_map) {
     lua_createtable(lua_, 0, static_cast<int>(count));
     for (std::int64_t i = 0; i < count; ++i) {
@@ -201,7 +201,7 @@ class LuaToRespConverter {
   }
 
   // Pushes the field `name` of the table at the top of the stack. Returns false and pushes nothing
-  // if the field does not have the Lua type `expected_type`.
+  // if the field does not have `expected_type`.
   [[nodiscard]] bool try_push_field(const char* name, int expected_type) {
     lua_pushstring(lua_, name);
     charge_table_lookup(lua_, -2, -1);

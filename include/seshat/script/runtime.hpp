@@ -314,8 +314,8 @@ class Runtime {
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t new_size) {
     return new_size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, new_size);
   }
-  // Returns the cost of rehashing the table that is now growing. `node_count` is the table's new number
-  // of hash slots. Small tables cost nothing.
+  // Returns the cost of rehashing the table that is now growing. `node_count` is the table's new
+  // number of hash slots. Small tables cost nothing.
   [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t node_count) const {
     const vm::Table* const table = node_count > vm::kMaxUnchargedChainLength
                                        ? vm::table_being_rehashed(current_thread_)
@@ -366,8 +366,8 @@ inline void charge_for_scan(lua_State* lua, std::size_t char_count) {
 }
 
 // Keeps a script from evading its limits with pcall(). If the script was stopped, raises the error
-// again. Otherwise, a caught error (`has_caught_error`) counts towards the work limit, because Lua errors
-// are slow C++ exceptions.
+// again. Otherwise, a caught error (`has_caught_error`) counts towards the work limit, because Lua
+// errors are slow C++ exceptions.
 inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught_error) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
@@ -470,8 +470,8 @@ inline void prepare_number_for_tostring(lua_State* lua, int index) {
   return {text, size};
 }
 
-// Formats `number` like "%g" with `significant_digits` significant digits. NaN is always "-nan", because its
-// real sign differs between machines.
+// Formats `number` like "%g" with the precision `significant_digits`. NaN is always "-nan", because
+// its real sign differs between machines.
 [[nodiscard]] inline std::string format_lua_number(lua_State* lua, double number,
                                                    int significant_digits = 14) {
   // The cost of formatting one number, which counts towards the script's work limit.
@@ -548,8 +548,8 @@ class StringBuilder {
 // The functions below charge the script for the time that Lua spends on empty slots and hash
 // collisions. `table_index` is the position of the table on the Lua stack.
 
-// Charges for scanning all slots of the table, and pushes nil as the initial key for
-// next_table_entry().
+// Charges for scanning all slots of the table,
+// and pushes nil as the initial key for next_table_entry().
 inline void begin_table_traversal(lua_State* lua, int table_index) {
   constexpr std::size_t kSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
@@ -582,8 +582,8 @@ inline void raw_set_field(lua_State* lua, int table_index) {
   lua_rawset(lua, table_index);
 }
 
-// Charges the script for accessing table[first_key] to table[last_key]. `accesses_per_key` is the number of accesses
-// to each element. Call this function before the accesses.
+// Charges the script for accessing table[first_key] to table[last_key]. Each element is accessed
+// `accesses_per_key` times. Call this function before the accesses.
 inline void charge_integer_key_lookups(lua_State* lua, int table_index, std::int64_t first_key,
                                        std::int64_t last_key, std::uint64_t accesses_per_key = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
@@ -595,7 +595,8 @@ inline void charge_integer_key_lookups(lua_State* lua, int table_index, std::int
   }
 }
 
-// Returns the length (`#`) of the table at `table_index`, and charges the script for the computation.
+// Returns the length (`#`) of the table at `table_index`,
+// and charges the script for the computation.
 [[nodiscard]] inline int table_length(lua_State* lua, int table_index) {
   vm::LookupCostCounter lookup_cost(lua);
   lookup_cost.add_length_operator_cost(

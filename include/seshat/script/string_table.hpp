@@ -66,8 +66,8 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
       .string_buckets[hash & static_cast<std::uint32_t>(global_state.string_bucket_count - 1)];
 }
 
-// Allocates an object followed by `payload_bytes + terminator_bytes` bytes. Raises a Lua error if
-// memory runs out.
+// Allocates an object followed by `payload_bytes + terminator_bytes`. Raises a Lua error if memory
+// runs out.
 template <class Object>
 [[nodiscard]] Object& allocate_gc_object(lua_State* lua, std::uint8_t type,
                                          std::size_t payload_bytes, std::size_t terminator_bytes) {

@@ -141,7 +141,7 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
   return is_little_endian ? read_little_endian(bytes) : read_big_endian(bytes);
 }
 
-// Converts an integer of `size_bytes` bytes to a Lua number, with sign extension if `is_signed`.
+// Converts an integer of `size_bytes` to a Lua number, with sign extension if `is_signed`.
 [[nodiscard]] inline double integer_to_lua_number(std::uint64_t number, std::size_t size_bytes,
                                                   bool is_signed) {
   if (!is_signed) return static_cast<double>(number);

@@ -57,7 +57,8 @@ inline int concat(lua_State* lua) {
   return text.push_result();
 }
 
-// Moves the elements in the range [first_index, last_index) up by one place. Element `last_index` is overwritten.
+// Moves the elements [first_index, last_index) up by one place.
+// The element at `last_index` is overwritten.
 inline void shift_elements_up(lua_State* lua, int first_index, int last_index) {
   if (last_index > first_index)
     charge_steps(lua, kStepsPerMovedElement * static_cast<std::uint64_t>(last_index - first_index));

@@ -188,7 +188,7 @@ class Frame {
   [[nodiscard]] Value globals_as_value() const {
     return {{.object = &globals().header}, LUA_TTABLE};
   }
-  // Returns the number of values from register `first_register` to the top of the stack.
+  // Returns the number of values from `first_register` to the top of the stack.
   [[nodiscard]] std::uint64_t value_count_to_stack_top(unsigned first_register) const {
     return stack_slot_count_between(thread_.base + first_register, thread_.top);
   }

@@ -72,8 +72,8 @@ class LookupCostCounter {
     for (const GcHeader* metamethod_name : global_state_.metamethod_names)
       (void)find_metamethod(value, metamethod_name);
   }
-  // Calls visit(table) for each table in the __index chain that starts at `value`. If `is_assignment` is
-  // set, follows __newindex instead.
+  // Calls visit(table) for each table in the __index chain that starts at `value`. If
+  // `is_assignment` is set, follows __newindex instead.
   template <class Visit>
   void for_each_table_in_index_chain(const Value& value, bool is_assignment, Visit visit) {
     const Value* current_value = &value;
@@ -84,8 +84,8 @@ class LookupCostCounter {
           find_metamethod(*current_value, global_state_.metamethod_names[is_assignment ? 1 : 0]);
     }
   }
-  // Adds the cost of looking up `key` along the __index chain of `value`. If `is_assignment` is set,
-  // follows __newindex instead.
+  // Adds the cost of looking up `key` along the __index chain of `value`. If `is_assignment` is
+  // set, follows __newindex instead.
   void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_assignment) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int visited_table_count = 0;
@@ -97,7 +97,7 @@ class LookupCostCounter {
   }
 
  private:
-  // Adds the cost of searching a hash chain of length `chain_length`. Short chains are free.
+  // Adds the cost of searching a hash chain of `chain_length` keys. Short chains are free.
   void add_hash_chain_cost(std::size_t chain_length) {
     steps_ += chain_length > kMaxUnchargedChainLength ? chain_length : 0;
   }
@@ -190,8 +190,8 @@ class LookupCostCounter {
   return rehashed_table;
 }
 
-// Returns the cost of the hash collisions that occur when `table` is resized to `bucket_count` buckets.
-// Keys that are well spread now may all collide at the new size.
+// Returns the cost of the hash collisions that occur when `table` is resized to `bucket_count`
+// buckets. Keys that are well spread now may all collide at the new size.
 [[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t bucket_count) {
   std::vector<std::uint32_t> chain_lengths(bucket_count);
   std::uint64_t steps = 0;

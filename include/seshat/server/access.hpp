@@ -158,10 +158,10 @@ class AccessControl {
     const acl::User& user = users.default_account().user;
     return !default_user_password.empty() || !user.accepts_any_password || !user.is_enabled;
   }
-  // Returns the account of `user_name` if `password` is a valid password for it. Returns null for a wrong
-  // password, an unknown user or a disabled user. As in Redis, a user without a password accepts
-  // any password, because some clients always send one. The password is hashed even for an unknown
-  // user, so that the timing does not reveal which names exist.
+  // Returns the account of `user_name` if `password` is a valid password for it. Returns null for a
+  // wrong password, an unknown user or a disabled user. As in Redis, a user without a password
+  // accepts any password, because some clients always send one. The password is hashed even for an
+  // unknown user, so that the timing does not reveal which names exist.
   [[nodiscard]] const Account* authenticate(std::string_view user_name,
                                             std::string_view password) const {
     static const acl::User kUnknownUser;

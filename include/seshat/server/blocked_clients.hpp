@@ -89,7 +89,7 @@ class BlockedClients {
   // command may not have seen elements that arrived while it ran. That can happen to reads and
   // forwarded writes.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
-  // Schedules the request to run again at time `due_at_ms`. Meant for an attempt that failed temporarily
+  // Schedules the request to run again at `due_at_ms`. Meant for an attempt that failed temporarily
   // without changing any data.
   void retry_at(Id id, std::uint64_t due_at_ms);
   // Records that the request's keys have moved to `group`.
@@ -150,11 +150,12 @@ class BlockedClients {
     // Time of the next timeout or retry; 0 if there is none.
     std::uint64_t timeout_or_retry_at_ms = 0;
   };
-  // The requests that wait for one key, grouped by the fields `takes_elements` and `wait_queue_name`
-  // of AwaitedKeys. A request is not listed while its command is running.
+  // The requests that wait for one key, grouped by the fields `takes_elements` and
+  // `wait_queue_name` of AwaitedKeys. A request is not listed while its command is running.
   using WaitingRequestQueues = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
-  // Replaces the request's entry in due_times_and_ids_ with the time `timeout_or_retry_at_ms`. If `timeout_or_retry_at_ms` is 0, removes the entry.
+  // Replaces the request's entry in due_times_and_ids_ with `timeout_or_retry_at_ms`. If that time
+  // is 0, removes the entry.
   void set_timeout_or_retry_time(Id id, RequestState& request_state,
                                  std::uint64_t timeout_or_retry_at_ms) {
     if (request_state.timeout_or_retry_at_ms != 0)

@@ -26,8 +26,8 @@ namespace seshat {
 // Tracks one client's memory usage, and applies each change to the total for all clients.
 class ClientMemoryCounter {
  public:
-  // Creates a counter that contributes to `all_clients_bytes`. Only one thread at a time may change `all_clients_bytes`;
-  // any thread may read it.
+  // Creates a counter that contributes to `all_clients_bytes`. Only one thread at a time may change
+  // that total; any thread may read it.
   explicit ClientMemoryCounter(std::atomic<std::uint64_t>& all_clients_bytes)
       : all_clients_bytes_(all_clients_bytes) {}
   ~ClientMemoryCounter() { set_size_bytes(0); }

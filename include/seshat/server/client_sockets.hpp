@@ -46,8 +46,8 @@ namespace seshat {
 struct ClientListener {
   explicit ClientListener(asio::io_context& io) : acceptor(io), reserved_fd_socket_(io) {}
 
-  // Binds to the address. Clients can connect only after start_listening(). `setting_name` names the setting
-  // that holds the address, for error messages.
+  // Binds to the address. Clients can connect only after start_listening(). `setting_name` is the
+  // setting that holds the address, for error messages.
   [[nodiscard]] Result<void> bind(const std::string& host, std::uint64_t port,
                                   const std::string& setting_name);
   // Starts listening on the bound socket. Does nothing if no socket is bound.
@@ -73,8 +73,9 @@ struct ClientListener {
     return error == asio::error::no_descriptors ||
            error == asio::error_code(ENFILE, asio::system_category());
   }
-  // Accepts the next client, sends it `error_reply` and disconnects it. Works even if the process has no
-  // file descriptor left, so that the client does not hang. Returns false if accepting failed.
+  // Accepts the next client, sends it `error_reply` and disconnects it. Works even if the process
+  // has no file descriptor left, so that the client does not hang.
+  // Returns false if accepting failed.
   [[nodiscard]] bool refuse_next_client(std::string_view error_reply) {
     asio::error_code error;
     reserved_fd_socket_.close(error);
@@ -379,7 +380,7 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
   error ? complete_read(client, error) : handle_received_bytes(client, bytes_read);
 }
 
-// Handles `received_bytes` bytes that were just read at input_end. With TLS, decrypts them in place.
+// Handles the `received_bytes` that were just read at input_end. With TLS, decrypts them in place.
 inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size_t received_bytes) {
   if (!client.tls) return complete_read(client, {}, received_bytes);
   using Status = tls::Session::Status;

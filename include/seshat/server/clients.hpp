@@ -541,8 +541,8 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   start_next_read(client);
 }
 
-// Sends an error reply with the text `error_text`, and ends the connection without waiting for a request,
-// as Redis does.
+// Sends `error_text` as an error reply, and ends the connection without waiting for a request, as
+// Redis does.
 inline void Clients::refuse_client(Tcp::socket socket, IoThread* io_thread, Session session,
                                    std::string_view error_text) {
   const std::string error_reply = "-" + std::string(error_text) + "\r\n";

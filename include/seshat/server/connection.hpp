@@ -98,7 +98,7 @@ class Connection {
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.
   [[nodiscard]] const std::string& peek_output() const { return reply_queue_.peek_output(); }
-  // Removes the replies that peek_output() shows, and assigns them to the string `destination`.
+  // Removes the replies that peek_output() shows, and assigns them to `destination`.
   void take_output(std::string& destination) { reply_queue_.take_output(destination); }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.

@@ -192,8 +192,8 @@ class ServerControl {
                                                                   {"setting", setting}});
     }
   }
-  // Counts and logs the disconnection of a client that used too much memory. `limit_setting` names the
-  // exceeded setting, as CONFIG SET spells it.
+  // Counts and logs the disconnection of a client that used too much memory. `limit_setting` names
+  // the exceeded setting, as CONFIG SET spells it.
   void record_client_eviction(const Session& session, std::uint64_t used_bytes,
                               std::string_view limit_setting) {
     if (const auto found = stats.refusal_counts_by_limit.find(limit_setting);
@@ -214,7 +214,7 @@ class ServerControl {
   virtual void start_bgsave() = 0;
   [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
   // Executes SESHAT.SQL. Calls `on_reply` with the RESP3 reply on the event loop, possibly before
-  // returning.
+  // this call returns.
   virtual void run_sql_admin_command(Args /*args*/,
                                      const std::function<void(std::string)>& on_reply) {
     on_reply("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
@@ -249,9 +249,9 @@ class ServerControl {
   // confirmed.
   [[nodiscard]] virtual bool try_subscribe_to_peers() = 0;
   using EncodedPeerResponses = std::vector<std::string>;
-  // Sends the encoded PUBSUB request `encoded_request` to the other nodes; see handle_subscriber_count_rpc().
-  // Calls `on_responses` with the responses that arrive within a second. `on_responses` may run before this call
-  // returns.
+  // Sends an encoded PUBSUB request to the other nodes; see handle_subscriber_count_rpc(). Calls
+  // `on_responses` with the responses that arrive within a second. The callback may run before this
+  // call returns.
   virtual void query_peer_subscriber_counts(
       const std::string& /*encoded_request*/,
       const std::function<void(const EncodedPeerResponses&)>& on_responses) {

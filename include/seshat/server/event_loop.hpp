@@ -142,8 +142,8 @@ class EventLoop {
     };
   }
   [[nodiscard]] asio::io_context& io_context() { return io_; }
-  // Registers the poller of the sockets that serve_sockets() handles. `poller` must live until run()
-  // returns.
+  // Registers the poller of the sockets that serve_sockets() handles. The poller must live until
+  // run() returns.
   void set_socket_poller(const SocketPoller& poller) { socket_poller_ = &poller; }
   // Returns the value that Owner::clock_ms() had when this iteration began.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
@@ -230,7 +230,7 @@ class LoopTimer {
  public:
   explicit LoopTimer(EventLoop& loop) : loop_(loop), timer_(loop.io_context()) {}
 
-  // Schedules `callback` for the time `deadline`, replacing any pending callback.
+  // Schedules `callback` for `deadline`, replacing any pending callback.
   template <class Callback>
   void start_at(EventLoop::Clock::time_point deadline, Callback callback) {
     timer_.expires_at(deadline);

@@ -32,8 +32,8 @@ class InProcessClients final : private ConnectionHost {
 
   explicit InProcessClients(ConnectionHost& parent_host) : parent_host_(parent_host) {}
 
-  // Queues `encoded_requests`, which must be complete RESP requests. A later serve() calls `on_replies` with
-  // the replies.
+  // Queues `encoded_requests`, which must be complete RESP requests. A later serve() calls
+  // `on_replies` with the replies.
   void submit_requests(std::string&& encoded_requests, const resp::Limits& limits,
                        ReplyCallback&& on_replies) {
     Session session;

@@ -111,7 +111,7 @@ class InvalidationSender {
       if (client != nullptr) send_or_hold_message(*client, nullptr, message_by_encoding);
     }
   }
-  // Sends an invalidation of the keys in `stale_keys` to the clients `client_ids`. Skips a client that has
+  // Sends an invalidation of `stale_keys` to the clients in `client_ids`. Skips a client that has
   // turned tracking off, or toggled BCAST, after it read the keys.
   void send_invalidation(GroupId group, const StaleKeys& stale_keys,
                          const TrackedKeys::ClientIds& client_ids) {
@@ -136,7 +136,7 @@ class InvalidationSender {
         send_or_hold_message(*client, &changed_by_others, filtered_message_by_encoding);
     }
   }
-  // Returns the keys in `stale_keys` that the client has not changed itself, for NOLOOP.
+  // Returns those `stale_keys` that the client has not changed itself, for NOLOOP.
   [[nodiscard]] StaleKeys keys_changed_by_others(GroupId group, const StaleKeys& stale_keys,
                                                  std::uint64_t client_id) const {
     StaleKeys changed_by_others = stale_keys;
@@ -145,9 +145,9 @@ class InvalidationSender {
     });
     return changed_by_others;
   }
-  // Sends an invalidation to `client` or to its REDIRECT target. A null `stale_keys` invalidates all
-  // keys. A RESP2 connection gets the message only if it is a REDIRECT target and has a
-  // subscription.
+  // Sends an invalidation to `client` or to its REDIRECT target. A null `stale_keys` invalidates
+  // all keys. A RESP2 connection gets the message only if it is a REDIRECT target and
+  // has a subscription.
   void send_or_hold_message(Connection& client, const StaleKeys* stale_keys,
                             MessageByEncoding& message_by_encoding) {
     const std::uint64_t redirect_client_id = client.session().tracking.redirect_client_id;

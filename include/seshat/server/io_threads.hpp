@@ -120,8 +120,8 @@ class IoThreads {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
 
-  // Creates the pool without threads; see start(). The event loop calls `handle_event` for each
-  // SocketEvent.
+  // Creates the pool without threads; see start().
+  // The event loop passes each SocketEvent to `handle_event`.
   IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle_event);
 
   // Starts `thread_count` I/O threads, in addition to the event loop's thread.
@@ -132,8 +132,8 @@ class IoThreads {
     }
   }
   [[nodiscard]] std::size_t thread_count() const { return threads_.size(); }
-  // Picks the I/O thread for a new client. `total_client_count` is the current number of clients. Returns null
-  // if the event loop should handle the socket itself.
+  // Picks the I/O thread for a new client, given the current `total_client_count`. Returns null if
+  // the event loop should handle the socket itself.
   [[nodiscard]] IoThread* thread_for_new_client(std::size_t total_client_count) const;
   // Returns the io_context on which to accept a socket for `thread`. If `thread` is null, returns
   // the event loop's context.

@@ -9,9 +9,9 @@
 // docs/events.md describes the events. They never contain keys or values.
 //
 // Frequent kinds of events are rate-limited, because a busy node produces more than anyone can
-// read. Only the first kMaxEventsPerKindPerWindow of each kind are written in a 250 ms window. All nodes
-// align these windows to the wall clock, so that their events cover the same log entries. Events
-// about elections, members and snapshots are never dropped.
+// read. Only the first kMaxEventsPerKindPerWindow of each kind are written in a 250 ms window. All
+// nodes align these windows to the wall clock, so that their events cover the same log entries.
+// Events about elections, members and snapshots are never dropped.
 //
 // Cost:    without listeners, only a check for changed member addresses once a second.
 // Threads: the event loop.

@@ -132,8 +132,8 @@ class RedisServer final : public Server,
   }
   void begin_shutdown();
   void tick_shutdown();
-  // Wakes the event loop in time to send the batched Raft proposals. `deadline` is their deadline. A
-  // timer that is already set for an earlier time is left unchanged.
+  // Wakes the event loop in time to send the batched Raft proposals by `deadline`. A timer that is
+  // already set for an earlier time is left unchanged.
   void arm_proposal_batch_timer(std::chrono::steady_clock::time_point deadline) {
     if (is_batch_timer_armed_ && proposal_batch_timer_.expiry() <= deadline) return;
     is_batch_timer_armed_ = true;
@@ -264,7 +264,7 @@ class RedisServer final : public Server,
     return must_deliver_now ? message_backlog_.deliver_or_enqueue(message)
                             : message_backlog_.count_receivers(message);
   }
-  // Records that the script in log entry `entry_index` has published Pub/Sub messages.
+  // Records that the script in the log entry at `entry_index` has published Pub/Sub messages.
   void record_script_publish(GroupId group, Index entry_index) override {
     node_->pubsub_relay().on_script_published(group, entry_index);
   }
@@ -285,7 +285,7 @@ class RedisServer final : public Server,
     (void)message_backlog_.deliver_or_enqueue({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
-  // Returns this node's answer to the encoded PUBSUB request `encoded_request`.
+  // Returns this node's answer to an encoded PUBSUB request.
   [[nodiscard]] std::string answer_subscriber_count_query(
       std::string_view encoded_request) const override {
     return pubsub_commands::handle_subscriber_count_rpc(subscriptions, encoded_request);

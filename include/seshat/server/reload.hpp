@@ -28,8 +28,8 @@ inline void log_setting_changes(const Logger& logger, const Config& live_config,
   }
 }
 
-// Moves the new certificates and secrets from `reloaded` into `current`, and logs each change. Returns
-// the number of changes. TLS can't be switched on or off while the node runs.
+// Moves the new certificates and secrets from `reloaded` into `current`, and logs each change.
+// Returns the number of changes. TLS can't be switched on or off while the node runs.
 inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials& current,
                                               Credentials reloaded) {
   std::size_t change_count = 0;

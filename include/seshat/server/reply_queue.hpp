@@ -83,8 +83,8 @@ class ReplyQueue {
   // Returns how many replies were ever moved to the output.
   [[nodiscard]] std::uint64_t answered_count() const { return answered_count_; }
 
-  // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `ReplyType`
-  // must derive from Reply.
+  // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text.
+  // `ReplyType` must derive from Reply.
   template <class ReplyType>
   ReplyType& add(std::unique_ptr<ReplyType> new_reply, std::size_t reserved_bytes) {
     ReplyType& reply = *new_reply;
@@ -133,8 +133,8 @@ class ReplyQueue {
   [[nodiscard]] const std::string& peek_output() const {
     return output_blocks_.empty() ? output_buffer_ : output_blocks_.front().bytes();
   }
-  // Moves the next block of output into `destination`, replacing its contents. Consecutive short blocks
-  // are concatenated.
+  // Moves the next block of output into `destination`, replacing its contents. Consecutive short
+  // blocks are concatenated.
   void take_output(std::string& destination) {
     destination.clear();
     if (output_blocks_.empty()) return std::swap(destination, output_buffer_);

@@ -66,8 +66,8 @@ class RequestTracer {
 
   // Sets the recorder, which must outlive this object. Call it before any other function.
   void set_recorder(RaftRecorder& recorder) { recorder_ = &recorder; }
-  // Configures tracing: samples every `requests_per_sample`-th request, and traces every request slower than
-  // `slower_than_ms`. Passing 0 for a parameter disables its rule.
+  // Configures tracing: samples one in `requests_per_sample` requests, and traces every request
+  // slower than `slower_than_ms`. Passing 0 for a parameter disables its rule.
   void set_sampling(std::uint64_t requests_per_sample, std::uint64_t slower_than_ms) {
     const bool was_recording_all = slow_threshold_us_ != 0;
     requests_per_sample_ = requests_per_sample;
@@ -83,9 +83,9 @@ class RequestTracer {
   }
   [[nodiscard]] std::uint64_t new_trace_id() { return recorder_->new_trace_id(); }
 
-  // Decides whether to trace a request, and starts recording if so. `requested_trace_id` is the id from
-  // SESHAT.TRACE NEXT, or 0. The call may be skipped if that id is 0 and is_enabled() is false. The
-  // caller must pass a started trace to on_request_answered().
+  // Decides whether to trace a request, and starts recording if so. `requested_trace_id` is the id
+  // from SESHAT.TRACE NEXT, or 0. The call may be skipped if that id is 0 and is_enabled() is
+  // false. The caller must pass a started trace to on_request_answered().
   [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_trace_id) {
     const bool is_sampled =
         requests_per_sample_ != 0 && ++sampling_counter_ % requests_per_sample_ == 0;

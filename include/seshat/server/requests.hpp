@@ -135,7 +135,8 @@ class CommandTimer {
     record_command_stats(server, session, *command_, server.now_us() - started_at_us_, reply,
                          [this] { return slow_log_arguments_.format_for_log(); });
   }
-  // Ends the request's trace. The caller need not set the command name or the times in `answered_request`.
+  // Ends the request's trace. The caller need not set the command name or the
+  // times in `answered_request`.
   void end_trace(ServerControl& server, AnsweredRequest answered_request) const {
     answered_request.command = command_->name;
     answered_request.began_at_us = started_at_us_;
@@ -186,8 +187,8 @@ class Request : public Waiter, public QueuedReply {
   // See the state diagram at the top of this file.
   enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
 
-  // Creates a request. `request_command` is null if the request executes nothing, and only carries a
-  // reply that is already known.
+  // Creates a request. `request_command` is null if the request executes nothing, and only carries
+  // a reply that is already known.
   Request(InFlightRequests& connection_requests, const Command* request_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
@@ -296,7 +297,7 @@ class ValueSizeEstimate {
       : max_estimate_bytes_(max_value_bytes), estimate_bytes_(max_value_bytes) {}
   // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
-  // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `value_count` is the
+  // Updates the estimated size of one value from a reply of `reply_bytes`. `value_count` is the
   // number of stored values in that reply.
   void record_reply(std::size_t reply_bytes, std::size_t value_count) {
     const std::size_t min_bytes =
@@ -346,8 +347,8 @@ class SlowWriteLimiter {
   }
 
  private:
-  // The cap on possibly_slow_write_limit_. It is high enough for one client to saturate a node with short
-  // scripts.
+  // The cap on possibly_slow_write_limit_. It is high enough for one client to saturate a node with
+  // short scripts.
   static constexpr std::size_t kMaxSlowWritesInFlight = 32;
   std::size_t in_flight_write_count_ = 0;      // all writes in flight
   std::size_t possibly_slow_write_count_ = 0;  // writes in flight that may be slow
@@ -370,9 +371,9 @@ class InFlightRequests {
   InFlightRequests& operator=(const InFlightRequests&) = delete;
 
   // ---- Beginning and ending
-  // Creates a request and appends it to the reply queue. `value_count` is the number of stored values
-  // that the reply may contain. The call reserves the estimated size of these values, plus
-  // `reserved_bytes`.
+  // Creates a request and appends it to the reply queue. `value_count` is the number of stored
+  // values that the reply may contain. The call reserves the estimated size of these
+  // values, plus `reserved_bytes`.
   template <class RequestType = Request, class... Arguments>
   RequestType& add(const Command* command, std::size_t reserved_bytes, std::size_t value_count = 0,
                    Arguments&&... arguments);
@@ -445,7 +446,7 @@ class InFlightRequests {
   }
 
   // ---- The order of reads: in each shard, a connection executes one read at a time
-  // Returns whether the running read `request` follows another running read of the same shard.
+  // Returns whether `request`, a running read, follows another running read of the same shard.
   [[nodiscard]] bool has_earlier_running_read(const Request& request) const;
   [[nodiscard]] std::uint64_t leader_served_read_count(GroupId group) const {
     const auto found = leader_served_read_counts.find(group);
@@ -578,7 +579,7 @@ class InFlightRequests {
   static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
 
   [[nodiscard]] std::optional<Route> route_or_reply_error(const RouteBuilder& route_builder);
-  // Removes the request at `queue_position` from the retry queue, marks it as running, and returns it.
+  // Takes the request at `queue_position` out of the retry queue, and marks it as running.
   [[nodiscard]] Request& take_from_retry_queue(RetryQueue::iterator queue_position) {
     Request& request = *retry_queue_.extract(queue_position).mapped();
     request.set_state(Request::State::kRunning);
@@ -716,7 +717,7 @@ void InFlightRequests::add_complete_reply(WriteReply write_reply, bool is_push_r
   if (replies.empty()) return write_reply(replies.output_buffer());
   Request& request = add(nullptr, 0);
   write_reply(request.reply);
-  // Check again whether replies are turned off, because `write_reply` may have executed CLIENT REPLY.
+  // Check again whether replies are off, because `write_reply` may have executed CLIENT REPLY.
   request.is_suppressed = session.is_reply_suppressed() && !is_push_reply;
   if (is_push_reply) replies.hold_messages_behind(request);
   finish(request);

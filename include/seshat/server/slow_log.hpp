@@ -183,8 +183,8 @@ class MonitorFeed {
     }
     buffered_lines_ += "\r\n";
   }
-  // Adds a line for a command that a script has called. In `quoted_arguments`, each argument is already
-  // quoted and preceded by a space.
+  // Adds a line for a command that a script has called. In `quoted_arguments`, each argument is
+  // already quoted and preceded by a space.
   void record_script_call(std::uint64_t wall_us, std::uint32_t database,
                           std::string_view quoted_arguments) {
     if (buffered_lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_line_count_;
@@ -242,8 +242,8 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
 }
 
 // Truncates the arguments of a request, and redacts secrets. `argument_count` is the original
-// number of arguments, and `original_size_of(i)` the original size of argument i. `args` may already be
-// truncated to the first kMaxArguments.
+// number of arguments, and `original_size_of(i)` the original size of argument i. `args` may
+// already be truncated to the first kMaxArguments.
 template <class OriginalSizeOf>
 std::vector<std::string> truncate_and_redact(std::span<const std::string_view> args,
                                              std::size_t argument_count,

@@ -268,8 +268,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_table_, outbox_routing_table_ and limits_. The event loop writes them, and other threads
-  // read them.
+  // Guards routing_table_, outbox_routing_table_ and limits_. The event loop writes them, and other
+  // threads read them.
   mutable std::mutex mutex_;
   RoutingTable routing_table_ = store_.routing_table();
   // Maps each key to its outbox queue; see make_outbox_routing_table().

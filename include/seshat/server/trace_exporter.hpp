@@ -99,19 +99,20 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
   out += "}}";
 }
 
-// Returns the OTLP span id for the trace step at index `step_index`. The id is unique within its trace.
+// Returns the OTLP span id for the trace step at `step_index`. The id is unique within its trace.
 inline std::string span_id(std::size_t step_index) {
   return to_padded_hex(std::uint64_t{step_index} + 1);
 }
 
-// Returns the index of the parent of step `step_index`. A parent precedes its children in `steps`.
+// Returns the index of the parent of the step at `step_index`.
+// A parent precedes its children in `steps`.
 inline std::size_t parent_step_index(const std::vector<TraceStep>& steps, std::size_t step_index) {
   std::size_t parent_index = step_index;
   while (steps[parent_index].depth >= steps[step_index].depth) --parent_index;
   return parent_index;
 }
 
-// Appends step `step_index` of `trace` as an OpenTelemetry span in JSON.
+// Appends the step at `step_index` in `trace` as an OpenTelemetry span in JSON.
 inline void append_span(std::string& out, const RequestTrace& trace, std::size_t step_index,
                         std::uint64_t trace_id_prefix) {
   const TraceStep& step = trace.steps[step_index];

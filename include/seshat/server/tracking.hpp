@@ -62,8 +62,8 @@ struct ClientTracking {
   [[nodiscard]] bool should_track_read_keys() const {
     return mode != Mode::kBroadcast && can_cache_next_read();
   }
-  // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `command_name`
-  // is the command that has just finished.
+  // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction.
+  // `command_name` is the command that has just finished.
   void on_command_finished(std::string_view command_name, bool is_in_transaction) {
     is_after_caching_command =
         is_after_caching_command && (is_in_transaction || command_name.starts_with("client|"));
@@ -99,7 +99,7 @@ class TrackedKeys {
       : max_memory_bytes_(max_memory_bytes) {}
 
   // ---- Clients
-  // Updates the tables after a client has changed its tracking options from `old_options` to `new_options`.
+  // Updates the tables after a client has changed its tracking options.
   void update_client_options(std::uint64_t client_id, const ClientTracking& old_options,
                              const ClientTracking& new_options);
   // Turns tracking off for a client. Call this function before destroying any client.
@@ -116,8 +116,8 @@ class TrackedKeys {
   bool awaits_key_change_reports = false;
 
   // ---- Keys
-  // Records that `client_id` may have cached `key`. The client gets an invalidation when the key
-  // changes.
+  // Records that `client_id` may have cached `key`.
+  // The client gets an invalidation when the key changes.
   void track_key(std::uint64_t client_id, std::string_view key);
   // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
   // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
@@ -139,9 +139,9 @@ class TrackedKeys {
   // ---- Scripts, whose keys are known only after the script has run
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t change_epoch() const { return change_epoch_; }
-  // Tracks the keys that a script has read for `client_id`. If a key may have changed after the script
-  // was submitted, marks the key as uncacheable instead. `keys` is nullopt if the keys are unknown.
-  // `change_epoch_at_start` is the value of change_epoch() at submission.
+  // Tracks the keys that a script has read for `client_id`. If a key may have changed after the
+  // script was submitted, marks the key as uncacheable instead. `keys` is nullopt if the keys are
+  // unknown. `change_epoch_at_start` is the value of change_epoch() at submission.
   void track_script_reads(std::uint64_t client_id,
                           const std::optional<std::vector<std::string>>& keys,
                           std::uint64_t change_epoch_at_start) {
@@ -214,7 +214,8 @@ class TrackedKeys {
     if (--length_entry->second == 0) prefix_count_by_length_.erase(length_entry);
     clients_by_prefix_.erase(entry);
   }
-  // Calls `visit` to invalidate `entry` for its clients, and stops tracking it. Returns the next key.
+  // Calls `visit` to invalidate `entry` for its clients, and stops tracking it. Returns an iterator
+  // to the next key.
   template <class Visit>
   ClientsByName::iterator invalidate_key(ClientsByName::iterator entry, Index index, Visit& visit);
   template <class Visit>
@@ -376,8 +377,8 @@ void TrackedKeys::evict_excess_keys(Visit visit) {
 
 namespace tracking_detail {
 
-// Returns a prefix in `existing_prefixes` that overlaps `prefix`, or null. Two prefixes overlap if one begins
-// with the other. The non-empty prefixes in `existing_prefixes` must not overlap each other.
+// Returns one of `existing_prefixes` that overlaps `prefix`, or null. Two prefixes overlap if one
+// begins with the other. The non-empty `existing_prefixes` must not overlap each other.
 inline const std::string* find_overlapping_prefix(
     std::string_view prefix, const std::set<std::string, std::less<>>& existing_prefixes) {
   if (existing_prefixes.empty()) return nullptr;

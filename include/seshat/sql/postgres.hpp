@@ -77,8 +77,8 @@ class Postgres {
 
   virtual ~Postgres() = default;
 
-  // Returns the version and platform of the local PostgreSQL that would run `database_identity`. Returns an
-  // error if this node can't run that database.
+  // Returns the version and platform of the local PostgreSQL that would run the given database.
+  // Returns an error if this node can't run that database.
   [[nodiscard]] virtual Result<DatabaseIdentity> check_compatibility(
       const DatabaseIdentity& database_identity) = 0;
   // Checks on the PostgreSQL server and its background work, and returns the current status.
@@ -102,11 +102,11 @@ class Postgres {
   // ---- while the server is stopped
   // Starts to create, clone or rewind the database in a new data directory next to the old one.
   virtual void begin_database_copy(const CopyPlan& plan) = 0;
-  // Replaces the old data directory with the one from begin_database_copy(), and stores `metadata` as
-  // its metadata. After a crash, the files and the metadata are both old or both new.
+  // Replaces the old data directory with the one from begin_database_copy(), and stores its
+  // `metadata`. After a crash, the files and the metadata are both old or both new.
   [[nodiscard]] virtual Result<void> install_database_copy(const LocalCopyMetadata& metadata) = 0;
-  // Turns a primary into a standby. Does nothing unless the primary has shut down cleanly and all
-  // its WAL is in `wal_metadata`.
+  // Turns a primary into a standby. Does nothing unless the primary has shut down cleanly and
+  // `wal_metadata` covers all its WAL.
   virtual void try_demote_to_standby(const WalMetadata& wal_metadata) = 0;
   // Starts the PostgreSQL server in the given role: primary or replica.
   virtual void start(LocalCopyMetadata::Kind role) = 0;

@@ -44,7 +44,8 @@ enum class PostgresState : std::uint8_t {
 
 // What a node periodically tells the other nodes about its PostgreSQL server.
 struct PostgresReport {
-  // The value of `first_needed_piece` or `first_unarchived_piece` if the node needs no WAL from the Raft log.
+  // The value of `first_needed_piece` or `first_unarchived_piece` if the node needs no WAL from the
+  // Raft log.
   static constexpr std::uint64_t kNoWalNeeded = ~std::uint64_t{0};
 
   PostgresState state = PostgresState::kWaiting;
@@ -112,8 +113,9 @@ class PostgresReportTable {
                : nullptr;
   }
 
-  // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first_kept_piece`.
-  // A report of an earlier term is ignored, because that replica may have been promoted since.
+  // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below
+  // `first_kept_piece`. A report of an earlier term is ignored, because that replica may have been
+  // promoted since.
   [[nodiscard]] std::vector<NodeId> caught_up_replicas(const RaftGroupView& group_view,
                                                        std::uint64_t first_kept_piece,
                                                        std::uint64_t now_ms) const {

@@ -178,8 +178,8 @@ class PostgresSupervisor {
   }
   void save_wal_progress_if_due();
 
-  // Transfers leadership to `target`, at most once per kLeaderTransferRetryMs. Returns false if `target`
-  // is 0.
+  // Transfers leadership to `target`, at most once per kLeaderTransferRetryMs. Returns false if
+  // `target` is 0.
   bool try_transfer_leadership(NodeId target) {
     if (target != NodeId{} && now_ms_ >= leader_transfer_retry_at_ms_) {
       leader_transfer_retry_at_ms_ = now_ms_ + kLeaderTransferRetryMs;
@@ -768,8 +768,8 @@ inline bool PostgresSupervisor::write_next_wal_batch() {
   return next_wal_piece_to_write_ == group_view_.wal_metadata.next_piece_number;
 }
 
-// Syncs the WAL files and stores the metadata `metadata`. Returns false on failure. After a failure,
-// the unsynced WAL is written again. Repeating only the fsync would not be safe, because the failed
+// Syncs the WAL files and stores `metadata`. Returns false on failure. After a failure, the
+// unsynced WAL is written again. Repeating only the fsync would not be safe, because the failed
 // fsync may have discarded the data.
 inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& metadata) {
   const Result<void> saved = postgres_.save_copy_metadata(metadata);

@@ -33,8 +33,8 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // bulk load would delay Raft heartbeats and Redis writes.
   static constexpr std::size_t kMaxUncommittedBytes = 1 << 20;
 
-  // Creates a feed that proposes WAL to `group` in `term`. `initial_piece` gives the number, timeline and
-  // WAL position of the first piece (WAL chunk) to propose; its `bytes` must be empty.
+  // Creates a feed that proposes WAL to `group` in `term`. `initial_piece` gives the number,
+  // timeline and WAL position of the first piece (WAL chunk) to propose; its `bytes` must be empty.
   WalFeed(RaftGroup& group, Term term, WalPiece initial_piece)
       : group_(group),
         term_(term),

@@ -81,7 +81,8 @@ struct WalPiece {
   [[nodiscard]] Lsn end_lsn() const { return start_lsn + bytes.size(); }
 };
 
-// An entry of the SQL group's Raft log. One of `piece`, `first_piece_to_keep` and `established_database_id` is set.
+// An entry of the SQL group's Raft log. One of `piece`, `first_piece_to_keep` and
+// `established_database_id` is set.
 struct SqlLogEntry {
   using Message = proto::SqlEntry;
   std::optional<WalPiece> piece = {};
@@ -127,8 +128,8 @@ struct WalMetadata {
     if (!piece.timeline_start)
       return piece.timeline_random_id == current_timeline().random_id && piece.start_lsn == end_lsn;
     if (piece.timeline_start->parent_timeline == 0) return !is_established;
-    // Allow a new timeline to begin after `end_lsn`, up to the end of the current WAL file. Such a gap
-    // is valid, because PostgreSQL can skip the rest of a file (a segment switch).
+    // Allow a new timeline to begin after `end_lsn`, up to the end of the current WAL file. Such a
+    // gap is valid, because PostgreSQL can skip the rest of a file (a segment switch).
     const Lsn segment_end_lsn =
         (end_lsn + kWalSegmentBytes - 1) / kWalSegmentBytes * kWalSegmentBytes;
     return piece.timeline_start->database == database &&

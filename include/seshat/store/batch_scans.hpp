@@ -29,8 +29,8 @@ namespace seshat {
 // Scans the rows in RocksDB merged with a batch's uncommitted changes.
 class BatchScanner final : private OrderedMap {
  public:
-  // Prepares scans that see `disk_rows` as if a batch's `changes` were applied to it. While this object
-  // exists, `disk_rows` must not change, and `changes` must not be cleared.
+  // Prepares scans that see `disk_rows` as if a batch's `changes` were applied to it. While this
+  // object exists, `disk_rows` must not change, and `changes` must not be cleared.
   BatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
       : disk_rows_(disk_rows), batch_changes_(changes) {
     for (const RowTable::Row& row : changes) add_to_written_row_index(row);

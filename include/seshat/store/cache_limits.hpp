@@ -27,9 +27,9 @@ class CacheResizer {
   CacheResizer(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Shrinks the caches to make room for a client write of `write_bytes`. `extra_copy_count` says how many
-  // more times the written bytes will be copied in memory. Does nothing for a small write, which
-  // fits the normal budgets.
+  // Shrinks the caches to make room for a client write of `write_bytes`. `extra_copy_count` says
+  // how many more times the written bytes will be copied in memory. Does nothing for a small write,
+  // which fits the normal budgets.
   void make_room_for_write(std::uint64_t write_bytes, std::uint64_t extra_copy_count) {
     if (options_.memory_limit_bytes == 0 || write_bytes < resize_step_bytes_) return;
     const std::lock_guard lock(mutex_);

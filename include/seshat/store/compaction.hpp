@@ -78,8 +78,8 @@ class LogLowWatermark {
 
 namespace store_detail {
 
-// A factory that calls `make_filter` to create the filter for each RocksDB compaction. If `make_filter` returns
-// null, the compaction keeps all rows.
+// A factory that calls `make_filter` to create the filter for each RocksDB compaction. If
+// `make_filter` returns null, the compaction keeps all rows.
 class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
   using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
@@ -103,8 +103,8 @@ class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
   const MakeFilter make_filter_;
 };
 
-// A compaction filter that drops all log rows whose keys are below `first_kept_key`. It tells RocksDB to
-// skip to `first_kept_key`, instead of filtering the rows one by one.
+// A compaction filter that drops all log rows whose keys are below `first_kept_key`. It tells
+// RocksDB to skip to `first_kept_key`, instead of filtering the rows one by one.
 class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
  public:
   explicit ObsoleteLogRowsFilter(std::string first_kept_key)
@@ -121,7 +121,7 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
   std::string first_kept_key_;
 };
 
-// Returns a factory for compaction filters that drop the Raft log rows below the key `low_watermark`.
+// Returns a factory for compaction filters that drop the Raft log rows below `low_watermark`.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> obsolete_log_filter_factory(
     std::shared_ptr<const LogLowWatermark> low_watermark) {
   return std::make_shared<CallbackFilterFactory>(
@@ -130,8 +130,8 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
       });
 }
 
-// Estimates how many bytes the rows below the key `first_kept_key` take in the table files of `log_family`. Returns
-// 0 after an error.
+// Estimates how many bytes the rows below `first_kept_key` take in the table files of `log_family`.
+// Returns 0 after an error.
 [[nodiscard]] inline std::uint64_t sst_bytes_below_key(rocksdb::DB& db,
                                                        rocksdb::ColumnFamilyHandle& log_family,
                                                        const std::string& first_kept_key) {
@@ -144,8 +144,8 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
              : 0;
 }
 
-// Deletes the level-0 tables whose keys are all below `first_kept_key`. It does so by compacting them: the
-// compaction filter drops every row.
+// Deletes the level-0 tables whose keys are all below `first_kept_key`. It does so by compacting
+// them: the compaction filter drops every row.
 inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
                                           const std::string& first_kept_key) {
   rocksdb::ColumnFamilyMetaData family_metadata;
@@ -161,9 +161,9 @@ inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamily
     db.CompactFiles(options, &log_family, obsolete_table_names, 0).PermitUncheckedError();
 }
 
-// Frees the disk space of the rows of `log_family` below the key `first_kept_key`. Up to `min_compaction_bytes` of
-// such rows may remain. Files that can't be deleted now are left to the next call. Disk errors are
-// reported to the RocksDB event listener.
+// Frees the disk space of the rows of `log_family` below `first_kept_key`. Up to
+// `min_compaction_bytes` of such rows may remain. Files that can't be deleted now are left to the
+// next call. Disk errors are reported to the RocksDB event listener.
 inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
                               const std::string& first_kept_key,
                               std::uint64_t min_compaction_bytes) {
@@ -249,8 +249,8 @@ class EmptiedDatabaseTracker {
 
 namespace store_detail {
 
-// Returns the database number in the row key `row_key`. Returns nullopt if the row belongs to no
-// database; the compaction filter keeps such rows.
+// Returns the database number in `row_key`. Returns nullopt if the row belongs to no database; the
+// compaction filter keeps such rows.
 [[nodiscard]] inline std::optional<std::uint32_t> storage_number_of_row(std::string_view row_key) {
   // The size of two fields of the row key: the hash slot (2 bytes) and a reserved field (4 bytes).
   constexpr std::size_t kSlotAndReservedBytes = 6;

@@ -36,7 +36,7 @@ namespace seshat {
 // One compaction of limited size: the arguments of one call of DB::CompactFiles.
 struct CompactionStep {
   std::vector<std::string> input_table_names = {};
-  std::uint64_t input_bytes = 0;  // total size of `input_table_names`
+  std::uint64_t input_bytes = 0;  // total size of the input tables
   int output_level = 0;
   std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
@@ -64,8 +64,8 @@ class CompactionPicker {
   static constexpr std::size_t kLevel0CompactionTrigger = 16;
   static constexpr std::uint64_t kLevelSizeRatio = 8;
 
-  // Creates a picker for the tables of `family_metadata`. A compaction reads at most `max_step_bytes`,
-  // unless it is already as small as possible (one table from each level).
+  // Creates a picker for the tables of `family_metadata`. A compaction reads at most
+  // `max_step_bytes`, unless it is already as small as possible (one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family_metadata, std::uint64_t max_step_bytes)
       : family_metadata_(std::move(family_metadata)),
         max_level_0_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
@@ -127,8 +127,8 @@ class CompactionPicker {
   }
 
   // Returns the next step of the full compaction `plan`, or nullopt if `plan` is complete. The
-  // steps first move all old rows to the bottom level, then rewrite that level's remaining old
-  // tables.
+  // steps first move all old rows to the bottom level,
+  // then rewrite that level's remaining old tables.
   [[nodiscard]] std::optional<CompactionStep> pick_next_step(const FullCompactionPlan& plan) const {
     for (int level = 0; level < bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
@@ -183,7 +183,7 @@ class CompactionPicker {
                                  &Table::smallestkey)};
   }
 
-  // Returns a compaction that merges one table of `level` into level `target_level`. It picks the table
+  // Returns a compaction that merges one table of `level` into `target_level`. It picks the table
   // with the lowest write amplification.
   [[nodiscard]] CompactionStep pick_merge_into_level(int level, int target_level) const {
     const auto write_amplification = [&](const Table& table) {

@@ -83,8 +83,8 @@ class StoreCompactor {
     thread_.join();
   }
 
-  // Compacts all rows that RocksDB has now, and then calls `on_done`. The callback must not call this
-  // object.
+  // Compacts all rows that RocksDB has now, and then calls `on_done`. The callback must not call
+  // this object.
   void compact_all(DoneCallback on_done) {
     const std::lock_guard lock(requests_mutex_);
     if (is_stopping_) return on_done(Error{kStoppingMessage});
@@ -226,8 +226,8 @@ class StoreCompactor {
     return false;
   }
 
-  // Runs one compaction step. Returns false and sets last_step_error_ if the step can't start or fails.
-  // Disk errors are also reported by the database's listener.
+  // Runs one compaction step. Returns false and sets last_step_error_ if the step can't start or
+  // fails. Disk errors are also reported by the database's listener.
   bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step) {
     const DiskSpace& disk_space = database_.disk_space();
     if (is_stopping_) {
@@ -343,15 +343,15 @@ class StoreCompactor {
       if (group.id != kSystemGroup) begin_full_compaction(group);
     }
   }
-  // Answers the running compact_all() requests: with success if `are_full_compactions_done`, else with the last
-  // error.
+  // Answers the running compact_all() requests: with success if `are_full_compactions_done`, else
+  // with the last error.
   void answer_running_requests(bool are_full_compactions_done) {
     const std::lock_guard lock(requests_mutex_);
     answer_oldest_requests(std::exchange(running_request_count_, 0),
                            are_full_compactions_done ? Result<void>{} : Error{last_step_error_});
   }
-  // Completes the `request_count` oldest compact_all() requests with `result`. The caller holds
-  // requests_mutex_.
+  // Completes the `request_count` oldest compact_all() requests with `result`.
+  // The caller holds requests_mutex_.
   void answer_oldest_requests(std::size_t request_count, const Result<void>& result) {
     for (; request_count != 0 && !compact_all_callbacks_.empty(); --request_count) {
       compact_all_callbacks_.front()(result);
@@ -366,8 +366,8 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_step_error_;
-  // How many compact_all() requests are being served. These requests are at the front of
-  // `compact_all_callbacks_`.
+  // How many compact_all() requests are being served.
+  // These requests are at the front of `compact_all_callbacks_`.
   std::size_t running_request_count_ = 0;
   std::uint64_t last_seen_rocksdb_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;

@@ -134,8 +134,8 @@ class StoreDatabase {
   [[nodiscard]] const GroupColumnFamilies& column_families_of(GroupId group) const {
     return *families_by_group_.at(group.value);
   }
-  // Creates the column families of the groups in `missing_groups`. Blocks on the disk. Only one thread may
-  // call it at a time.
+  // Creates the column families of `missing_groups`. Blocks on the disk. Only one thread may call
+  // it at a time.
   [[nodiscard]] Result<void> create_group_families(const std::vector<GroupId>& missing_groups);
   // Returns the handle of `family`, which must be listed in kSharedColumnFamilies.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& shared_family(
@@ -155,8 +155,9 @@ class StoreDatabase {
   }
   // Returns the total size of the tables and memtables of `family`.
   [[nodiscard]] std::uint64_t family_size_bytes(rocksdb::ColumnFamilyHandle& family) const;
-  // Fills `measurements` with RocksDB's statistics and the total size of `families`. Call this function
-  // regularly, because it also speeds up the deletion of obsolete files while disk space is short.
+  // Fills `measurements` with RocksDB's statistics and the total size of `families`. Call this
+  // function regularly, because it also speeds up the deletion of obsolete files while disk space
+  // is short.
   void collect_measurements(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
                             StoreMeasurements& measurements) const;
   // Returns the column family with the current data of `group`, and passes its ownership to the
@@ -353,8 +354,8 @@ class StoreDatabase {
     if (status.ok()) return {};
     return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
-  // Returns the error for a disk that has lost synced data. `last_intact_sequence` is the last sequence number
-  // that is still on disk.
+  // Returns the error for a disk that has lost synced data. `last_intact_sequence` is the last
+  // sequence number that is still on disk.
   [[nodiscard]] Error synced_data_lost_error(std::uint64_t last_intact_sequence,
                                              const std::string& last_intact_wal_path) const {
     const std::string damaged_path =

@@ -58,7 +58,7 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   const char* Name() const override { return "seshat.RowSampler"; }
 
   // Randomly decides whether this row becomes the sample of its data block. `file_offset` is the
-  // offset of that block in the table file.
+  // position of that block in the table file.
   rocksdb::Status AddUserKey(const rocksdb::Slice& key, const rocksdb::Slice& value,
                              rocksdb::EntryType type, rocksdb::SequenceNumber,
                              std::uint64_t file_offset) override {
@@ -83,7 +83,7 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  private:
   static constexpr std::size_t kMaxSamples = 64;
 
-  // Samples the table block that ends at the offset `block_end_offset`. One sample is due every
+  // Samples the table block that ends at `block_end_offset`. One sample is due every
   // sample_distance_bytes_, so a large block may add `candidate_row_` several times. When there are
   // kMaxSamples, drops half of them and doubles the distance.
   void sample_finished_block(std::uint64_t block_end_offset) {
@@ -117,8 +117,9 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   }
 };
 
-// Returns whether a sampled row is dead (deleted or overwritten). `relative_position`, in [0, 1), selects
-// one of the samples in the table property `encoded_samples`. An unreadable row counts as live.
+// Returns whether a sampled row is dead (deleted or overwritten). `relative_position`, in [0, 1),
+// selects one of the samples in the table property `encoded_samples`.
+// An unreadable row counts as live.
 [[nodiscard]] inline bool is_sampled_row_dead(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
     const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers,

@@ -122,7 +122,7 @@ class CurrentGenerationView final : public OrderedMap {
 
 // Returns a point-in-time view of the data in `generation`. The view omits changes that are still
 // in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
-// view may delete files, so do that on a thread that may block. `cleanup_pause_token` is a token from
+// view may delete files, so do that on a thread that may block. `cleanup_pause_token` comes from
 // EmptiedDatabaseTracker::pause_row_cleanup(). The token keeps compactions from removing the view's
 // rows after a later FLUSHDB.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(

@@ -41,8 +41,8 @@ namespace seshat {
 // The stored log, data and apply progress of one Raft group.
 class StoreGroup {
  public:
-  // Creates the group, which takes ownership of its data column family from `database`. `on_corruption`
-  // is called when a read finds corrupt data.
+  // Creates the group, which takes ownership of its data column family from `database`.
+  // `on_corruption` is called when a read finds corrupt data.
   StoreGroup(const GroupInfo& info, StoreDatabase& database,
              ColumnFamilyMap::CorruptionCallback on_corruption);
 
@@ -80,7 +80,8 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
-  // `flush_earlier_batches` must flush the buffered changes to RocksDB, so that range scans see them.
+  // `flush_earlier_batches` must write the buffered changes to RocksDB,
+  // so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
       ThreadPool& reader_pool, std::function<bool()> flush_earlier_batches);
@@ -289,9 +290,9 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
   return outcomes;
 }
 
-// Prefetches the rows that `entries` will read, in parallel on the thread pool `reader_pool`. Without
-// prefetching, each entry would wait for the disk in turn. Prefetching only fills the caches, so it
-// can't change a result. Half of the pool's threads stay free for client reads.
+// Prefetches the rows that `entries` will read, in parallel on `reader_pool`. Without prefetching,
+// each entry would wait for the disk in turn. Prefetching only fills the caches, so it can't change
+// a result. Half of the pool's threads stay free for client reads.
 inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
     const std::vector<raft::Entry>& entries, ThreadPool& reader_pool) const {
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;

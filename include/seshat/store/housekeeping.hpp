@@ -2,8 +2,8 @@
 // seshat/store/housekeeping.hpp - the cleanup that a store runs once a second. It records which
 // Redis databases were emptied, and frees memory and disk space when the store becomes idle.
 //
-// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `schedule_work`.
-//          Any thread may call the other functions.
+// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to
+//          `schedule_work`. Any thread may call the other functions.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
 

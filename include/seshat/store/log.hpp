@@ -69,7 +69,7 @@ struct LogKey {
   [[nodiscard]] rocksdb::Slice slice() const { return {bytes.data(), bytes.size()}; }
 };
 
-// Returns the key of the row that starts with the entry `first_index`.
+// Returns the key of the row that starts with the entry at `first_index`.
 [[nodiscard]] LogKey log_key(Index first_index);
 // Returns the index of the first entry in the row `key`, or nullopt if `key` is not a log key.
 [[nodiscard]] std::optional<Index> parse_log_key(rocksdb::Slice key);
@@ -133,8 +133,8 @@ class LogReader {
   bool has_dropped_overwritten_entries_ = true;
 };
 
-// Returns the key of the row that starts with the entry `first_index`. The index is padded with zeros to
-// a fixed width, so that keys sort by index.
+// Returns the key of the row that starts with the entry at `first_index`. The index is padded with
+// zeros to a fixed width, so that keys sort by index.
 inline LogKey log_key(Index first_index) {
   LogKey key;
   std::copy(kLogKeyPrefix.begin(), kLogKeyPrefix.end(), key.bytes.begin());
@@ -389,19 +389,19 @@ class StoreLog {
   // Adds the entries and hard state of `write` to `batch`. Also adds deletions for any conflicting
   // old entries. last_index() changes at once, so the caller must write the batch.
   [[nodiscard]] rocksdb::Status append(const raft::Write& write, rocksdb::WriteBatch& batch);
-  // Compacts the log: adds a record to `batch` that marks all entries up to `through_index` as deleted.
-  // first_index() changes at once; disk space is freed after on_compaction_durable(). Returns false
-  // if there is nothing to delete.
+  // Compacts the log: adds a record to `batch` that marks all entries up to `through_index` as
+  // deleted. first_index() changes at once; disk space is freed after on_compaction_durable().
+  // Returns false if there is nothing to delete.
   [[nodiscard]] Result<bool> compact_through(Index through_index, rocksdb::WriteBatch& batch);
   // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
   [[nodiscard]] rocksdb::Status reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch);
-  // Allows reclaim_disk_space() to remove the entries below `new_first_index` from disk. Call this function
-  // after the write of compact_through() is durable.
+  // Allows reclaim_disk_space() to remove the entries below `new_first_index` from disk. Call this
+  // function after the write of compact_through() is durable.
   void on_compaction_durable(Index new_first_index) {
     durable_compacted_index_ = new_first_index.value - 1;
   }
-  // Allows the log rows before index `new_first_index` to be removed from disk. Call this function after the
-  // writes of reset_to_snapshot() are durable.
+  // Allows the log rows before `new_first_index` to be removed from disk. Call this function after
+  // the writes of reset_to_snapshot() are durable.
   void on_snapshot_reset_durable(Index new_first_index) {
     low_watermark_->advance_to(store_detail::log_key(new_first_index).slice().ToString());
   }
@@ -419,8 +419,8 @@ class StoreLog {
   // contains up to `applied_tail_bytes` of earlier entries, for followers that are slightly behind.
   [[nodiscard]] Result<raft::Restored> load_state(Index applied_index,
                                                   std::size_t applied_tail_bytes) const;
-  // Returns the entries that `fetch` asks for, and the term of the
-  // entry before them. Returns no entries if they have been deleted.
+  // Returns the entries that `fetch` asks for, and the term of the entry before them. Returns no
+  // entries if they have been deleted.
   [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
     Result<FetchedEntries> fetched = read_entries_ignoring_compaction(fetch);
     // Discard the result if log compaction deleted these entries during the read. The result could

@@ -326,16 +326,16 @@ class StoreBatch final : public Batch {
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
 
-  // Makes lookups read from `disk_map` if a row is not in memory. `on_first_disk_read` is called before
-  // the first read from `disk_map`.
+  // Makes lookups read from `disk_map` if a row is not in memory. `on_first_disk_read` is called
+  // before the first read from `disk_map`.
   void enable_disk_fallback(const CachedColumnFamilyMap& disk_map,
                             std::function<void()> on_first_disk_read) {
     disk_fallback_map_ = &disk_map;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
-  // Enables range scans; call enable_disk_fallback() first. Each scan calls `flush_earlier_batches`. That
-  // callback must wait until RocksDB has the changes of all earlier batches. It returns false if
-  // those changes can't be written.
+  // Enables range scans; call enable_disk_fallback() first. Each scan calls
+  // `flush_earlier_batches`. That callback must wait until RocksDB has the changes of all earlier
+  // batches. It returns false if those changes can't be written.
   void enable_scans(std::function<bool()> flush_earlier_batches) {
     flush_earlier_batches_ = std::move(flush_earlier_batches);
   }

@@ -63,9 +63,9 @@ class OfflineRecovery {
     return options;
   }
 
-  // Opens the database and loads all groups. If `should_load_applied_tail` is set and there are several
-  // shards, also loads each shard's recently applied entries. Those entries are needed to find
-  // multi-shard transactions.
+  // Opens the database and loads all groups. If `should_load_applied_tail` is set and there are
+  // several shards, also loads each shard's recently applied entries. Those entries are needed to
+  // find multi-shard transactions.
   [[nodiscard]] Result<void> open_and_load_groups(bool should_load_applied_tail = false) {
     constexpr std::size_t kMaxAppliedTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
@@ -119,8 +119,8 @@ class OfflineRecovery {
   [[nodiscard]] bool is_only_surviving_member(const raft::Configuration& members) const;
 
   [[nodiscard]] Result<void> bootstrap_single_node_cluster();
-  // Writes `batch` durably. `batch_status` is the result of building the batch. If `batch_status` is an error,
-  // nothing is written.
+  // Writes `batch` durably. `batch_status` is the result of building the batch. If `batch_status`
+  // is an error, nothing is written.
   [[nodiscard]] Result<void> write_batch_durably(rocksdb::WriteBatch& batch,
                                                  rocksdb::Status batch_status);
   // Adds to `batch` the log and data changes that `plan` specifies for `group`.
@@ -235,9 +235,9 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
       summary.group_log_ends.push_back(
           {info.id, info.kind, group.last_term(), group.last_index(), group_last_write_at_ms});
     summary.last_term = std::max(summary.last_term, group.last_term());
-    // Each index in `summary` is a sum over the node's Raft groups. The operator compares these sums
-    // to find the most up-to-date surviving node. The SQL group contributes its last log index to
-    // each sum.
+    // Each index in `summary` is a sum over the node's Raft groups. The operator compares these
+    // sums to find the most up-to-date surviving node. The SQL group contributes its last log index
+    // to each sum.
     if (info.kind != GroupKind::kData) {
       for (Index* index_sum : {&summary.last_index, &summary.applied_index, &summary.commit_index})
         index_sum->value += group.last_index().value;

@@ -47,8 +47,8 @@ class StoreEventDispatcher {
   // receiver may process the events during this call.
   void end_event_batch(bool may_run_long) { listener_->on_batch_end(may_run_long); }
 
-  // Marks the store as failed and reports `message`. Returns false, and does nothing, if the store has
-  // already failed.
+  // Marks the store as failed and reports `message`. Returns false, and does nothing, if the store
+  // has already failed.
   bool report_first_failure(std::string message) {
     const std::lock_guard lock(mutex_);
     if (has_failed()) return false;

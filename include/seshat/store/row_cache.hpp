@@ -146,8 +146,8 @@ class CompactRowTable {
   }
 
   std::vector<RowBuffer> buckets_;  // a hash table with open addressing; its size is a power of two
-  // One byte of the key's hash for each element of `buckets_`. Comparing this byte first avoids most
-  // key comparisons.
+  // One byte of the key's hash for each element of `buckets_`. Comparing this byte first avoids
+  // most key comparisons.
   std::vector<std::uint8_t> hash_tags_;
   std::size_t row_count_ = 0;
   std::size_t size_bytes_ = 0;
@@ -157,8 +157,8 @@ class CompactRowTable {
 class RowCache {
  public:
   // Creates a cache of about `limit_bytes`; 0 disables it. The row `pinned_key` is never evicted to
-  // make room for another row. A row is never cached if the first byte of its key is in
-  // `uncached_first_bytes`.
+  // make room for another row. A row is never cached if the first byte of its key
+  // is in `uncached_first_bytes`.
   explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
                     std::string uncached_first_bytes = {})
       : pinned_key_(pinned_key),
@@ -187,7 +187,8 @@ class RowCache {
   }
   // Returns the version to pass to put_unless_stale(). Call it before reading the row from RocksDB.
   [[nodiscard]] std::uint64_t write_version() const { return write_version_; }
-  // Caches a row that was read from RocksDB, unless a write has happened since `version_before_read`.
+  // Caches a row that was read from RocksDB,
+  // unless a write has happened since `version_before_read`.
   void put_unless_stale(std::string_view key, std::string_view value,
                         std::uint64_t version_before_read) {
     if (!is_cacheable_size(key.size() + value.size()) || has_uncached_prefix(key)) return;

@@ -136,8 +136,8 @@ class RowTable {
   [[nodiscard]] Row* end() { return rows_.data() + row_count_; }
   // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
-  // Removes all rows. Small rows keep their memory for reuse. If capacity() exceeds `max_kept_rows`,
-  // all memory is freed instead.
+  // Removes all rows. Small rows keep their memory for reuse. If capacity() exceeds
+  // `max_kept_rows`, all memory is freed instead.
   void clear(std::size_t max_kept_rows = kMaxRowsKeptForReuse) {
     if (row_count_ == 0) return;
     if (capacity() > max_kept_rows) {

@@ -213,7 +213,8 @@ class SnapshotDirectory {
   // A function that syncs RocksDB's WAL, and returns false if that fails.
   using SyncWalFunction = std::function<bool()>;
   // Builds a snapshot of `generation`, the current data of `group` in `db`. Reuses the newest
-  // snapshot if no entry was applied since. Ends early with an Error when `should_stop` becomes true.
+  // snapshot if no entry was applied since.
+  // Ends early with an Error when `should_stop` becomes true.
   [[nodiscard]] Result<SnapshotMetadata> build_snapshot(rocksdb::DB& db, GroupId group,
                                                         const DataGeneration& generation,
                                                         const ClusterMembership& membership,

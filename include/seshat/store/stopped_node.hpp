@@ -87,7 +87,8 @@ enum class RecoveryMode : std::uint8_t {
   kDryRun,      // changes nothing, and reports what a recovery would lose
   kNewCluster,  // makes this node the only member of a new cluster, even if data is lost
   // Keeps the node in its cluster, and only records the shards that it may take over
-  // (NodeIdentity::shards_to_recover). The running cluster then recovers them (cluster/placement.hpp).
+  // (NodeIdentity::shards_to_recover). The running cluster then
+  // recovers them (cluster/placement.hpp).
   kTakeOverShards,
 };
 

@@ -51,8 +51,8 @@ class StoreEvents {
   virtual void on_storage_failed(std::string message) = 0;
   // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
   // that made those calls, with no lock held. So the implementation may process those events here
-  // and call the store. If `may_run_long` is true, the call may take a few milliseconds. Otherwise it
-  // must return at once.
+  // and call the store. If `may_run_long` is true, the call may take a few milliseconds. Otherwise
+  // it must return at once.
   virtual void on_batch_end(bool /*may_run_long*/) {}
 };
 
@@ -92,7 +92,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Completes all queued work and reports its results. No callback runs after stop() has returned.
   virtual void stop() = 0;
 
-  // Delays queued log writes while `should_defer` is true, so that the writes of all groups share a sync.
+  // Delays queued log writes while `should_defer` is true, so that all groups share a sync.
   virtual void set_appends_deferred(bool /*should_defer*/) {}
 
   // ---- reading applied data
@@ -102,9 +102,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;
   using ViewCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
-  // Calls `on_done`, on any thread, with an immutable view of the group's applied data. Passes nullptr
-  // if the storage has failed or does not support views. Use and destroy the view on a thread that
-  // may wait for the disk. The view must not outlive the storage.
+  // Calls `on_done`, on any thread, with an immutable view of the group's applied data. Passes
+  // nullptr if the storage has failed or does not support views. Use and destroy the view on a
+  // thread that may wait for the disk. The view must not outlive the storage.
   virtual void open_point_in_time_view(GroupId /*group*/, const ViewCallback& on_done) {
     on_done(nullptr);
   }

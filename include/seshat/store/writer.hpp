@@ -58,8 +58,7 @@ class WriteBehindFlusher {
   };
   struct Callbacks {
     std::function<void()> wake_storage_thread;  // makes the storage thread call start_due_flushes()
-    // Called after a batch of `row_count` rows was written and StoreGroup::flushed_applied_index has
-    // advanced.
+    // Called after `row_count` rows were written and StoreGroup::flushed_applied_index advanced.
     std::function<void(std::size_t row_count)> on_flushed;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
@@ -129,9 +128,9 @@ class WriteBehindFlusher {
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group);
-  // Waits until all applied changes of `group` are in RocksDB, and then calls `run_while_paused`. Flushing
-  // is paused while `run_while_paused` runs, so the callback can take a RocksDB snapshot that contains no
-  // half-written flush. Returns false if cancel_waits() ended the wait.
+  // Waits until all applied changes of `group` are in RocksDB, and then calls `run_while_paused`.
+  // Flushing is paused during that call, so the callback can take a RocksDB snapshot that contains
+  // no half-written flush. Returns false if cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group,
                                     const std::function<void()>& run_while_paused);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
@@ -157,9 +156,8 @@ class WriteBehindFlusher {
   [[nodiscard]] rocksdb::Status flush_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time left until buffered changes must be written, or a negative time if they are
-  // overdue. `oldest_change_age` is the age of the oldest change, and `wall_time` is the wall-clock time. Each node
-  // writes once per `interval`, at an offset that depends on its id. So while one node is busy
-  // writing, the other nodes can still form a majority.
+  // overdue. Each node writes once per `interval`, at an offset that depends on its id. So while
+  // one node is busy writing, the other nodes can still form a majority.
   [[nodiscard]] static std::chrono::nanoseconds time_until_flush(
       std::chrono::nanoseconds oldest_change_age, std::chrono::nanoseconds interval,
       std::chrono::nanoseconds wall_time, NodeId node) {
@@ -182,8 +180,7 @@ class WriteBehindFlusher {
   }
   // Starts writing the group's buffered changes to RocksDB.
   void start_flush_unless_busy(StoreDatabase& database, StoreGroup& group);
-  // Writes `frozen_changes` to RocksDB, and advances StoreGroup::flushed_applied_index on
-  // success.
+  // Writes `frozen_changes` to RocksDB. On success, advances StoreGroup::flushed_applied_index.
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
                               const WriteBehindBuffer::FrozenChanges& frozen_changes);
@@ -272,7 +269,7 @@ inline void WriteBehindFlusher::flush_batch_and_notify(
     StoreDatabase& database, StoreGroup& group,
     const std::shared_ptr<const DataGeneration>& generation,
     const WriteBehindBuffer::FrozenChanges& frozen_changes) {
-  // Use `frozen_changes.rows` before write_frozen_changes(), which hands their memory back to the buffer.
+  // Use the rows before write_frozen_changes(), which hands their memory back to the buffer.
   const std::size_t row_count = frozen_changes.rows->size();
   if (group.id != kSystemGroup)
     group.page_sweeper.track_garbage_markers(*generation, *frozen_changes.rows);
@@ -304,8 +301,8 @@ inline void WriteBehindFlusher::schedule_page_sweep(StoreDatabase& database, Sto
   });
 }
 
-// Writes `frozen_changes` to RocksDB in one batch. The rows are sorted by key, which is faster because
-// RocksDB then inserts each key next to the previous one.
+// Writes `frozen_changes` to RocksDB in one batch. The rows are sorted by key, which is faster
+// because RocksDB then inserts each key next to the previous one.
 inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
     StoreDatabase& database, const DataGeneration& generation,
     const WriteBehindBuffer::FrozenChanges& frozen_changes) {

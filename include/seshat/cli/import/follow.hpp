@@ -199,7 +199,7 @@ class ContinuousImport {
               "repl-backlog-size 256mb");
   }
 
-  // Waits until every master has sent its RDB file. Sets `start_positions` to the positions at which their
+  // Waits until every master has sent its RDB file. Sets `start_positions` to where their
   // replication streams begin.
   [[nodiscard]] CommandOutcome wait_for_rdb_files(
       std::vector<ReplicationPosition>& start_positions) {
@@ -220,7 +220,7 @@ class ContinuousImport {
   }
 
   // Calls `visit` for each record in the masters' RDB files, skipping databases that are not
-  // imported. `state_label` labels the progress reports.
+  // imported. `state_label` appears in the progress reports.
   [[nodiscard]] Result<void> for_each_rdb_record(
       std::string_view state_label,
       const std::function<Result<void>(const backup::Record&)>& visit) {
@@ -579,8 +579,8 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
 }
 
 // Runs `seshat import --finish`: waits until the cluster has all writes, then ends the import. With
-// --verify, `run_verification` must succeed before the import is ended. On success, the reply text tells the
-// user whether any writes are missing.
+// --verify, `run_verification` must succeed before the import is ended. On success, the reply text
+// tells the user whether any writes are missing.
 inline CommandOutcome finish_import(const Options& options, std::ostream& err,
                                     const std::function<CommandOutcome()>& run_verification) {
   ImportTarget target(options, err);

@@ -41,9 +41,9 @@ struct ReplayAction {
 
 namespace detail {
 
-// Removes the option `name` and its `value_count` arguments from `words`, searching from index
-// `start_index`. The search skips the argument of each option in `options_with_value`, because that argument
-// could happen to equal `name`.
+// Removes the option `name` and its `value_count` arguments from `words`, searching from
+// `start_index`. The search skips the argument of each option in `options_with_value`, because that
+// argument could happen to equal `name`.
 inline void remove_option(Words& words, std::size_t start_index, std::string_view name,
                           std::size_t value_count, const Words& options_with_value) {
   for (std::size_t i = start_index; i + value_count < words.size(); ++i) {

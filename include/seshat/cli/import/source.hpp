@@ -169,10 +169,10 @@ class ImportSource {
     return server;
   }
 
-  // Connects to all masters of the source, and returns them in the order of their slots. `applied_positions`
-  // holds the replication positions that the import has reached. Fails unless each position belongs
-  // to the replication history of one of the masters. This keeps the import from following an
-  // unrelated server at the same address.
+  // Connects to all masters of the source, and returns them in the order of their slots.
+  // `applied_positions` holds the replication positions that the import has reached. Fails unless
+  // each position belongs to the replication history of one of the masters. This keeps the import
+  // from following an unrelated server at the same address.
   [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_masters(
       const std::vector<ReplicationPosition>& applied_positions = {}) {
     std::string problem;

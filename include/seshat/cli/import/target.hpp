@@ -48,7 +48,7 @@ struct ImportProgress {
   std::vector<ReplicationPosition> positions;  // the replication position for each source master
   bool has_skipped_data = false;  // whether --skip-unsupported has skipped keys or writes
 
-  // Serializes this progress record. `batch_id` is a unique id that goes into the text, so that every
+  // Serializes this progress record. `batch_id` is unique and goes into the text, so that every
   // update stores a different text.
   [[nodiscard]] std::string serialize(const std::string& batch_id) const {
     std::ostringstream out;
@@ -253,8 +253,8 @@ class ImportTarget {
   }
 
   // Sends the queued commands to the shards. Also advances each shard's saved replication position
-  // for the source `master_index` to `reached_position`. A position never moves backwards. `reached_position` is null
-  // during the initial copy of all keys.
+  // for the source `master_index` to `reached_position`. A position never moves backwards.
+  // `reached_position` is null during the initial copy of all keys.
   [[nodiscard]] Result<void> flush(std::size_t master_index = 0,
                                    const ReplicationPosition* reached_position = nullptr) {
     queued_command_count_ = queued_bytes_ = 0;
@@ -344,8 +344,8 @@ class ImportTarget {
     return {};
   }
 
-  // Queues the command `args` for the shard at `shard_index`. Skips the command if the shard is already
-  // at or past the command's replication offset.
+  // Queues the command `args` for the shard at `shard_index`. Skips the command if the shard is
+  // already at or past the command's replication offset.
   [[nodiscard]] Result<void> queue_for_shard(std::size_t shard_index, Args args,
                                              const WriteOrigin& origin) {
     Shard& shard = shards_[shard_index];
@@ -372,8 +372,8 @@ class ImportTarget {
   }
 
   // Builds a batch from the front of the shard's queue, with as many commands as fit. If
-  // `reached_position` is set, the batch also records the shard's new position in the replication stream of
-  // `master_index`.
+  // `reached_position` is set, the batch also records the shard's new position in the replication
+  // stream of `master_index`.
   [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master_index,
                                        const ReplicationPosition* reached_position) const {
     Batch batch{&shard, shard.progress};

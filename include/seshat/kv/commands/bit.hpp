@@ -52,8 +52,8 @@ struct BitRange {
   std::uint64_t end = 0;
 };
 
-// Returns the 64 bits of `data` that start at `bit_offset`. `bit_offset` must be a multiple of 8. The byte order
-// depends on the machine, so callers must not rely on bit positions in the result.
+// Returns the 64 bits of `data` that start at `bit_offset`, which must be a multiple of 8. The byte
+// order depends on the machine, so callers must not rely on bit positions in the result.
 inline std::uint64_t word_at(std::string_view data, std::uint64_t bit_offset) {
   std::uint64_t word = 0;
   std::memcpy(&word, data.data() + bit_offset / 8, sizeof(word));
@@ -106,8 +106,8 @@ void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
 
 // ---- Arguments
 
-// Parses a bit offset. If a field `field_width_bits` is given, "#2" means 2 * width. On failure, writes an
-// error reply and returns nullopt.
+// Parses a bit offset. If `field_width_bits` is given, "#2" means twice that width. On failure,
+// writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp::Writer& reply,
                                                      std::int64_t field_width_bits = 0) {
   const bool is_field_index = field_width_bits > 0 && text.starts_with('#');
@@ -331,9 +331,9 @@ inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
   return std::nullopt;
 }
 
-// Merges the next BITOP source into `result` or `accumulator`. `result` starts as the first source. For
-// ONE, `accumulator` collects the bits that are set in several sources. For DIFF, DIFF1 and ANDOR,
-// `accumulator` collects the OR of all sources but the first.
+// Merges the next BITOP source into `result` or `accumulator`. `result` starts as the first source.
+// For ONE, `accumulator` collects the bits that are set in several sources. For DIFF, DIFF1 and
+// ANDOR, `accumulator` collects the OR of all sources but the first.
 inline void merge_bitop_source(BitOperation operation, std::string_view data, std::string& result,
                                std::string& accumulator) {
   if (operation == BitOperation::kAnd) return combine_bytewise(result, data, std::bit_and<>());

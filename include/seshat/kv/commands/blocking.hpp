@@ -24,8 +24,8 @@
 
 namespace seshat::blocking_commands {
 
-// Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets `error_text`
-// to the error text and returns nullopt.
+// Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets
+// `error_text` and returns nullopt.
 inline std::optional<std::uint64_t> parse_timeout_ms(std::string_view text,
                                                      std::string_view& error_text) {
   constexpr double kMaxTimeoutMs = 1e15;  // 30,000 years; Redis' limit is higher

@@ -189,7 +189,7 @@ class CollectionReader {
                                                                      const StoredValue& value) {
     const ExpiryCheckTimes expiry_check_times = call_.expiry_check_times();
     // Compare the fields' expiry times with the state machine's clock, or with the time of the
-    // hash's last write if that is later. During an import, both clocks in `expiry_check_times` are 0, and
+    // hash's last write if that is later. During an import, both `expiry_check_times` are 0, and
     // nothing expires.
     const std::uint64_t now_ms =
         expiry_check_times.leader_time_ms == 0 && expiry_check_times.applied_time_ms == 0
@@ -389,9 +389,9 @@ struct RandomElementsRequest {
   std::optional<std::int64_t> count = {};
   bool with_values = false;
 
-  // Parses the arguments. `with_values_keyword` is the name of the command's WITHVALUES or WITHSCORES option.
-  // Pass "" for a command without such an option. On failure, writes an error reply and returns
-  // false.
+  // Parses the arguments. `with_values_keyword` is the name of the command's WITHVALUES or
+  // WITHSCORES option. Pass "" for a command without such an option. On failure, writes an error
+  // reply and returns false.
   [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply,
                            std::string_view with_values_keyword);
   // Picks random elements of `contents`, and calls visit(element) to write each one to the reply.

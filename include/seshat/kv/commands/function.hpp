@@ -148,9 +148,9 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 // ---- Changes ------------------------------------------------------------------------------------
 
 // Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
-// and returns false. `quotation_mark` is the quotation mark for library names in errors. In a sharded
-// cluster, adding identical code again is not an error, because Redis Cluster clients send each
-// library to every master.
+// and returns false. `quotation_mark` surrounds library names in errors. In a sharded cluster,
+// adding identical code again is not an error, because Redis Cluster clients send each library to
+// every master.
 inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
                                        std::vector<CompiledLibrary> libraries, bool allows_replace,
                                        std::string_view quotation_mark) {

@@ -103,8 +103,8 @@ struct Cell {
   [[nodiscard]] std::uint64_t geohash_bits() const {
     return spread_to_even_bits(column) << 1 | spread_to_even_bits(row);
   }
-  // Returns the cell at an offset from this one: `east_offset` counts columns, and `north_offset` counts rows.
-  // The grid wraps around at its edges.
+  // Returns the cell at an offset from this one: `east_offset` counts columns, and `north_offset`
+  // counts rows. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east_offset, int north_offset) const {
     const std::uint32_t index_mask = (1U << precision) - 1;
     Cell neighbor_cell = *this;
@@ -119,7 +119,7 @@ struct Cell {
   bool operator==(const Cell&) const = default;
 
  private:
-  // Returns the range of degrees for the row or column with the index `cell_index`. The axis runs from
+  // Returns the range of degrees for the row or column at `cell_index`. The axis runs from
   // -max_degrees to max_degrees.
   [[nodiscard]] DegreeRange degree_range(std::uint32_t cell_index, double max_degrees) const {
     const auto cells_per_axis = static_cast<double>(1U << precision);

@@ -182,8 +182,8 @@ class FieldExpiryUpdate {
   bool has_hash_changed_ = false;
 };
 
-// Sets the expiry time of each hash field in `fields`, if `conditions` allow the change. Passing nullopt
-// removes the expiry time. Replies with one result code per field.
+// Sets the expiry time of each hash field in `fields`, if `conditions` allow the change. Passing
+// nullopt removes the expiry time. Replies with one result code per field.
 inline void update_expiries_and_reply(WriteCall& call, WritableHash& hash, Args fields,
                                       std::optional<std::uint64_t> expires_at_ms,
                                       const key_commands::ExpireConditions& conditions = {}) {

@@ -89,8 +89,8 @@ class HyperLogLog {
   [[nodiscard]] UpdateResult add(std::string_view element) { return add_all({&element, 1}); }
   // Adds all `elements`. The resulting bytes are the same as after one add() for each element.
   [[nodiscard]] UpdateResult add_all(std::span<const std::string_view> elements);
-  // Raises each register to at least its value in `registers`. If `convert_to_dense` is set, converts to the
-  // dense encoding first. Returns false if this HyperLogLog is damaged.
+  // Raises each register to at least its value in `registers`. If `convert_to_dense` is set,
+  // converts to the dense encoding first. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool merge_registers(const Registers& registers, bool convert_to_dense) {
     if (convert_to_dense && !make_dense()) return false;
     SparseRunCursor search_start;
@@ -416,13 +416,13 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
   }
   bytes_.replace(cursor.offset, run->encoded_bytes, replacement_runs);
   merge_adjacent_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
-  // Reset the cursor `search_start` if its run may have been merged with another run.
+  // Reset `search_start` if its run may have been merged with another run.
   if (cursor.offset == search_start.offset) search_start = SparseRunCursor{};
   return UpdateResult::kChanged;
 }
 
-// Merges adjacent sparse runs of equal value, starting at byte offset `offset`. As in Redis, at most
-// five runs are checked, so that Seshat and Redis produce identical bytes.
+// Merges adjacent sparse runs of equal value, starting at byte `offset`. As in Redis, at most five
+// runs are checked, so that Seshat and Redis produce identical bytes.
 inline void HyperLogLog::merge_adjacent_runs(std::size_t offset) {
   constexpr int kMaxRunsToCheck = 5;
   for (int i = 0; i < kMaxRunsToCheck && offset < bytes_.size(); ++i) {

@@ -88,8 +88,8 @@ inline bool parse_expire_conditions(const WriteCall& call, ExpireConditions& con
   return true;
 }
 
-// Returns whether `conditions` allow changing an expiry time from `old_expiry_ms` to `new_expiry_ms`.
-// For GT and LT, a missing expiry time counts as infinitely late.
+// Returns whether `conditions` allow changing an expiry time from `old_expiry_ms` to
+// `new_expiry_ms`. For GT and LT, a missing expiry time counts as infinitely late.
 inline bool conditions_allow_expiry_change(const ExpireConditions& conditions,
                                            const std::optional<std::uint64_t>& old_expiry_ms,
                                            std::int64_t new_expiry_ms) {
@@ -121,8 +121,9 @@ inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
   call.keyspace->set_expiry(call.args[1], static_cast<std::uint64_t>(*new_expiry_ms));
 }
 
-// Copies the value and expiry time of key `source_key` to key `target_key`. If `target_database` is set, the copy goes to
-// that database, which stays selected afterwards. Returns false if `source_key` does not exist.
+// Copies the value and expiry time of `source_key` to `target_key`. If `target_database` is set,
+// the copy goes to that database, which stays selected afterwards. Returns false if `source_key`
+// does not exist.
 inline bool copy_key_if_exists(Keyspace& keyspace, std::string_view source_key,
                                std::string_view target_key,
                                std::optional<std::uint32_t> target_database = {}) {
@@ -271,8 +272,8 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Estimates how many bytes the B-tree pages of a large collection occupy. `sample_count` is the number
-// of elements to measure; 0 means all.
+// Estimates how many bytes the B-tree pages of a large collection occupy. `sample_count` is the
+// number of elements to measure; 0 means all.
 inline std::uint64_t estimate_collection_size_bytes(Collection& collection,
                                                     std::uint64_t sample_count) {
   constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page

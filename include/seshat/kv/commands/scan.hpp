@@ -123,8 +123,8 @@ class DatabaseRowFilter {
 
   enum class RowKind : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
   // Decides how the scan treats the storage row `row_key`. If the row holds a wanted key, fills
-  // `key_parts` and returns kInRange. If the scan should jump ahead, sets `next_row_key` to the next row
-  // key to read and returns kSkip.
+  // `key_parts` and returns kInRange. If the scan should jump ahead, sets `next_row_key` to where
+  // it should continue, and returns kSkip.
   [[nodiscard]] RowKind classify_row(std::string_view row_key, std::string_view row_value,
                                      ValueRowKeyParts& key_parts, std::string& next_row_key) {
     if (!database_storage_number_) return load_storage_number(row_key, row_value, next_row_key);
@@ -148,8 +148,8 @@ class DatabaseRowFilter {
     return RowKind::kSkip;
   }
 
-  // Returns the position (slot and hash) that the scan has reached at `row_key`. No remaining key has a
-  // lower position. Returns nullopt if the position is unknown.
+  // Returns the position (slot and hash) that the scan has reached at `row_key`. No remaining key
+  // has a lower position. Returns nullopt if the position is unknown.
   [[nodiscard]] std::optional<std::uint64_t> min_remaining_scan_position(
       std::string_view row_key) const {
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
@@ -362,8 +362,8 @@ struct ScanPage {
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
 // full. Keys that share a slot and a hash prefix form a bucket, and are returned together. If the
-// first bucket is too large for that, sets `must_split_bucket` and adds no keys. The caller must then use
-// scan_bucket_part().
+// first bucket is too large for that, sets `must_split_bucket` and adds no keys. The caller must
+// then use scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& must_split_bucket) {
   std::uint64_t bucket_index = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet

@@ -83,8 +83,7 @@ inline std::optional<std::string> lookup_by_pattern(CollectionReader& reader,
                                                     std::string_view pattern,
                                                     std::string_view element) {
   if (pattern == "#") return std::string(element);
-  // Count the key name towards the memory limit, because `reader` keeps the name of every key that it
-  // reads.
+  // Count the key name towards the memory limit, because `reader` keeps every name that it reads.
   if (!reader.charge_buffered_element(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star_position = pattern.find('*');
   if (star_position == pattern.npos || !reader.charge_read_bytes(pattern.size()))

@@ -180,8 +180,9 @@ inline std::optional<RangeQuery> parse_range_query(Args args,
   return query;
 }
 
-// Converts a score bound to a rank. For a lower bound, returns the rank of the first member in the
-// range. For an upper bound (`is_upper_bound`), returns the rank just past the last member in the range.
+// Converts a score bound to a rank. For a lower bound, returns the rank of the first member in
+// the range. For an upper bound (`is_upper_bound`), returns the rank just past the last member
+// in the range.
 inline std::uint64_t rank_of_score_bound(SortedSet& set, const RangeBound& bound,
                                          bool is_upper_bound) {
   return bound.is_exclusive == is_upper_bound ? set.count_scores_below(bound.score)
@@ -233,8 +234,8 @@ inline Direction direction_of(bool is_reverse) {
   return is_reverse ? Direction::kBackward : Direction::kForward;
 }
 
-// Writes the array header for `member_count` members. With scores, RESP3 nests each member-score pair in
-// its own array, while RESP2 uses one flat array.
+// Writes the array header for `member_count` members. With scores, RESP3 nests each member-score
+// pair in its own array, while RESP2 uses one flat array.
 inline void begin_members_reply(resp::Writer& reply, std::uint64_t member_count, bool with_scores) {
   const bool is_flat = with_scores && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * member_count : member_count));
@@ -247,7 +248,7 @@ inline void reply_member(resp::Writer& reply, std::string_view member, double sc
   if (with_score) reply.double_number(score);
 }
 
-// Answers ZRANGE and its variants. `implied_options` holds the options that the command's name implies.
+// Answers ZRANGE and its variants. `implied_options` follow from the command's name.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
                           const ImpliedRangeOptions& implied_options) {
   const auto query = parse_range_query(call.args.subspan(2), implied_options, reply);
@@ -436,8 +437,8 @@ inline void add_members_and_reply(WriteCall& call, Args score_member_pairs,
 
 // ---- ZPOPMIN and others
 
-// Removes and returns up to `count` members. Takes the lowest scores if `pops_lowest` is true, and the
-// highest otherwise.
+// Removes and returns up to `count` members. Takes the lowest scores if `pops_lowest` is true, and
+// the highest otherwise.
 inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& set,
                                              bool pops_lowest, std::uint64_t count) {
   std::vector<ScoredMember> popped_members;

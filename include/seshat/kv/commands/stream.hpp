@@ -212,9 +212,9 @@ class TrimOptionsParser {
     return true;
   }
 
-  // Parses the trimming option at argument index `arg_index` and advances `arg_index` past it. Returns false if
-  // the argument is not a trimming option. An invalid value is reported through failed(), not
-  // through the return value.
+  // Parses the trimming option at `arg_index` and advances the index past it. Returns false if the
+  // argument is not a trimming option. An invalid value is reported through failed(), not through
+  // the return value.
   [[nodiscard]] bool parse_option(std::size_t& arg_index) {
     constexpr std::array kReferencePolicyNames = {"keepref", "delref", "acked"};
     for (std::size_t i = 0; i < kReferencePolicyNames.size() && !options_.reference_policy; ++i) {
@@ -542,8 +542,8 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 }
 
 // Returns the arguments for retrying a blocked XREAD. Replaces the request's ids with the resolved
-// `start_ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added while
-// the client waited.
+// `start_ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added
+// while the client waited.
 inline std::vector<std::string> xread_retry_args(Args args,
                                                  const std::vector<StreamId>& start_ids) {
   std::vector<std::string> retry_args(args.begin(),

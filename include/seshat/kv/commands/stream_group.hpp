@@ -240,8 +240,8 @@ inline void add_or_touch_consumer(WriteCall& call, std::string_view key, Consume
   group.add_or_touch_consumer(consumer_name, call.keyspace->now_ms());
 }
 
-// Opens the consumer group in stream number `stream_index` of an XREADGROUP request, and validates the id given
-// for that stream. On failure, writes an error reply and returns nullopt.
+// Opens the consumer group in stream `stream_index` of an XREADGROUP request, and validates the id
+// given for that stream. On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> open_group_for_read(
     const WriteCall& call, WritableStream& stream,
     const stream_arguments::XreadArguments& xread_arguments, std::size_t stream_index) {
@@ -313,8 +313,9 @@ inline void deliver_new_entries(WriteCall& call,
   if (!xread_arguments.no_ack) group.record_delivery(ids, consumer_number, now_ms);
 }
 
-// Redelivers the consumer's pending entries with ids above `after_id`, and appends them to
-// `entries_reply`. If an entry was deleted from the stream, the reply has null in place of its fields.
+// Redelivers the consumer's pending entries with ids above `after_id`, and appends them
+// to `entries_reply`. If an entry was deleted from the stream, the reply has null in
+// place of its fields.
 inline void redeliver_pending_entries(WriteCall& call,
                                       const stream_arguments::XreadArguments& xread_arguments,
                                       const StreamId& after_id, Stream& stream,

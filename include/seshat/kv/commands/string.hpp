@@ -177,8 +177,8 @@ struct SetOptions {
 // Selects which command's options parse_set_options() accepts.
 enum class SetOrGetex : std::uint8_t { kSet, kGetex };
 
-// Parses the options of SET or GETEX, starting at `args[first_option_index]`. Returns false on a syntax error.
-// Conflicting options, such as NX with XX or EX with KEEPTTL, are a syntax error.
+// Parses the options of SET or GETEX, starting at `first_option_index`. Returns false on a syntax
+// error. Conflicting options, such as NX with XX or EX with KEEPTTL, are a syntax error.
 inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGetex command,
                               SetOptions& options) {
   const bool is_set = command == SetOrGetex::kSet;

@@ -13,7 +13,7 @@
 //   row key (hex)      value
 //   7a                 Ownership (format/shard_steps.hpp)
 //   7b  stamp origin   TransactionRow: a prepared transaction, or a commit decision
-//   7c                 max_aborted_stamp, then the array last_refused_index_by_bucket; 8 bytes per number
+//   7c                 max_aborted_stamp, then last_refused_index_by_bucket; 8 bytes per number
 //
 // Cost:    no ReadWriteSet is computed while can_skip_key_checks() is true.
 // Threads: a ShardAccessState is immutable once PublishedAccessState shares it between threads.
@@ -130,8 +130,8 @@ struct ShardAccessState {
             ownership->role != Ownership::Role::kReceiving &&
             routing_epoch >= std::max(ownership->keys_changed_epoch, ownership->min_routing_epoch));
   }
-  // Checks whether this shard serves the keys in `read_write_set`. Returns kReroute if the request must be
-  // routed again, kWait if a move blocks the keys, and otherwise kAllowed.
+  // Checks whether this shard serves the keys in `read_write_set`. Returns kReroute if the request
+  // must be routed again, kWait if a move blocks the keys, and otherwise kAllowed.
   [[nodiscard]] AccessDecision check_ownership(const ReadWriteSet& read_write_set,
                                                std::uint64_t routing_epoch) const {
     const Ownership& current_ownership = *ownership;
@@ -147,7 +147,8 @@ struct ShardAccessState {
     }
     return AccessDecision::kAllowed;
   }
-  // Returns whether `read_write_set` conflicts with a transaction prepared at or before the index `max_prepare_index`.
+  // Returns whether `read_write_set` conflicts with a transaction that was prepared at
+  // or before `max_prepare_index`.
   [[nodiscard]] bool is_locked(const ReadWriteSet& read_write_set,
                                Index max_prepare_index = kMaxLogIndex) const {
     return std::ranges::any_of(prepared_transactions, [&](const auto& transaction) {
@@ -155,8 +156,8 @@ struct ShardAccessState {
              transaction->locks.conflicts_with(read_write_set);
     });
   }
-  // Returns whether a request may use the keys in `read_write_set` now: this shard must own them, and they
-  // must not be locked. Ignores locks that were taken after the log index `max_prepare_index`.
+  // Returns whether a request may use the keys in `read_write_set` now: this shard must own them,
+  // and they must not be locked. Ignores locks that were taken after `max_prepare_index`.
   [[nodiscard]] AccessDecision check_access(const ReadWriteSet& read_write_set,
                                             std::uint64_t routing_epoch,
                                             Index max_prepare_index = kMaxLogIndex) const {
@@ -200,7 +201,7 @@ class PublishedAccessState {
   [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& seen_state) const {
     return last_ownership_change_version_ > seen_state.version;
   }
-  // Returns whether a key in `read_write_set` may have been locked since current() returned `seen_state`.
+  // Returns whether one of the keys may have been locked since current() returned `seen_state`.
   [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& seen_state,
                                               const ReadWriteSet& read_write_set) const {
     return std::ranges::any_of(read_write_set.keys, [&](ReadWriteSet::LockId lock_id) {

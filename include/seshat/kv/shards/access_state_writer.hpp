@@ -127,8 +127,8 @@ class AccessStateWriter {
     return *transactions.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
-  // Persists `max_aborted_stamp` and `last_refused_index_by_bucket`, because they affect how later log
-  // entries are applied.
+  // Persists `max_aborted_stamp` and `last_refused_index_by_bucket`, because they affect how later
+  // log entries are applied.
   void write_abort_and_refusal_row(Batch& rows) const {
     std::string row;
     append_big_endian(row, state_->max_aborted_stamp, 8);

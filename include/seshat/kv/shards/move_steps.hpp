@@ -170,8 +170,8 @@ class MoveStepApplier {
                       4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
-  // Stores or deletes the main row of a key that is moving to this shard. `storage_number` is this shard's
-  // storage number for the key's database.
+  // Stores or deletes the main row of a key that is moving to this shard. `storage_number`
+  // identifies the key's database in this shard.
   void apply_received_value_row(const std::string& row_key, const MovedRow& row,
                                 std::uint32_t storage_number) {
     KeyCount& moved_count = moved_key_count_for(row.database);
@@ -192,8 +192,8 @@ class MoveStepApplier {
     codec::encode(value, encoded_value_buffer_);
     rows_.put(row_key, encoded_value_buffer_);
   }
-  // Updates the key counts and the expiry index for a key that is added (`count_delta` is 1) or removed
-  // (`count_delta` is -1).
+  // Updates the key counts and the expiry index for a key that is added (`count_delta` is 1) or
+  // removed (`count_delta` is -1).
   void update_counts_and_expiry_index(std::string_view value_row_key, const StoredValue& value,
                                       std::int64_t count_delta, KeyCount& moved_count) {
     moved_count.key_count += static_cast<std::uint64_t>(count_delta);

@@ -302,8 +302,8 @@ class ScriptAndFunctionScanner {
     return has_listed_rows_to_send_ && remaining_rows_.empty();
   }
 
-  // Reads about `target_bytes` of the remaining rows from `map`, and appends them to `rows`. Returns
-  // false if `map` can't be read.
+  // Reads about `target_bytes` of the remaining rows from `map`, and appends them to `rows`.
+  // Returns false if `map` can't be read.
   [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t target_bytes,
                                      MovedRows& rows) {
     if (!std::exchange(has_listed_rows_to_send_, true)) list_rows_to_send(map);
@@ -371,13 +371,13 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   };
 
   // ---- Called on the event loop
-  // Starts recording changes for the move with this number, or stops if `move_number` is 0. Must be called
-  // before proposing the log entry that starts the move.
+  // Starts recording changes for move `move_number`, or stops if that is 0. Must be called before
+  // proposing the log entry that starts the move.
   void set_move_to_record(std::uint64_t move_number) {
     const std::lock_guard lock(mutex_);
     restart_recording(move_number);
   }
-  // Returns whether changes are being recorded for `move_number`. Recording stops when a snapshot is
+  // Returns whether changes are being recorded for this move. Recording stops when a snapshot is
   // installed or too many changes accumulate.
   [[nodiscard]] bool is_recording(std::uint64_t move_number) const {
     return recorded_move_number_ == move_number;

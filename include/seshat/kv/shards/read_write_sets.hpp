@@ -43,8 +43,8 @@ inline void add_whole_database(ReadWriteSet& read_write_set, std::uint32_t datab
                 : read_write_set.keys.push_back({key_unit_of(database, 0)});
 }
 
-// Adds the keys of a command to `read_write_set`. For a script, adds its whole slot, database or shard,
-// because a script may use undeclared keys.
+// Adds the keys of a command to `read_write_set`. For a script, adds its whole slot, database or
+// shard, because a script may use undeclared keys.
 inline void add_command_keys(ReadWriteSet& read_write_set, const Command& command, Args args,
                              std::uint32_t database, KeyScope scope) {
   read_write_set.may_write = read_write_set.may_write || command.is_write();
@@ -83,8 +83,8 @@ inline void add_transaction_keys(ReadWriteSet& read_write_set, Args arguments, K
     add_command_keys(read_write_set, args, database, scope);
 }
 
-// Adds the keys of an outbox operation to `read_write_set`. Such an operation holds Redis commands queued by
-// SQL transactions.
+// Adds the keys of an outbox operation to `read_write_set`. Such an operation holds Redis commands
+// queued by SQL transactions.
 inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& operation) {
   const outbox::CommandBatch batch =
       outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});

@@ -356,8 +356,8 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
 }
 
 // Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
-// Deletes the leftover rows of `lost_units` slots. Rows of slots assigned to another shard stay until the
-// restarted node purges them.
+// Deletes the leftover rows of the slots in `lost_units`. Rows of slots assigned to another shard
+// stay until the restarted node purges them.
 inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
                                                        const KeyUnitBitset& lost_units) {
   const KeySet leftover_keys{

@@ -51,8 +51,8 @@ class SplitTransaction {
   [[nodiscard]] bool is_msetnx() const { return is_msetnx_; }
   // Returns whether the operation is one command for all shards, such as FLUSHALL.
   [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
-  // Returns whether an error in one shard's `encoded_replies` aborts the operation in all shards. An error
-  // aborts a broadcast command such as FLUSHALL, but it does not abort an EXEC.
+  // Returns whether an error in one shard's `encoded_replies` aborts the operation in all shards.
+  // An error aborts a broadcast command such as FLUSHALL, but it does not abort an EXEC.
   [[nodiscard]] bool should_abort_all_shards(std::string_view encoded_replies) const {
     return is_broadcast_ && SplitCommand::is_fatal_error_reply(encoded_replies);
   }

@@ -40,8 +40,8 @@ inline void reject_user_change(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
 
-// Translates ACL SETUSER or DELUSER into the `log_entry_args` of a log entry. Replaces passwords with
-// their hashes. Returns an error message, or "" on success.
+// Translates ACL SETUSER or DELUSER into `log_entry_args`. Replaces passwords with their hashes.
+// Returns an error message, or "" on success.
 //
 // The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
@@ -316,7 +316,7 @@ inline void log_if_script_was_denied(ServerControl& server, const Session& sessi
                                              command.name, session.user, "lua");
 }
 
-// Returns the NOPERM error message for a denied request. `command_name` is the command's name.
+// Returns the NOPERM error message for a denied request to run `command_name`.
 inline std::string format_noperm_error(const Session& session, const AclCheckResult& check_result,
                                        std::string_view command_name) {
   if (check_result.denial_reason == DenialReason::kCommand)

@@ -141,8 +141,8 @@ inline std::string_view displayed_role_name(const MemberStatus& member, const Gr
   return raft::role_name(status.role);
 }
 
-// Returns the SESHAT.STATUS row for `group` on `member`. `commit_index` is the Raft group's commit index,
-// from which the member's lag is computed.
+// Returns the SESHAT.STATUS row for `group` on `member`. The member's lag is computed from the Raft
+// group's `commit_index`.
 inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Index commit_index) {
   StatusRow row{&member, group};
   row.state = member.is_connected ? member_state_name(member.info.state) : "down";
@@ -329,8 +329,8 @@ inline void enable_forwarding(const LocalCall& call) {
 
 namespace detail {
 
-// Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `allows_force` is set. Returns an
-// error text, or nullopt on success.
+// Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `allows_force` is set. Returns
+// an error text, or nullopt on success.
 inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAction action,
                                                              bool allows_force,
                                                              AdminRequest& request) {

@@ -169,8 +169,8 @@ inline void auth(const LocalCall& call) {
 // closes. Redis has no such limit.
 inline constexpr std::size_t kMaxClientNameBytes = 1024;
 
-// Validates a client or library name. Returns an error text, or "" if the name is valid. The
-// parameter `error_subject` is a label for the error text, such as "lib-name". As in Redis, names must be
+// Validates a client or library name. Returns an error text, or "" if the name is valid.
+// `error_subject` is a label for the error text, such as "lib-name". As in Redis, names must be
 // printable and have no spaces.
 inline std::string check_client_name(std::string_view error_subject, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };

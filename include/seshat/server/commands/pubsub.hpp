@@ -51,8 +51,8 @@ inline std::int64_t subscription_count(const Subscriber& subscriber, Subscriptio
   return static_cast<std::int64_t>(count);
 }
 
-// Writes the confirmation for subscribing to or unsubscribing from `channel_or_pattern`. `channel_or_pattern` is nullopt if the
-// client unsubscribes from everything but has no subscriptions.
+// Writes the confirmation for subscribing to or unsubscribing from `channel_or_pattern`. That is
+// nullopt if the client unsubscribes from everything but has no subscriptions.
 inline void write_subscription_reply(const LocalCall& call, SubscriptionKind kind,
                                      std::optional<std::string_view> channel_or_pattern) {
   resp::Writer reply = call.reply();
@@ -250,8 +250,8 @@ inline void pubsub(const LocalCall& call) {
                           {}, call.reply());
 }
 
-// Returns this node's subscriber counts for another node's PUBSUB request. `encoded_request` is that request,
-// encoded by append_command().
+// Returns this node's subscriber counts for another node's PUBSUB request. `encoded_request` comes
+// from append_command().
 inline std::string handle_subscriber_count_rpc(const Subscriptions& subscriptions,
                                                std::string_view encoded_request) {
   resp::ReplyParser parser;

@@ -69,7 +69,7 @@ inline bool is_node_reachable(const Topology& topology, const ClusterNode& node)
   return node.connected || node.id == topology.self;
 }
 
-// Returns all members whose client address is known. `excluded_id` is the id of a node to leave out.
+// Returns all members whose client address is known, except the node `excluded_id`.
 inline std::vector<const ClusterNode*> addressable_nodes_except(const Topology& topology,
                                                                 NodeId excluded_id) {
   std::vector<const ClusterNode*> nodes;
@@ -108,7 +108,7 @@ inline void append_fields(ReplyFields& fields, ReplyFields extra_fields) {
   std::ranges::move(extra_fields, std::back_inserter(fields));
 }
 
-// Writes the fields that SENTINEL MASTER reports for the master `master_name`.
+// Writes the fields that SENTINEL MASTER reports for `master_name`.
 inline void write_master_info(const LocalCall& call, const Topology& topology,
                               std::string_view master_name, resp::Writer& reply) {
   const ClusterShard& shard = shard_for_master_name(call, topology, master_name);

@@ -43,7 +43,8 @@ class SyncRdbEncoder {
   SyncRdbEncoder(const SyncRdbEncoder&) = delete;
   SyncRdbEncoder& operator=(const SyncRdbEncoder&) = delete;
 
-  // Converts `encoded_records` and returns the next bytes to send. Pass an empty string to end the file.
+  // Converts `encoded_records` and returns the next bytes to send.
+  // Pass an empty string to end the file.
   [[nodiscard]] Result<std::string> encode_records(std::string_view encoded_records) {
     const bool is_end_of_file = encoded_records.empty();
     for (backup::Record record; !encoded_records.empty();) {

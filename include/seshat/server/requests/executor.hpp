@@ -283,8 +283,8 @@ class RequestExecutor {
     command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, route)
                                  : write_executor_.run(command, args, route);
   }
-  // Runs a command that spans several shards. `replaced_request` is null, or an earlier request whose keys
-  // were split by resharding. The command's reply then becomes the reply of that request.
+  // Runs a command that spans several shards. `replaced_request` is null, or an earlier request
+  // whose keys were split by resharding. That request then receives the reply.
   void run_multi_shard(const Command& command, Args args, Request* replaced_request = nullptr) {
     const auto run_sub_request = [this](const Command& sub_command, Args sub_args,
                                         const Route& route) {

@@ -58,9 +58,9 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     if (is_watch_command()) ++requests.running_watch_count;
   }
 
-  // Starts the request. `replaced_request` is null, or an earlier request whose keys now span several
-  // shards because of resharding. That request then receives the reply. The call may delete this
-  // object.
+  // Starts the request. `replaced_request` is null, or an earlier request whose keys now span
+  // several shards because of resharding. That request then receives the reply. The call may delete
+  // this object.
   void begin(Args command_args, Request* replaced_request);
 
   // ---- Request

@@ -73,7 +73,8 @@ struct RemoteReply {
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
-// `call_report` comes from ScriptCallRecorder. `writing_session` is the client's session if the script may write.
+// `call_report` comes from ScriptCallRecorder. `writing_session` is the client's session if the
+// script may write.
 inline void record_script_calls(ServerControl& server, std::string_view call_report,
                                 const Session* writing_session = nullptr) {
   const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_stats) {
@@ -139,8 +140,8 @@ class ReadExecutor {
   // select_shard_and_get_storage_numbers(). Returns null if access times are not recorded.
   [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
-  // Returns whether the client may WATCH more keys, and replies with an error if not. `new_key_count` is the
-  // number of new keys.
+  // Returns whether the client may WATCH `new_key_count` more keys,
+  // and replies with an error if not.
   [[nodiscard]] bool check_watch_or_reply_error(std::size_t new_key_count);
 
  private:
@@ -180,7 +181,8 @@ class ReadRequest : public Request {
                                                  : DiskReadKind::kFewLookups);
   }
   void read_from_disk(DiskReadKind read_kind);
-  // Lets the event loop finish a disk read. `call_report` lists the commands that a script has called.
+  // Lets the event loop finish a disk read.
+  // `call_report` lists the commands that a script has called.
   void post_disk_read_result(ReplicatedStore& store, const ReadScratch& scratch,
                              std::string call_report) {
     store.post(
@@ -350,8 +352,8 @@ inline bool needs_atomic_read(const Command& command, const ReadWriteSet& read_w
          &command != &versioned_read::kVersionedReadCommand;
 }
 
-// Returns whether a read must be repeated because keys were moved or locked while it ran. `access_state_before`
-// holds the shard's key ownership and locks from before the read.
+// Returns whether a read must be repeated because keys were moved or locked while it ran.
+// `access_state_before` holds the shard's key ownership and locks from before the read.
 inline bool is_read_outdated(const PublishedAccessState& published_access,
                              const ShardAccessState& access_state_before, const Command& command,
                              Args args, const Route& route) {
@@ -703,8 +705,8 @@ inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
 
 // Executes the read on the store's thread pool. The read is repeated in these cases:
 //  - A large collection kept changing during the read. The next attempt uses a snapshot.
-//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this, `seqlock_version` is
-//    captured before the read and compared afterwards. Scans need no such check.
+//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this,
+//    `seqlock_version` is compared before and after the read. Scans need no such check.
 //  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   if (replica_generation() == 0) return read_remotely();

@@ -36,7 +36,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
  public:
   explicit RemoteReadExecutor(ConnectionHost& parent_host) : parent_host_(parent_host) {}
 
-  // Executes the encoded read request `encoded_read`, and passes the reply to `waiter`.
+  // Executes the request in `encoded_read`, and passes the reply to `waiter`.
   void execute_read(GroupId group, const std::string& encoded_read, Waiter& waiter) override {
     RemoteRead read;
     const bool is_valid_read =

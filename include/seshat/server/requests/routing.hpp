@@ -215,8 +215,8 @@ class RouteBuilder {
     if (slot != *first_slot_)
       other_slots_shard_mask_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
-  // Adds the slot whose number is `slot_text`. Ignores an invalid number, because the command itself
-  // reports that error.
+  // Adds the slot whose number is `slot_text`. Ignores an invalid number, because the command
+  // itself reports that error.
   void add_slot_from_text(std::string_view slot_text) {
     const std::int64_t slot = resp::parse_integer(slot_text).value_or(-1);
     if (slot >= 0 && slot < kSlotCount) add_slot(static_cast<Slot>(slot));

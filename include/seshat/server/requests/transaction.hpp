@@ -101,7 +101,7 @@ class TransactionRequest final : public ReplicatedRequest {
           {*queued_command, arguments, requests.session, requests.host.control(), unused_reply});
     }
   }
-  // Builds the reply of EXEC. `key_command_replies` holds the replies of the commands that access keys. Local
+  // Builds the reply of EXEC. `key_command_replies` comes from the commands that access keys. Local
   // commands, such as PING, run now.
   void build_exec_reply(std::string_view key_command_replies) {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
@@ -271,8 +271,9 @@ class TransactionExecutor {
     }
     return {};
   }
-  // Builds the Raft log operation for a transaction. `number_arg_storage` receives the text of numeric
-  // arguments. The result points into `transaction` and `number_arg_storage`, so both must outlive it.
+  // Builds the Raft log operation for a transaction. `number_arg_storage` receives the text of
+  // numeric arguments. The result points into `transaction` and `number_arg_storage`, so both must
+  // outlive it.
   [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction,
                                               const Route& route,
                                               std::vector<std::string>& number_arg_storage) const {

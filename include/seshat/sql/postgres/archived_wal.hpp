@@ -36,7 +36,7 @@ namespace seshat::postgres {
          parse_hex_prefix(name.substr(16)) * kWalSegmentBytes;
 }
 
-// Returns the paths of the per-node folders in the archive folder `history_folder`.
+// Returns the paths of the per-node folders in the archive's `history_folder`.
 [[nodiscard]] inline Result<std::vector<std::string>> list_node_archive_folders(
     const std::string& history_folder) {
   Result<std::vector<std::string>> paths = backup::list_folder(history_folder);
@@ -73,8 +73,8 @@ class WalArchiveReader {
   // Assembles the WAL file that begins at `start_lsn`. Each record comes from the folder where
   // read_record() found it.
   [[nodiscard]] std::string assemble_segment(Lsn start_lsn);
-  // Returns the files that are damaged between `begin_lsn` and `end_lsn`. Each file is compared with the
-  // valid records that read_record() found.
+  // Returns the files that are damaged between `begin_lsn` and `end_lsn`. Each file is compared
+  // with the valid records that read_record() found.
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin_lsn, Lsn end_lsn);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {

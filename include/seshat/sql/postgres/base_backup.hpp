@@ -41,8 +41,8 @@ namespace seshat::postgres {
 // Produces a backup of the SQL database: pg_basebackup's archive, followed by the WAL.
 class BaseBackup {
  public:
-  // Starts a backup of the primary. `backup_name` must be unique among backups, and consist of letters and
-  // digits.
+  // Starts a backup of the primary. `backup_name` must be unique among backups, and consist of
+  // letters and digits.
   [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const PostgresHome& home,
                                                                  const std::string& bin_dir,
                                                                  const std::string& backup_name,
@@ -126,8 +126,8 @@ class BaseBackup {
     output_read_offset_ = 0;
   }
 
-  // Reads from pg_basebackup until `pending_output_` holds at least `min_size_bytes` or the tar stream
-  // ends.
+  // Reads from pg_basebackup until `pending_output_` holds at least `min_size_bytes` or the tar
+  // stream ends.
   [[nodiscard]] Result<void> read_tar_stream(std::size_t min_size_bytes) {
     while (pending_output_.size() < min_size_bytes) {
       const std::string_view bytes = tar_socket_.read();

@@ -168,14 +168,14 @@ class Connection {
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
-  // Runs the statements in `sql_text` and returns all their rows. For a replication command, returns
-  // when the server begins to stream.
+  // Runs the statements in `sql_text` and returns all their rows. For a replication command,
+  // returns when the server begins to stream.
   [[nodiscard]] Result<Rows> query(std::string_view sql_text) {
     return send_and_read_rows(pgwire::MessageBuilder().add_cstring(sql_text).to_message('Q'));
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
   [[nodiscard]] const std::string& sqlstate() const { return sqlstate_; }
-  // Runs the SQL query `sql_text`, and discards its rows.
+  // Runs the statements in `sql_text`, and discards their rows.
   [[nodiscard]] Result<void> execute(std::string_view sql_text) {
     const Result<Rows> rows = query(sql_text);
     return rows ? Result<void>() : rows.error();

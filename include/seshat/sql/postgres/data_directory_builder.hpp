@@ -147,8 +147,8 @@ class DataDirectoryBuilder {
            " port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)) +
            " dbname=postgres user=" + std::string(kSuperuserName);
   }
-  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `stdin_file`
-  // names the file for stdin, if any.
+  // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. The
+  // program reads its input from `stdin_file`, if given.
   [[nodiscard]] Result<void> run_program(const std::string& program, Arguments arguments,
                                          std::string stdin_file = {}) {
     arguments.insert(arguments.begin(), program.starts_with('/')

@@ -32,10 +32,10 @@ namespace seshat::postgres {
   return control_connection;
 }
 
-// Connects to the database `database_oid` and upgrades its schema if needed. Returns null if the database
-// was dropped. If the database forbids connections, this function allows them just long enough to
-// connect. Without a connection, the Redis commands that seshat.at_commit() has queued there would
-// never run.
+// Connects to the database `database_oid` and upgrades its schema if needed. Returns null if the
+// database was dropped. If the database forbids connections, this function allows them just long
+// enough to connect. Without a connection, the Redis commands that seshat.at_commit() has queued
+// there would never run.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
     const PostgresHome& home, Connection& control_connection, std::uint64_t database_oid,
     std::uint32_t major_version) {

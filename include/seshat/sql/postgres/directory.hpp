@@ -182,8 +182,8 @@ class Directory {
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(syscall_path(to)).parent_path());
   }
-  // Writes `file` atomically through a temporary file. Pads the contents with zeros to
-  // `min_size_bytes`.
+  // Writes `file` atomically through a temporary file. Pads the contents with zeros until they
+  // reach `min_size_bytes`.
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,
                                                    std::size_t min_size_bytes = 0) const {

@@ -63,7 +63,7 @@ namespace detail {
       .value_or(0);
 }
 
-// Returns the installation in the directory `bin_dir`, if there is one. Parses the output of
+// Returns the installation in `bin_dir`, if there is one. Parses the output of
 // `postgres --version`, such as "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
 [[nodiscard]] inline std::optional<Installation> detect_installation_in(
     const std::string& bin_dir) {
@@ -113,8 +113,8 @@ namespace detail {
          std::ranges::all_of(kSyncRepCancelWarnings, contains);
 }
 
-// Returns why Seshat can't use the given installation, or "" if the installation is usable. `required_major_version`
-// is the required major version, or 0 for any.
+// Returns why Seshat can't use the given installation, or "" if the installation is usable. A
+// `required_major_version` of 0 accepts any major version.
 [[nodiscard]] inline std::string unsupported_reason(const Installation& installation,
                                                     std::uint32_t required_major_version) {
   const std::string found_version_text =
@@ -153,8 +153,8 @@ namespace detail {
   return detail::parse_leading_number(read_file_or_empty(directory + "/PG_VERSION"));
 }
 
-// Finds a usable PostgreSQL in `bin_dir` (sql.postgres_dir). If `bin_dir` is empty, searches the usual
-// directories. `required_major_version` is the required version; 0 accepts any that is new enough.
+// Finds a usable PostgreSQL in `bin_dir` (sql.postgres_dir). If `bin_dir` is empty, searches the
+// usual directories. A `required_major_version` of 0 accepts any version that is new enough.
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin_dir,
                                                             std::uint32_t required_major_version) {
   std::string first_unsupported_reason;
@@ -203,9 +203,9 @@ namespace detail {
   return normalized;
 }
 
-// Returns the OS account for running PostgreSQL. `user_name` is the setting sql.user. PostgreSQL refuses
-// to run as root. If this process is not root, no other account is needed, and the result is
-// nullopt.
+// Returns the OS account for running PostgreSQL. `user_name` is the setting sql.user. PostgreSQL
+// refuses to run as root. If this process is not root, no other account is needed, and the result
+// is nullopt.
 [[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
     const std::string& user_name) {
   if (::geteuid() != 0) return std::optional<OsAccount>();

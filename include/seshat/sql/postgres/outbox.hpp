@@ -93,8 +93,8 @@ class Outbox {
   [[nodiscard]] Result<void> register_call(const AtCommitCall& call);
   // Waits until the Redis commands from the committed transactions of session `pid` have run. A
   // `pid` of 0 means all sessions. Call this function when the session may have committed. Returns
-  // a warning for the client, which is empty if all went well. Returns nullopt if the outbox has
-  // stopped.
+  // a warning for the client, which is empty if all went well.
+  // Returns nullopt if the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await_commands(Oid database_oid, Pid pid);
   // Returns whether await_commands(database_oid, pid) would return at once, without a warning.
   [[nodiscard]] bool are_session_commands_done(Oid database_oid, Pid pid) const {
@@ -110,8 +110,8 @@ class Outbox {
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Makes a worker thread look for pending Redis commands in the database `database_oid`, and upgrade
-  // Seshat's schema there. Does nothing if that database was already scanned.
+  // Makes a worker thread look for pending Redis commands in the database `database_oid`, and
+  // upgrade Seshat's schema there. Does nothing if that database was already scanned.
   [[nodiscard]] Result<void> scan_for_pending_commands(Oid database_oid) {
     std::unique_lock lock(mutex_);
     return unscanned_databases_.contains(database_oid) ? ensure_worker_connected(lock, database_oid)

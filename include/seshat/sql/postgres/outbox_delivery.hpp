@@ -98,13 +98,12 @@ class OutboxDelivery {
       snapshot.running_xids.insert(parse_uint_or_zero(fields[i]));
     return snapshot;
   }
-  // Appends the outbox rows of the `ended_xids` transactions to the queues of their shards. If a
+  // Appends the outbox rows of the transactions in `ended_xids` to the queues of their shards. If a
   // PostgreSQL snapshot shows that several transactions have ended, pass them all in one call.
   // Separate calls would lose the commit order.
   [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended_xids);
   // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
-  // executed rows. Does not wait for any shard. Forms new batches only if `may_claim_batches` is
-  // true.
+  // executed rows. Does not wait for any shard. Forms new batches only if `may_claim_batches`.
   [[nodiscard]] Result<Progress> advance_batches(bool may_claim_batches);
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
   [[nodiscard]] bool has_unfinished_batch() const {
@@ -176,7 +175,7 @@ class OutboxDelivery {
     return "('{" + text + "}'::bigint[])";
   }
 
-  // Updates the target shard of each pending outbox row, and adds the row's transaction to `pending_xids`.
+  // Updates the shard of each pending outbox row, and adds the row's transaction to `pending_xids`.
   [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& pending_xids);
   // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
   [[nodiscard]] Result<void> claim_batches();
@@ -234,8 +233,8 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   return pending_xids;
 }
 
-// Recomputes the shard of each pending row, and adds the row's transaction to `pending_xids`. A restored
-// cluster may have different shards than the cluster that wrote the rows.
+// Recomputes the shard of each pending row, and adds the row's transaction to `pending_xids`. A
+// restored cluster may have different shards than the cluster that wrote the rows.
 inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_xids) {
   std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" +
                            std::string(kOutboxColumnsSql) +

@@ -40,8 +40,8 @@ enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 // of these callbacks, which may run before the call returns.
 class PipeWatcher {
  public:
-  // Asks the watcher to poll the file descriptor `socket_fd` for the given event. The pipe is ready
-  // when that socket is ready.
+  // Asks the watcher to poll `socket_fd` for the given event.
+  // The pipe is ready when that socket is ready.
   virtual void watch_socket(int socket_fd, PipeEvent event) = 0;
   // Reports that the pipe is ready. Any thread may call this function. If `may_run_inline` is true,
   // the watcher may do brief work on the calling thread.

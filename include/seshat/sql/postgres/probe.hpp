@@ -100,8 +100,8 @@ class HealthProbe {
     }
   }
 
-  // Returns for how long and why the probe has been failing. Call it often. `raft_log_wal_end` is the end of
-  // the WAL in the Raft log.
+  // Returns for how long and why the probe has been failing. Call it often. `raft_log_wal_end` is
+  // the position up to which the Raft log has the WAL.
   [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn raft_log_wal_end) {
     const std::lock_guard lock(mutex_);
     if (raft_log_wal_end > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
@@ -120,7 +120,7 @@ class HealthProbe {
   static constexpr std::string_view kSharedMemoryCheckQuery =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 
-  // Returns whether the SQLSTATE `sqlstate` means insufficient resources or an exceeded limit.
+  // Returns whether `sqlstate` means insufficient resources or an exceeded limit.
   [[nodiscard]] static bool is_resource_error(const std::string& sqlstate) {
     return sqlstate.starts_with("53") || sqlstate.starts_with("54");
   }

@@ -74,11 +74,11 @@ class DatabaseRestorer {
   // Runs PostgreSQL's recovery. If `target_commit_` is set, the replay stops there.
   [[nodiscard]] Result<void> replay_wal();
   [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
-  // Checks that each restored database can be opened. With `force`, an unusable database is not an
-  // error.
+  // Checks that each restored database can be opened. With `force`,
+  // an unusable database is not an error.
   [[nodiscard]] Result<void> verify_databases(bool force);
-  // Runs `query` in `database` with PostgreSQL in single-user mode. `on_output_line` gets each line of
-  // output.
+  // Runs `query` in `database` with PostgreSQL in single-user mode.
+  // Passes each line of output to `on_output_line`.
   [[nodiscard]] Result<void> run_single_user(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_output_line = {}) const {

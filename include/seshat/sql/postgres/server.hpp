@@ -68,8 +68,8 @@ class Server final : public sql::Postgres {
 
   [[nodiscard]] const Result<Installation>& installation() const { return installation_; }
 
-  // Returns the version and platform of the PostgreSQL installation for `database_identity`, or an error if
-  // this node can't run the database.
+  // Returns the version and platform of the PostgreSQL installation for `database_identity`, or an
+  // error if this node can't run the database.
   [[nodiscard]] Result<sql::DatabaseIdentity> check_compatibility(
       const sql::DatabaseIdentity& database_identity) override;
   // Checks the progress of the PostgreSQL process and of any database copy, and returns the status.
@@ -378,8 +378,8 @@ inline Result<void> Server::swap_in_new_data_dir() {
   return result;
 }
 
-// Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and `wal_metadata`
-// contains the shutdown checkpoint. That checkpoint is the primary's last WAL record.
+// Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and
+// `wal_metadata` covers the shutdown checkpoint. That checkpoint is the primary's last WAL record.
 inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) {
   auto control_file = read_control_file();
   const Lsn checkpoint_lsn = parse_lsn(control_file["Latest checkpoint location"]);
@@ -456,8 +456,8 @@ inline void Server::stop_immediately() {
 }
 
 // Returns how far the PostgreSQL replica has replayed the WAL. The replay is complete when at
-// most a partial record is left in `wal_metadata`. A promotion must wait for a complete replay, because a
-// promoted server does not look for more WAL in its files.
+// most a partial record is left before the end given by `wal_metadata`. A promotion must wait for a
+// complete replay, because a promoted server does not look for more WAL in its files.
 inline Result<Server::ReplayProgress> Server::replay_progress(
     const sql::WalMetadata& wal_metadata) {
   const auto row = query_row(

@@ -178,8 +178,8 @@ class Subprocess {
     }
     return static_cast<int>(size);
   }
-  // Passes a line of the program's output to `on_output_line`, and remembers the line if it may explain a
-  // failure.
+  // Passes a line of the program's output to `on_output_line`, and remembers the line if it may
+  // explain a failure.
   void handle_output_line(const std::string& line) {
     constexpr std::array kErrorMarkers = {"FATAL: ",       "PANIC: ",
                                           "error: ",       "tar: ",
@@ -261,8 +261,8 @@ class Subprocess {
     constexpr std::string_view kExecFailedMessage = "error: sql.user can't run this program\n";
     ::_exit(::write(2, kExecFailedMessage.data(), kExecFailedMessage.size()) < 0 ? 126 : 127);
   }
-  // Closes all file descriptors from `first_fd` on. If close_range() is unavailable, closes only those
-  // below `end_fd`.
+  // Closes all file descriptors from `first_fd` on. If close_range() is unavailable, closes only
+  // those below `end_fd`.
   static void close_fds_from(int first_fd, int end_fd) {
 #ifdef SYS_close_range
     if (::syscall(SYS_close_range, first_fd, ~0U, 0) == 0) return;

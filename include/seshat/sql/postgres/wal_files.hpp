@@ -85,7 +85,8 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
 // Writes WAL from the Raft log into PostgreSQL's WAL files, where a replica finds it.
 class WalFiles {
  public:
-  // Accesses the WAL files in `wal_subdirectory`, which is relative to `base_directory` and must end with a slash.
+  // Accesses the WAL files in `wal_subdirectory`, which is relative to `base_directory` and must
+  // end with a slash.
   explicit WalFiles(const Directory& base_directory,
                     std::string_view wal_subdirectory = kWalDirectory)
       : base_directory_(base_directory), wal_subdirectory_(wal_subdirectory) {}
@@ -123,7 +124,8 @@ class WalFiles {
     return error_from_errno(base_directory_.absolute_path(segment_file_path) + " can't be synced");
   }
 
-  // Returns whether the WAL record at `position` extends beyond `end_lsn`. Returns false if in doubt.
+  // Returns whether the WAL record at `position` extends beyond `end_lsn`.
+  // Returns false if in doubt.
   [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end_lsn) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
     if (wal_record_end_lsn(position, kRecordHeaderBytes) > end_lsn) return true;
@@ -143,9 +145,9 @@ class WalFiles {
     return true;
   }
 
-  // Returns whether all WAL files from `start_lsn` up to `end_lsn` exist, on `timeline` or its ancestors.
-  // If the timeline changes in the middle of a file, only the newest timeline's version of that
-  // file is required.
+  // Returns whether all WAL files from `start_lsn` up to `end_lsn` exist, on `timeline` or its
+  // ancestors. If the timeline changes in the middle of a file, only the newest timeline's version
+  // of that file is required.
   [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn start_lsn, Lsn end_lsn) const {
     const TimelineSwitchPoints switch_points = parse_timeline_history(
         base_directory_.read_file_or_empty(wal_subdirectory_ + history_file_name(timeline)));
@@ -179,7 +181,7 @@ class WalFiles {
   [[nodiscard]] std::string segment_path(std::uint32_t timeline, Lsn position) const {
     return wal_subdirectory_ + segment_file_name(timeline, position);
   }
-  // Returns `size_bytes` bytes of the file `relative_path` from `offset`, or "" if they can't be read.
+  // Returns `size_bytes` from `offset` in the file at `relative_path`, or "" if they can't be read.
   [[nodiscard]] std::string read_file_range(const std::string& relative_path, Lsn offset,
                                             std::size_t size_bytes) const {
     const FileHandle file = base_directory_.open_file(relative_path, O_RDONLY);
@@ -189,7 +191,8 @@ class WalFiles {
     return bytes_read == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
   }
 
-  // Opens the WAL file `segment_file_path` for writing, and creates it if needed. Syncs the previous file first.
+  // Opens the WAL file at `segment_file_path` for writing, and creates it if needed. Syncs the
+  // previous file first.
   [[nodiscard]] Result<void> open_segment(const std::string& segment_file_path) {
     if (segment_file_path == open_segment_path_) return {};
     if (Result<void> synced = sync_and_close_segment(); !synced) return synced;

@@ -36,8 +36,8 @@ class SessionWatchdog {
   // How often the owner should call end_offending_sessions().
   static constexpr std::chrono::milliseconds kCheckInterval{100};
 
-  // Creates a watchdog that tries to keep `min_free_disk_bytes` of the disk free
-  // (limits.min_free_disk_mb).
+  // Creates a watchdog that tries to keep `min_free_disk_bytes` of the
+  // disk free (limits.min_free_disk_mb).
   SessionWatchdog(const PostgresHome& home, std::uint64_t min_free_disk_bytes, Logger logger)
       : home_(home), min_free_disk_bytes_(min_free_disk_bytes), logger_(std::move(logger)) {}
 
@@ -217,7 +217,7 @@ WHERE total > 0.75 * size)sql";
     return rows;
   }
 
-  // Ends the client sessions that the query `pids_query` selects. Returns whether there were any.
+  // Ends the client sessions that `pids_query` selects. Returns whether there were any.
   bool end_sessions(std::string_view pids_query, const char* reason) {
     const auto ended_session_rows = run_query(
         "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "

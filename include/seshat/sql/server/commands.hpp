@@ -55,7 +55,7 @@ class AdminCommands {
 
   explicit AdminCommands(Environment environment) : environment_(std::move(environment)) {}
 
-  // Executes SESHAT.SQL with the arguments `args`, and returns the reply in RESP3.
+  // Executes SESHAT.SQL with `args`, and returns the reply in RESP3.
   [[nodiscard]] std::string run(const std::vector<std::string>& args) {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
@@ -135,8 +135,7 @@ class AdminCommands {
   // Asks this node to copy the database from the primary again. Fails on the leader.
   [[nodiscard]] Result<std::string> request_clone(const ServiceStatus& status) const;
   [[nodiscard]] Result<std::string> begin_backup(const ServiceStatus& status);
-  // Executes one step (READ, PAUSE or RESUME) of the backup `backup_id`. READ returns the backup's next
-  // bytes.
+  // Executes one step (READ, PAUSE or RESUME) of a backup. READ returns the backup's next bytes.
   [[nodiscard]] Result<std::string> run_backup_step(const std::string& step_name,
                                                     const std::string& backup_id);
 
@@ -259,8 +258,8 @@ inline Result<std::string> AdminCommands::change_extension(Arguments args,
          *extension_version;
 }
 
-// Returns the last `count_arg` WAL records, as pg_waldump prints them from this node's files. A failure
-// of pg_waldump is ignored if any record was printed, because the last record may just be
+// Returns the last `count_arg` WAL records, as pg_waldump prints them from this node's files. A
+// failure of pg_waldump is ignored if any record was printed, because the last record may just be
 // incomplete. pg_waldump is given explicit file names, because it would otherwise open an arbitrary
 // file first, and fail if that file is empty.
 inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count_arg,

@@ -83,8 +83,8 @@ class RedisQueryHandler {
            ready_for_query_message();
   }
 
-  // Answers queries until the client disconnects. `received_bytes` has the bytes already read from
-  // `client`.
+  // Answers queries until the client disconnects.
+  // `received_bytes` holds what was already read from `client`.
   void serve_client(postgres::Pipe& client, std::string received_bytes) {
     postgres::PgMessageReader message_reader(client, environment_.max_query_bytes,
                                              std::move(received_bytes));

@@ -56,8 +56,8 @@ class PrimaryServices {
   }
   // Lets clients connect to each new database whose locale is installed on all nodes. If a locale
   // is missing, drops that database and returns an error. (The check has to come afterwards,
-  // because Seshat can't make CREATE DATABASE itself fail.) `sql_condition` selects the new databases
-  // from pg_database.
+  // because Seshat can't make CREATE DATABASE itself fail.) `sql_condition` selects the new
+  // databases from pg_database.
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition,
                                                           const LocaleCheck& why_locale_unusable) {
     const auto control_connection = postgres::open_control_connection(home_);

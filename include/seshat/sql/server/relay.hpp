@@ -103,10 +103,10 @@ class Relay {
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
 
-  // Copies bytes between client and server until both directions have ended. `received_bytes` has the
-  // bytes already read from the client. When the client stops sending, the server's pipe is closed
-  // for writing. When the server stops sending, this thread calls `close_pipes`, which must close both
-  // pipes.
+  // Copies bytes between client and server until both directions have ended. `received_bytes` holds
+  // what was already read from the client. When the client stops sending, the server's pipe is
+  // closed for writing. When the server stops sending, this thread calls `close_pipes`, which must
+  // close both pipes.
   void run(std::string_view received_bytes, const std::function<void()>& close_pipes) {
     client_to_server_.start(received_bytes);
     server_to_client_.start({});

@@ -205,8 +205,8 @@ class Session {
     const std::lock_guard lock(mutex_);
     if (!has_ended_) disconnect_deadline_ms_ = deadline_ms;
   }
-  // Checks the locales of the new databases that match the SQL `sql_condition`, and lets clients
-  // connect to those databases. See PrimaryServices::accept_or_drop_new_databases().
+  // Checks the locales of the new databases that match `sql_condition`, and lets clients connect to
+  // those databases. See PrimaryServices::accept_or_drop_new_databases().
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition) const {
     return primary_services_->accept_or_drop_new_databases(
         sql_condition, [status = environment_.shared_status.current()](const std::string& locale) {
@@ -594,8 +594,8 @@ inline Session::MaybeFatalError Session::log_in() {
 }
 
 // Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights
-// of the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
-// `startup_messages`.
+// of the database's owner (sql/server/logins.hpp).
+// Appends what the server sends at startup to `startup_messages`.
 inline Session::MaybeFatalError Session::reconnect_as_stand_in_role(std::string& startup_messages) {
   const Result<void> role_ensured = environment_.login_authorizer.ensure_stand_in_role(rights_);
   const auto socket = role_ensured

@@ -101,7 +101,7 @@ class SessionRegistry {
     std::thread thread;
   };
 
-  // Listens on the TCP address `addr`. `setting_name` is the name of the setting that holds `addr`, for the
+  // Listens on the TCP address `addr`. `setting_name` is the setting that holds `addr`, for the
   // error message.
   [[nodiscard]] Result<void> listen_on_tcp(const std::string& addr, const std::string& setting_name,
                                            EndpointKind endpoint_kind);

@@ -21,8 +21,7 @@ namespace seshat::sql_server {
 // A Pipe that encrypts another Pipe with TLS.
 class TlsPipe final : public postgres::Pipe {
  public:
-  // Wraps the pipe `transport` in TLS. `received_bytes` has the bytes that were already read from
-  // `transport`.
+  // Wraps the pipe `transport` in TLS. `received_bytes` holds what was already read from it.
   TlsPipe(std::shared_ptr<Pipe> transport, std::shared_ptr<const tls::Context> context,
           std::string received_bytes = {})
       : transport_(std::move(transport)),

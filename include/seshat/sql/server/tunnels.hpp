@@ -43,7 +43,8 @@ enum class ClientKind : std::uint8_t {
 // A message between the two ends of a tunnel. The values of Kind are part of the wire format: never
 // change them.
 struct TunnelMessage {
-  // kHalfClose ends only the sender's direction, like a TCP half-close. kClose ends both directions.
+  // kHalfClose ends only the sender's direction, like a TCP half-close.
+  // kClose ends both directions.
   enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kHalfClose = 3, kClose = 4 };
 
   Kind kind = Kind::kData;

@@ -33,8 +33,8 @@ class UserAdministration {
   using DatabaseConnector =
       std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
 
-  // Manages users through `primary_connection`, a connection to the primary's database `postgres`. `connect_to_database`
-  // connects to other databases. `postgres_major_version` is PostgreSQL's major version.
+  // Manages users through `primary_connection`, which is connected to the database `postgres`.
+  // Other databases are reached with `connect_to_database`.
   UserAdministration(Connection& primary_connection, DatabaseConnector connect_to_database,
                      std::uint32_t postgres_major_version)
       : primary_connection_(primary_connection),
@@ -122,7 +122,8 @@ class UserAdministration {
   [[nodiscard]] Result<bool> validate_and_check_if_new(const std::string& name,
                                                        const std::string& password,
                                                        const std::string& kind);
-  // Sets a user's password without logging it. `preceding_statements` run first, in the same transaction.
+  // Sets a user's password without logging it. `preceding_statements` run first,
+  // in the same transaction.
   [[nodiscard]] Result<void> set_password(const std::string& preceding_statements,
                                           const std::string& name, const std::string& password) {
     const Result<void> logging_disabled = primary_connection_.execute(
@@ -151,8 +152,8 @@ class UserAdministration {
   [[nodiscard]] Result<void> reassign_keys_role_objects();
   // Forbids logins of the user `name`, and ends the user's sessions.
   [[nodiscard]] Result<void> lock_and_disconnect(const std::string& name);
-  // Runs `statement` in the database `postgres`, and then in each database whose oid the query
-  // `database_oids_query` returns.
+  // Runs `statement` in the database `postgres`, and then in each database whose oid is
+  // returned by `database_oids_query`.
   [[nodiscard]] Result<void> run_in_databases(const std::string& database_oids_query,
                                               const std::string& statement);
 
