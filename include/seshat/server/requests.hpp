@@ -179,6 +179,7 @@ enum class RetryWaitReason : std::uint8_t {
   kLeader,            // no leader has accepted the request
   kKeyLockedOrMoved,  // a key is locked, or has moved to another shard (kv/shards/access_state.hpp)
   kEarlierRequest,    // the request would overtake an earlier one
+  kLogFull,           // the Raft log has no room for the retry of a write
 };
 
 // A request whose reply can't be sent yet, because that reply or an earlier one is incomplete.
@@ -777,7 +778,8 @@ inline void Request::retry_later_or_refuse(RetryWaitReason reason) {
   if (requests.try_queue_for_retry(*this, reason)) return;
   if (reason == RetryWaitReason::kLeader || requests.host.control().is_shutting_down)
     return refuse(Refusal::kNotLeader);
-  if (!try_stay_blocked(Refusal::kRetry)) refuse(Refusal::kRetry);
+  const Refusal refusal = reason == RetryWaitReason::kLogFull ? Refusal::kLogFull : Refusal::kRetry;
+  if (!try_stay_blocked(refusal)) refuse(refusal);
 }
 
 inline bool Request::try_reroute(const RouteBuilder& route_builder) {

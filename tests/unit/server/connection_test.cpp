@@ -820,6 +820,24 @@ TEST_CASE("a write that nobody has executed is repeated, and later requests come
   CHECK_THAT(client.got(), EndsWith(":1\r\n+PONG\r\n"));
 }
 
+TEST_CASE("repeated writes wait for room in the new leader's log", "[connection]") {
+  Client client;
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("SET k 1\r\nSET k 2\r\n");
+  client.db.log_full = true;
+  for (int write = 0; write < 2; ++write) client.db.fail_next(Refusal::kNotLeader);
+  client.db.tick();
+  CHECK(client.db.proposed.empty());
+  client.db.log_full = false;
+  for (const std::string value : {"1", "2"}) {
+    client.db.tick();
+    REQUIRE(client.db.proposed.size() == 1);
+    CHECK(client.db.proposed[0].arguments[1] == value);
+    client.db.apply_next();
+  }
+  CHECK(client.got() == "+OK\r\n+OK\r\n");
+}
+
 TEST_CASE("a write that is repeated counts as memory once", "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;

@@ -135,6 +135,13 @@ class ReplicatedRequest : public Request {
     }
     if (route.multi_shard_mask != 0 && !is_retried_alone())
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
+    // Wait for room in the log, as a new write does (admission.hpp). A command that has blocked
+    // repeats a refused attempt by itself.
+    const auto is_full = [this](GroupId group) {
+      return requests.host.store().pause_if_backlog_full(group);
+    };
+    if (!has_ever_blocked() && route.any_group_matches(is_full))
+      return retry_operation_later(codec::encode(operation), RetryWaitReason::kLogFull);
     if (has_scripts(operation.type)) operation.scope = route.scope;
     if (is_blocking_command())
       (void)requests.host.store().key_change_tracker().start_tracking_ready_keys(route.group);
