@@ -135,8 +135,8 @@ class ReplicatedRequest : public Request {
     }
     if (route.multi_shard_mask != 0 && !is_retried_alone())
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
-    // Wait for room in the log, as a new write does (admission.hpp). A command that has blocked
-    // repeats a refused attempt by itself.
+    // Wait for room in the log, as a new write does (admission.hpp). A blocked command such as
+    // BLPOP needs no such wait, because it stays blocked and tries again after a refusal.
     const auto is_full = [this](GroupId group) {
       return requests.host.store().pause_if_backlog_full(group);
     };
