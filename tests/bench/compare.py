@@ -24,7 +24,7 @@ import time
 
 from . import peers, report
 from .growth import limited
-from .running import OUTPUT, ROOT, generate, machine
+from .running import OUTPUT, ROOT, generate, machine, profiled
 
 # (operation, clients, pipeline), in the order of a round.
 LOADS = [
@@ -52,6 +52,7 @@ def arguments(parser):
     parser.add_argument("--value-size", type=int, default=256)
     parser.add_argument("--round-trip-ms", type=float, default=0, help="added between the nodes")
     parser.add_argument("--share", type=float, help="of a core, for each node; this needs root")
+    parser.add_argument("--profile", action="store_true", help="write build/bench/LOAD.SERVER.perf; this needs linux-perf")
     settings = parser.parse_args()
     defaults = {"rounds": 3, "seconds": 5.0, "warm_up": 1.0, "idle": 10.0, "failovers": 3}
     if settings.quick:
@@ -78,11 +79,12 @@ def loads_of(peer):
 
 def measure_load(peer, settings, operation, clients, pipeline):
     name = report.load_name(operation, clients, pipeline)
-    figures = generate(
-        peer, settings, peer.set_operation if operation == "set" else "get",
-        "--clients", clients, "--pipeline", pipeline,
-        "--warm-up-ms", int(settings.warm_up * 1000), "--duration-ms", int(settings.seconds * 1000),
-    )  # fmt: skip
+    with profiled(peer, f"{operation}-{clients}x{pipeline}") if settings.profile else contextlib.nullcontext():
+        figures = generate(
+            peer, settings, peer.set_operation if operation == "set" else "get",
+            "--clients", clients, "--pipeline", pipeline,
+            "--warm-up-ms", int(settings.warm_up * 1000), "--duration-ms", int(settings.seconds * 1000),
+        )  # fmt: skip
     print(f"    {name:14} {figures['per_second']:>11,.0f}/s   p99 {figures['p99_us']:>9,.0f} us", flush=True)
     return name, figures
 

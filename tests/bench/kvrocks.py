@@ -6,14 +6,12 @@ with no data. Each key gets another random value. `get-at-once` follows `fill`, 
 
 import contextlib
 import re
-import signal
 import statistics
-import subprocess
 import types
 from pathlib import Path
 
 from . import peers
-from .running import OUTPUT, generate
+from .running import OUTPUT, generate, profiled
 
 HSET, ZADD = "--command HSET,h,fNUMBER,VALUE --value-size 50", "--command ZADD,z,NUMBER,mNUMBER"
 BITFIELD = "--command BITFIELD,b,INCRBY,u8,NUMBER,1"
@@ -46,17 +44,6 @@ def server(kind, has_little_memory):
 
 def written_bytes(peer):
     return int(re.search(r"^write_bytes: (\d+)", Path(f"/proc/{peer.pids()[0]}/io").read_text(), re.MULTILINE)[1])
-
-
-@contextlib.contextmanager
-def profiled(peer, name):
-    """Records where the server spends its CPU time, for `perf report -i FILE`."""
-    file = OUTPUT / f"{name}.{type(peer).__name__.lower()}.perf"
-    with subprocess.Popen(["perf", "record", "-q", "-F", "499", "-o", file, "-p", str(peer.pids()[0])]) as perf:
-        try:
-            yield
-        finally:
-            perf.send_signal(signal.SIGINT)
 
 
 def measure(peer, load, seconds):

@@ -1,8 +1,10 @@
 """What the benchmarks share: how the generator is run, and on which machine."""
 
+import contextlib
 import json
 import os
 import platform
+import signal
 import statistics
 import subprocess
 import time
@@ -25,6 +27,17 @@ def generate(peer, settings, operation, *more):
     if done.returncode != 0:
         raise RuntimeError(f"{peer.title}: {done.stderr.strip()}")
     return json.loads(done.stdout)
+
+
+@contextlib.contextmanager
+def profiled(peer, name):
+    """Records where the servers spend their CPU time, for `perf report -i FILE`."""
+    file = OUTPUT / f"{name}.{type(peer).__name__.lower()}.perf"
+    with subprocess.Popen(["perf", "record", "-q", "-F", "499", "-o", file, "-p", ",".join(map(str, peer.pids()))]) as perf:
+        try:
+            yield
+        finally:
+            perf.send_signal(signal.SIGINT)
 
 
 def sync_us():
