@@ -46,14 +46,15 @@ int refuse(const std::vector<seshat::ConfigDiagnostic>& problems) {
   return 2;
 }
 
-int check_config(const seshat::CommandLine& line) {
-  for (const seshat::ConfigDiagnostic& warning : line.warnings) {
+int check_config(const seshat::ConfigLoadResult& loaded) {
+  for (const seshat::ConfigDiagnostic& warning : loaded.warnings) {
     std::fprintf(stderr, "seshat: warning: %s\n", warning.text().c_str());
   }
-  const seshat::Result<std::string> wrong = seshat::postgres::find_sql_settings_error(line.config);
-  if (!wrong) std::fprintf(stderr, "seshat: warning: %s\n", wrong.error().text.c_str());
-  if (wrong && !wrong->empty()) {
-    std::fprintf(stderr, "seshat: %s\n", wrong->c_str());
+  const seshat::Result<std::string> sql_error =
+      seshat::postgres::find_sql_settings_error(loaded.config);
+  if (!sql_error) std::fprintf(stderr, "seshat: warning: %s\n", sql_error.error().text.c_str());
+  if (sql_error && !sql_error->empty()) {
+    std::fprintf(stderr, "seshat: %s\n", sql_error->c_str());
     return 2;
   }
   std::puts("the configuration is valid");
@@ -61,20 +62,20 @@ int check_config(const seshat::CommandLine& line) {
 }
 
 // With this much memory, malloc may keep freed memory in several heaps.
-constexpr std::uint64_t kPlentyMb = 2048;
+constexpr std::uint64_t kSeveralArenasFromMb = 2048;
 
 // Opens the log and the server, and serves clients. Returns the exit code.
 int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload) {
-  const seshat::CommandLine& line = settings.command_line;
-  if (line.config.storage.memory_mb < kPlentyMb) seshat::limit_malloc_arenas();
-  const seshat::LogQueue queue(line.config.log.format);
+  const seshat::ConfigLoadResult& loaded = settings.config_result;
+  if (loaded.config.storage.memory_mb < kSeveralArenasFromMb) seshat::limit_malloc_arenas();
+  const seshat::LogQueue queue(loaded.config.log.format);
   queue.install_crash_flush_handler();
   seshat::make_stderr_nonblocking();
-  const seshat::Logger logger(line.config.log.level, line.config.log.format, queue.sink());
-  logger.set_levels(seshat::log_levels(line.config));
+  const seshat::Logger logger(loaded.config.log.level, loaded.config.log.format, queue.sink());
+  logger.set_levels(seshat::log_levels(loaded.config));
   logger.enable_rate_limit();
-  for (const seshat::ConfigDiagnostic& warning : line.warnings) logger.warn(warning.text());
-  auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
+  for (const seshat::ConfigDiagnostic& warning : loaded.warnings) logger.warn(warning.text());
+  auto server = seshat::open_server(loaded.config, settings.credentials, logger, reload);
   if (!server) {
     logger.error("could not start", {{"reason", server.error().text}});
     return 1;
@@ -105,23 +106,23 @@ int run(int argc, char** argv) {
     return seshat::load_server_settings(arguments, environment);
   };
   const seshat::Settings settings = load();
-  const seshat::CommandLine& line = settings.command_line;
-  switch (line.action) {
-    case seshat::CommandLine::Action::kShowHelp:
+  const seshat::ConfigLoadResult& loaded = settings.config_result;
+  switch (loaded.action) {
+    case seshat::ConfigLoadResult::Action::kShowHelp:
       std::fputs((seshat::help_text(argv[0], seshat::cli::kSubcommandUsage) +
                   seshat::cli::format_subcommand_list())
                      .c_str(),
                  stdout);
       return 0;
-    case seshat::CommandLine::Action::kShowVersion:
+    case seshat::ConfigLoadResult::Action::kShowVersion:
       std::printf("seshat %s\nTLS for clients: %s\nHTTP endpoint: %s\n", seshat::kVersion.data(),
                   seshat::tls::kIsAvailable ? "yes" : "no", seshat::kHasHttp ? "yes" : "no");
       return 0;
-    case seshat::CommandLine::Action::kReportErrors:
-      return refuse(line.problems);
-    case seshat::CommandLine::Action::kCheckConfig:
-      return check_config(line);
-    case seshat::CommandLine::Action::kRun:
+    case seshat::ConfigLoadResult::Action::kReportErrors:
+      return refuse(loaded.problems);
+    case seshat::ConfigLoadResult::Action::kCheckConfig:
+      return check_config(loaded);
+    case seshat::ConfigLoadResult::Action::kRun:
       break;
   }
   return serve(settings, load);

@@ -111,13 +111,13 @@ class Reader final : public RecordSource {
   [[nodiscard]] Result<void> check_end_block(std::string_view contents);
   // Reads the next `size` bytes of the file into `block_buffer_`. Fails if the file ends earlier.
   [[nodiscard]] Result<void> fill_block_buffer(std::size_t size) {
-    const Result<bool> is_complete = read_into_block_buffer(size);
+    const Result<bool> is_complete = try_fill_block_buffer(size);
     if (!is_complete) return is_complete.error();
     if (!*is_complete) return incomplete_file_error();
     return {};
   }
   // Reads up to `size` bytes into `block_buffer_`. Returns false if the file ends earlier.
-  [[nodiscard]] Result<bool> read_into_block_buffer(std::size_t size) {
+  [[nodiscard]] Result<bool> try_fill_block_buffer(std::size_t size) {
     block_buffer_.resize(size);
     const Result<std::size_t> chunk_bytes = read_callback_(block_buffer_.data(), size);
     if (!chunk_bytes) return chunk_bytes.error();
@@ -129,15 +129,13 @@ class Reader final : public RecordSource {
         "the file is incomplete: it ends after " + std::to_string(bytes_read_) +
         " bytes, before the end of the backup; use another copy of it, or an older backup"};
   }
-  [[nodiscard]] Result<void> decompress_block(std::size_t decompressed_size_bytes,
-                                              std::string& out) {
+  [[nodiscard]] Result<void> decompress_block(std::size_t expected_bytes, std::string& out) {
     const std::size_t old_size_bytes = out.size();
-    out.resize(old_size_bytes + decompressed_size_bytes);
+    out.resize(old_size_bytes + expected_bytes);
     const std::size_t decompressed_bytes =
-        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + old_size_bytes,
-                            decompressed_size_bytes, block_buffer_.data(), block_buffer_.size());
-    if (ZSTD_isError(decompressed_bytes) == 0 && decompressed_bytes == decompressed_size_bytes)
-      return {};
+        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + old_size_bytes, expected_bytes,
+                            block_buffer_.data(), block_buffer_.size());
+    if (ZSTD_isError(decompressed_bytes) == 0 && decompressed_bytes == expected_bytes) return {};
     return corruption_error("a block can't be decompressed");
   }
   [[nodiscard]] Error corruption_error(std::string_view reason) const {
@@ -331,7 +329,7 @@ inline Result<void> Writer::finish() {
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline Result<void> Reader::read_header() {
-  const Result<bool> is_complete = read_into_block_buffer(detail::kFileHeader.size());
+  const Result<bool> is_complete = try_fill_block_buffer(detail::kFileHeader.size());
   if (!is_complete) return is_complete.error();
   if (!block_buffer_.starts_with(detail::kMagic))
     return Error{"this is not a backup made by seshat"};

@@ -382,31 +382,31 @@ class ArgumentParser {
   // - If the address comes from the --config file, the certificate's host name is not checked.
   void resolve_connection_options() {
     const bool has_config_file = !config_file_.empty();
-    const CommandLine command_line = parse_command_line(
+    const ConfigLoadResult config_result = load_config(
         has_config_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
     if (options_.subcommand->takes_sql_backup_flags)
-      resolve_archive_options(command_line.config.sql);
-    if (has_config_file && !has_id_flag_ && command_line.locations.contains("node.id"))
-      options_.node_id = command_line.config.node.id;
-    const Config::Client& client_settings = command_line.config.client;
+      resolve_archive_options(config_result.config.sql);
+    if (has_config_file && !has_id_flag_ && config_result.locations.contains("node.id"))
+      options_.node_id = config_result.config.node.id;
+    const Config::Client& client_settings = config_result.config.client;
     const bool is_address_explicit = !has_config_file || !addr_flag_value_.empty();
-    const std::string configured_addr = has_config_file ? command_line.config.node.client_addr
+    const std::string configured_addr = has_config_file ? config_result.config.node.client_addr
                                                         : environment_variable("SESHAT_ADDR");
-    if (!command_line.problems.empty() && !is_address_explicit)
-      record_usage_error(command_line.problems.front().text());
+    if (!config_result.problems.empty() && !is_address_explicit)
+      record_usage_error(config_result.problems.front().text());
     if (addr_flag_value_.empty() && !configured_addr.empty()) {
       parse_address_option(has_config_file ? "node.client_addr" : "SESHAT_ADDR", configured_addr);
     }
     if (!user_flag_value_.empty()) options_.user = user_flag_value_;
     if (options_.password.empty()) {
       const bool uses_file_password = has_config_file && options_.user == "default";
-      if (!command_line.problems.empty() && uses_file_password)
-        record_usage_error(command_line.problems.front().text());
+      if (!config_result.problems.empty() && uses_file_password)
+        record_usage_error(config_result.problems.front().text());
       options_.password = uses_file_password ? client_settings.requirepass
                                              : environment_variable("SESHAT_CLIENT_REQUIREPASS");
     }
     if (!uses_tls_ && !client_settings.tls_only) return;
-    if (!command_line.problems.empty()) record_usage_error(command_line.problems.front().text());
+    if (!config_result.problems.empty()) record_usage_error(config_result.problems.front().text());
     if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailableMessage));
     if (!is_address_explicit && client_settings.tls_port == 0) {
       record_usage_error("--tls: " + config_file_ +
@@ -577,7 +577,7 @@ inline std::string format_output(const Options& options, const resp::Value& repl
 }
 
 // Returns a line with the time and age of the last backup, or an empty string if there was none.
-inline std::string fetch_last_backup_summary(Client& client) {
+inline std::string fetch_last_backup_line(Client& client) {
   const std::uint64_t last_backup_at_ms =
       1000 *
       parse_number<std::uint64_t>(fetch_info_field(client, "persistence", "last_backup_time"))
@@ -643,7 +643,7 @@ inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
     if (options.subcommand->name == "shards" && !options.prints_json)
       out << fetch_reshard_progress_line(*client);
     if (options.subcommand->name == "status" && !options.prints_json)
-      out << detail::fetch_last_backup_summary(*client);
+      out << detail::fetch_last_backup_line(*client);
     return kDone;
   }
   return detail::report_failure(options, outcome, out, err);

@@ -4,10 +4,10 @@
 //   defaults  <  seshat.toml  <  SESHAT_RAFT_LEASE_MS=200  <  --raft.lease_ms=200
 //
 //   int main(int argc, char** argv) {
-//     const auto line = seshat::parse_command_line({argv + 1, argv + argc},
-//                                                  seshat::parse_environment(environ));
-//     for (const auto& problem : line.problems) std::cerr << problem.text() << '\n';
-//     if (line.action == seshat::CommandLine::Action::kReportErrors) return 2;
+//     const auto result = seshat::load_config({argv + 1, argv + argc},
+//                                             seshat::parse_environment(environ));
+//     for (const auto& problem : result.problems) std::cerr << problem.text() << '\n';
+//     if (result.action == seshat::ConfigLoadResult::Action::kReportErrors) return 2;
 //     ...
 //   }
 //
@@ -72,7 +72,7 @@ struct ConfigDiagnostic {
 };
 
 // The result of reading all settings.
-struct CommandLine {
+struct ConfigLoadResult {
   enum class Action : std::uint8_t {
     kRun,
     kShowHelp,      // print help_text, exit 0
@@ -98,8 +98,8 @@ struct CommandLine {
 // Reads the settings from the file, the environment and the flags. With --help or --version,
 // everything else is ignored, even errors. If a flag is given twice, the last one counts.
 template <class = void>
-[[nodiscard]] CommandLine parse_command_line(const Arguments& arguments,
-                                             const Environment& environment);
+[[nodiscard]] ConfigLoadResult load_config(const Arguments& arguments,
+                                           const Environment& environment);
 
 // Returns the output of --help: every flag, and every setting with its default, range and
 // description. `extra_usage` describes another way to call the program.
@@ -122,17 +122,17 @@ struct ValuelessFlag {
   std::string_view name;
   // The flag's description in --help.
   std::string_view description;
-  CommandLine::Action action = CommandLine::Action::kRun;
+  ConfigLoadResult::Action action = ConfigLoadResult::Action::kRun;
   std::string_view setting_path = {};
   std::string_view value = {};
 };
 
 inline constexpr auto kValuelessFlags = std::to_array<ValuelessFlag>({
-    {"--help", "print this help and exit", CommandLine::Action::kShowHelp},
-    {"--version", "print the version and exit", CommandLine::Action::kShowVersion},
-    {"--check-config", "check the configuration and exit", CommandLine::Action::kCheckConfig},
+    {"--help", "print this help and exit", ConfigLoadResult::Action::kShowHelp},
+    {"--version", "print the version and exit", ConfigLoadResult::Action::kShowVersion},
+    {"--check-config", "check the configuration and exit", ConfigLoadResult::Action::kCheckConfig},
     {"--applications", "keys up to 8 KB, values up to 16 MB, and any client on any node",
-     CommandLine::Action::kRun, "node.profile", "applications"},
+     ConfigLoadResult::Action::kRun, "node.profile", "applications"},
 });
 
 inline constexpr std::string_view kConfigFlag = "--config";
@@ -182,7 +182,7 @@ namespace detail {
 // Bodies: reading all sources
 // ---------------------------------------------------------------------------------------------
 
-using SettingLocation = CommandLine::SettingLocation;
+using SettingLocation = ConfigLoadResult::SettingLocation;
 
 // One "id = address" pair of cluster.initial_members or cluster.dial, before validation.
 struct NodeAddressEntry {
@@ -298,8 +298,8 @@ struct NodeAddressEntry {
 class SettingsReader {
  public:
   // Reads the settings from the configuration file, the environment and the flags, in this order.
-  [[nodiscard]] CommandLine read(const Arguments& arguments, const Environment& environment) {
-    using Action = CommandLine::Action;
+  [[nodiscard]] ConfigLoadResult read(const Arguments& arguments, const Environment& environment) {
+    using Action = ConfigLoadResult::Action;
     read_arguments(arguments);
     if (result_.action == Action::kShowHelp || result_.action == Action::kShowVersion) {
       result_.problems.clear();
@@ -313,19 +313,19 @@ class SettingsReader {
     // Apply the defaults of node.profile. The user did not write these values, so an error about
     // one of them points to the place where node.profile was set.
     const SettingLocation profile_location = location_of("node.profile");
-    for (const std::string_view path : apply_profile(result_.config, explicitly_set_keys_)) {
+    for (const std::string_view path : apply_profile(result_.config, explicit_setting_paths_)) {
       result_.locations.emplace(path, profile_location);
     }
     std::vector<RuleViolation> violations =
-        derive_memory_settings(result_.config, explicitly_set_keys_);
-    if (!is_file_unreadable_) {
+        derive_memory_settings(result_.config, explicit_setting_paths_);
+    if (!is_file_unusable_) {
       report_rule_violations(std::move(violations));
-      report_rule_violations(find_rule_violations(result_.config, explicitly_set_keys_));
+      report_rule_violations(find_rule_violations(result_.config, explicit_setting_paths_));
     }
     if (result_.problems.empty()) {
       result_.config.admin.has_explicit_addr =
-          explicitly_set_keys_.contains("admin.http_addr") ||
-          explicitly_set_keys_.contains("admin.advertise_http_addr");
+          explicit_setting_paths_.contains("admin.http_addr") ||
+          explicit_setting_paths_.contains("admin.advertise_http_addr");
       fill_derived_settings(result_.config, local_host_name());
     } else {
       result_.action = Action::kReportErrors;
@@ -373,7 +373,7 @@ class SettingsReader {
   // Handles a flag that takes no value, such as --help. Returns false if `name` is not such a flag.
   // Later flags cannot override --help and --version.
   [[nodiscard]] bool try_read_valueless_flag(const std::string& name, bool has_value) {
-    using Action = CommandLine::Action;
+    using Action = ConfigLoadResult::Action;
     const auto flag = std::ranges::find(kValuelessFlags, name, &ValuelessFlag::name);
     if (flag == kValuelessFlags.end()) return false;
     if (has_value) add_error("", {name}, "", "takes no value");
@@ -409,7 +409,7 @@ class SettingsReader {
     std::error_code error;
     std::ifstream stream(config_file_path_, std::ios::binary);
     if (!stream || std::filesystem::is_directory(config_file_path_, error)) {
-      is_file_unreadable_ = true;
+      is_file_unusable_ = true;
       const bool exists = std::filesystem::exists(config_file_path_, error);
       add_error("", {config_file_path_}, "",
                 exists ? "can't be read: it must be a readable file"
@@ -420,7 +420,7 @@ class SettingsReader {
     stream.read(text.data(), static_cast<std::streamsize>(text.size()));
     text.resize(static_cast<std::size_t>(stream.gcount()));
     if (text.size() > kMaxConfigFileBytes) {
-      is_file_unreadable_ = true;
+      is_file_unusable_ = true;
       add_error("", {config_file_path_}, "",
                 "larger than 1 MiB, so it cannot be a configuration file");
       return;
@@ -433,7 +433,7 @@ class SettingsReader {
   void read_toml_document(const std::string& text) {
     const std::variant<toml::table, ConfigDiagnostic> parsed = parse_toml(text);
     if (const auto* problem = std::get_if<ConfigDiagnostic>(&parsed)) {
-      is_file_unreadable_ = true;
+      is_file_unusable_ = true;
       add_error("", {config_file_path_, problem->line}, "",
                 "not valid TOML: " +
                     advice_for_missing_quotes(text, problem->line).value_or(problem->message));
@@ -568,7 +568,7 @@ class SettingsReader {
       if (auto entry = read_initial_member(element_name, element_location, array[i])) {
         entries.push_back(*std::move(entry));
       } else {
-        keys_with_invalid_values_.emplace(setting.path);
+        invalid_setting_paths_.emplace(setting.path);
       }
     }
     assign_address_list(setting, location, entries);
@@ -625,7 +625,7 @@ class SettingsReader {
     }
     setting.set(result_.config, value);
     result_.locations[std::string(setting.path)] = location;
-    explicitly_set_keys_.emplace(setting.path);
+    explicit_setting_paths_.emplace(setting.path);
   }
 
   // Validates a list of node ids and addresses, and assigns it to the setting `setting`.
@@ -653,7 +653,7 @@ class SettingsReader {
 
   void add_error(std::string_view key, const SettingLocation& location, std::string value,
                  std::string message) {
-    if (!key.empty()) keys_with_invalid_values_.emplace(without_subscript(key));
+    if (!key.empty()) invalid_setting_paths_.emplace(without_subscript(key));
     const SettingDefinition* setting = find_setting(key);
     if (setting != nullptr && setting->is_hidden_in_messages()) value.clear();
     result_.problems.push_back(
@@ -662,15 +662,15 @@ class SettingsReader {
 
   void report_rule_violations(std::vector<RuleViolation> violations) {
     for (RuleViolation& violation : violations) {
-      if (keys_with_invalid_values_.contains(without_subscript(violation.key)) ||
-          keys_with_invalid_values_.contains(violation.related_key))
+      if (invalid_setting_paths_.contains(without_subscript(violation.setting_path)) ||
+          invalid_setting_paths_.contains(violation.related_setting_path))
         continue;
-      SettingLocation location = location_of(violation.key);
-      // If the user did not set `violation.key`, point to the other setting that the rule involves.
-      if (location.source.empty()) location = location_of(violation.related_key);
+      SettingLocation location = location_of(violation.setting_path);
+      // If the user did not set this setting, point to the other one that the rule involves.
+      if (location.source.empty()) location = location_of(violation.related_setting_path);
       auto& diagnostics =
           violation.severity == Severity::kError ? result_.problems : result_.warnings;
-      diagnostics.push_back({location.source, location.line, std::move(violation.key),
+      diagnostics.push_back({location.source, location.line, std::move(violation.setting_path),
                              std::move(violation.value), std::move(violation.description)});
     }
   }
@@ -691,14 +691,14 @@ class SettingsReader {
     return {config_file_path_, region.begin.line};
   }
 
-  CommandLine result_;
+  ConfigLoadResult result_;
   std::string config_file_path_;  // value of --config; empty: no file
   std::vector<SettingFlag> setting_flags_;
   // The paths of the settings that the user has set explicitly.
-  ExplicitlySetKeys explicitly_set_keys_;
+  ExplicitSettingPaths explicit_setting_paths_;
   // The settings with invalid values. Conflicts between them and other settings are not reported.
-  std::set<std::string, std::less<>> keys_with_invalid_values_;
-  bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
+  std::set<std::string, std::less<>> invalid_setting_paths_;
+  bool is_file_unusable_ = false;  // if true, rules between settings are not checked
 };
 
 }  // namespace detail
@@ -726,12 +726,12 @@ inline std::string ConfigDiagnostic::text() const {
 }
 
 template <class>
-CommandLine parse_command_line(const Arguments& arguments, const Environment& environment) {
+ConfigLoadResult load_config(const Arguments& arguments, const Environment& environment) {
   return config::detail::SettingsReader().read(arguments, environment);
 }
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp instantiates this template
-extern template CommandLine parse_command_line<>(const Arguments&, const Environment&);
+extern template ConfigLoadResult load_config<>(const Arguments&, const Environment&);
 #endif
 
 inline Environment parse_environment(const char* const* variables) {

@@ -257,12 +257,12 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
 // Outcome::Limit. `command` may be null for a transaction.
 inline std::string limit_error_text(std::int64_t limit, const Command* command,
                                     const Limits& limits) {
-  const std::string undone_suffix = "; nothing was done";
+  const std::string rollback_suffix = "; nothing was done";
   const auto error_with_reason = [&](const std::string& reason) {
     if (command == nullptr || command->kind == CommandKind::kExec)
-      return "ERR transaction too large: " + reason + undone_suffix;
+      return "ERR transaction too large: " + reason + rollback_suffix;
     if (command->has_flag(kScripting)) return std::string(kScriptStoppedErrorPrefix) + reason;
-    return "ERR command too large: " + reason + undone_suffix;
+    return "ERR command too large: " + reason + rollback_suffix;
   };
   switch (limit) {
     case Outcome::kOutOfSteps:
@@ -270,13 +270,13 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
     case Outcome::kOutOfDisk:
       return std::string(kDiskFullError);
     case Outcome::kKeyTooLarge:
-      return too_large_error_text(OversizedArgument::kKey, limits) + undone_suffix;
+      return too_large_error_text(OversizedArgument::kKey, limits) + rollback_suffix;
     case Outcome::kValueTooLarge:
-      return too_large_error_text(OversizedArgument::kValue, limits) + undone_suffix;
+      return too_large_error_text(OversizedArgument::kValue, limits) + rollback_suffix;
     case Outcome::kChannelTooLarge:
-      return std::string(kChannelTooLargeError) + undone_suffix;
+      return std::string(kChannelTooLargeError) + rollback_suffix;
     case Outcome::kPatternTooSlow:
-      return std::string(kPatternTooSlowError) + undone_suffix;
+      return std::string(kPatternTooSlowError) + rollback_suffix;
     case Outcome::kReplyTooLarge:
       return error_with_reason(std::string(kReplySizeLimitReason));
     default:
@@ -292,9 +292,9 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
       return reply.integer(outcome.integer);
     case Outcome::Kind::kReply:
       return reply_resp3(outcome.reply, command, reply);
-    case Outcome::Kind::kNone:
+    case Outcome::Kind::kAborted:
       return reply.null_array();
-    case Outcome::Kind::kTooLarge:
+    case Outcome::Kind::kLimitExceeded:
       return reply.error(limit_error_text(outcome.detail_as<Outcome::Limit>(), command, limits));
     case Outcome::Kind::kRetry:
       return reply.error(kTryAgainError);
@@ -445,8 +445,8 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
 }
 
 inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::size_t reply_count) {
-  if (outcome.kind == Outcome::Kind::kTooLarge) return true;
-  if (outcome.kind == Outcome::Kind::kNone) return is_transaction;
+  if (outcome.kind == Outcome::Kind::kLimitExceeded) return true;
+  if (outcome.kind == Outcome::Kind::kAborted) return is_transaction;
   if (outcome.kind != Outcome::Kind::kReply) return !is_transaction;
   std::string_view unparsed_replies = outcome.reply;
   for (std::size_t i = 0; i < reply_count; ++i) {
@@ -461,12 +461,12 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
                               std::uint32_t database) {
   Operation operation;
   const bool is_set_with_options =
-      command.compact_log_type == OperationType::kSet && args.size() > 3;
-  const bool uses_compact_type = command.compact_log_type != OperationType::kCommand &&
+      command.compact_operation_type == OperationType::kSet && args.size() > 3;
+  const bool uses_compact_type = command.compact_operation_type != OperationType::kCommand &&
                                  database == 0 && !is_set_with_options &&
                                  args.size() - 1 <= kMaxCompactDeleteKeys;
   if (uses_compact_type) {
-    operation.type = command.compact_log_type;
+    operation.type = command.compact_operation_type;
     operation.arguments.assign(args.begin() + 1, args.end());
     return operation;
   }

@@ -47,10 +47,10 @@ class Node final : public LocalNode, private LeadershipObserver {
   Node& operator=(const Node&) = delete;
 
   [[nodiscard]] ReplicatedStore& store() override { return client_store_; }
-  [[nodiscard]] const NodeStatusView& status_view() const override { return node_view_; }
+  [[nodiscard]] const NodeStatusView& status_view() const override { return status_view_; }
   // Returns the node's components, so that the simulator can check them.
   [[nodiscard]] const node_info::NodeComponents& components() const {
-    return node_view_.components();
+    return status_view_.components();
   }
 
   // ---- The event loop
@@ -65,7 +65,7 @@ class Node final : public LocalNode, private LeadershipObserver {
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : groups_.replicas()) {
       const bool needs_no_tick =
-          !cluster_member_.placement().has_local_replica(id) && node_view_.leader(id) != NodeId{};
+          !cluster_member_.placement().has_local_replica(id) && status_view_.leader(id) != NodeId{};
       if (!needs_no_tick) interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
     }
     return interval_ms;
@@ -264,7 +264,7 @@ class Node final : public LocalNode, private LeadershipObserver {
                          shard_change_notifier_, round_trip_tracker_, sql_group_.get(), logger_,
                          [this] { refresh_placement(); },
                          std::bind_front(&Node::fail_fatally, this)}};
-  node_info::LiveNodeStatusView node_view_{
+  node_info::LiveNodeStatusView status_view_{
       {config_, clock_, *storage_, cluster_member_, groups_, *snapshot_exchange_,
        request_forwarder_, *background_save_, round_trip_tracker_, divergence_detector_}};
 
@@ -341,7 +341,7 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
         storage_->read_from_disk(group, DiskReadKind::kManyLookups, std::move(work));
       },
       [this](NodeId recipient, EncodedMessage message) {
-        if (network_) network_->send_encoded_now(recipient, std::move(message));
+        if (network_) network_->send_encoded_message_now(recipient, std::move(message));
       },
       [this](std::function<void()> work) {
         mailbox_.push_without_wake(std::move(work));
@@ -362,9 +362,10 @@ inline Group& Node::make_group(const GroupInfo& info) {
 }
 
 inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
-  const auto placed_group_count = std::ranges::count_if(groups, &GroupInfo::is_on_selected_nodes);
+  const auto partially_replicated_count =
+      std::ranges::count_if(groups, &GroupInfo::is_partially_replicated);
   if (Result<void> reserved =
-          environment_.reserve_script_memory(static_cast<std::size_t>(placed_group_count));
+          environment_.reserve_script_memory(static_cast<std::size_t>(partially_replicated_count));
       !reserved)
     return reserved;
   for (const GroupInfo& info : groups) {
@@ -396,25 +397,26 @@ inline void Node::start_group(const GroupInfo& info, Group& group,
                               raft::Restored restored_raft_state) {
   raft::Config config = environment_.raft_config;
   config.id = cluster_member_.id();
-  const auto own_founder_entry = info.founders.find(config.id);
+  const auto own_initial_member_entry = info.initial_members.find(config.id);
   const NodeIdentity& identity = storage_->identity();
-  const bool joins_existing_group = info.founders.empty()
-                                        ? identity.origin.has_join_address()
-                                        : own_founder_entry == info.founders.end() ||
-                                              own_founder_entry->second != identity.incarnation;
-  const auto add_voters = [&](const auto& founders) {
-    for (const auto& founder_entry : founders) config.voters.push_back(founder_entry.first);
+  const bool joins_existing_group =
+      info.initial_members.empty() ? identity.origin.has_join_address()
+                                   : own_initial_member_entry == info.initial_members.end() ||
+                                         own_initial_member_entry->second != identity.incarnation;
+  const auto add_voters = [&](const auto& initial_members) {
+    for (const auto& initial_member_entry : initial_members)
+      config.voters.push_back(initial_member_entry.first);
   };
-  if (info.founders.empty()) add_voters(cluster_member_.membership().initial_members());
-  if (!joins_existing_group) add_voters(info.founders);
-  config.seed = info.is_on_selected_nodes ? environment_.random() : random_seed_;
+  if (info.initial_members.empty()) add_voters(cluster_member_.membership().initial_members());
+  if (!joins_existing_group) add_voters(info.initial_members);
+  config.seed = info.is_partially_replicated ? environment_.random() : random_seed_;
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
   group.start({info.id,
                config,
                std::move(restored_raft_state),
                config_.limits.request_timeout_secs * 1000,
                {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &raft_recorder_,
-                info.kind, info.is_on_selected_nodes},
+                info.kind, info.is_partially_replicated},
                joins_existing_group});
   groups_.add(group);
   cluster_member_.add_replica(group.replica());
@@ -537,7 +539,7 @@ inline void Node::send_status() {
   is_status_dirty_ = false;
   was_disk_low_at_last_report_ = storage_->disk_low();
   if (!network_) return;
-  NodeStatus status = node_info::node_status_of(node_view_.components());
+  NodeStatus status = node_info::node_status_of(status_view_.components());
   status.max_memory_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
@@ -583,7 +585,7 @@ inline void Node::on_leadership_changed(GroupId group) {
   request_forwarder_.on_leadership_changed(group);
   const NodeId previous_leader = std::exchange(last_known_leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
-  if (cluster_member_.placement().is_on_selected_nodes(group) &&
+  if (cluster_member_.placement().is_partially_replicated(group) &&
       (raft.is_leader() || previous_leader == cluster_member_.id()))
     is_status_dirty_ = true;
   if ((raft.leader() == previous_leader && !raft.is_leader()) ||

@@ -29,11 +29,11 @@
 //           Both protect streams, calls and snapshots. Input is untrusted, so a malformed or
 //           oversized frame ends its stream. At most one such fault is logged per second. At most
 //           16 streams may wait for their handshake, and connections are limited (peer/port.hpp).
-// Threads:  any thread may call set_hello, set_security, disconnect, send_encoded_now, send_rpc,
-//           send_snapshot, stats and port. Only the owner thread may call the other functions.
-//           Only start() and the destructor block, and neither may be called from PeerEvents or
-//           a `done` callback. flush() encodes frames and may write to sockets, but never waits
-//           for them.
+// Threads:  any thread may call set_hello, set_security, disconnect, send_encoded_message_now,
+//           send_rpc, send_snapshot, stats and port. Only the owner thread may call the other
+//           functions. Only start() and the destructor block, and neither may be called from
+//           PeerEvents or a `done` callback. flush() encodes frames and may write to sockets, but
+//           never waits for them.
 // Needs:    the peer/ folder, cluster/replica.hpp (Transport); libgrpc++.
 //
 //   auto peers = seshat::GrpcNetwork::start({.self = {1}, .listen_addr = "0.0.0.0:7379",
@@ -102,13 +102,14 @@ class GrpcNetwork final : public Network {
   // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and
   // counted.
   void send(GroupId group, raft::Message message) override;
-  PeerLink::PushResult send_forwarded(NodeId to, ForwardedMessage forwarded) override {
-    return enqueue_message(to, std::move(forwarded));
+  PeerLink::PushResult send_forwarded_message(NodeId to,
+                                              ForwardedMessage forwarded_message) override {
+    return enqueue_message(to, std::move(forwarded_message));
   }
-  PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
+  PeerLink::PushResult send_encoded_message(NodeId to, EncodedMessage message) override {
     return enqueue_message(to, std::move(message));
   }
-  void send_encoded_now(NodeId to, EncodedMessage message) override {
+  void send_encoded_message_now(NodeId to, EncodedMessage message) override {
     const std::shared_ptr<peer_detail::Peer> peer = core_->find_peer(to);
     if (!peer) return;
     {
@@ -123,8 +124,8 @@ class GrpcNetwork final : public Network {
     const std::lock_guard lock(found->second->mutex);
     return found->second->link.queued_bytes(kind);
   }
-  void send_pubsub_message(NodeId to, PubSubMessage&& published) override {
-    enqueue_message(to, std::move(published));
+  void send_pubsub_message(NodeId to, PubSubMessage&& pubsub_message) override {
+    enqueue_message(to, std::move(pubsub_message));
   }
   void send_status(NodeStatus status) override;
   void flush() override {
@@ -542,7 +543,7 @@ inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& s
   options.self = settings.self;
   options.listen_addr = config.node.internal_addr;
   options.security = security;
-  options.rpc_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
+  options.handshake_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
   options.limits.max_configured_message_bytes = std::max<std::size_t>(
       options.limits.max_configured_message_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.should_repeat_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;

@@ -252,7 +252,7 @@ struct Message {
 
 struct Config {
   NodeId id;  // this node's id
-  // The founding members of the group. A membership in the log or in a snapshot overrides this
+  // The initial members of the group. A membership in the log or in a snapshot overrides this
   // list. Leave it empty on a node that joins later.
   std::vector<NodeId> voters;
   std::uint64_t seed = 1;   // random seed for election timeouts; must differ between nodes
@@ -266,7 +266,7 @@ struct Config {
   bool slow_idle_heartbeats = false;
   // If two nodes start a pre-vote at the same time, whether one lets the other go first. If false,
   // only random timeouts avoid split votes, as in the paper (§5.2).
-  bool takes_turns = true;
+  bool break_pre_vote_ties = true;
   std::uint64_t election_timeout_min_ms = 500;
   std::uint64_t election_timeout_max_ms = 1000;  // raised to the minimum + two ticks if lower
   // How long a node refuses to vote after it has heard from a leader (thesis 4.2.3).
@@ -568,7 +568,7 @@ class Raft {
   // Proposes a new membership (§6). If the voters stay the same, one log entry suffices. Otherwise
   // the group passes through a joint configuration. The change is complete when configuration() is
   // not joint and configuration_index() has committed. If the log has no configuration yet, you can
-  // pass the founding members to record them. Fails as propose() does. Also fails with kChanging
+  // pass the initial members to record them. Fails as propose() does. Also fails with kChanging
   // during another change, and with kUnchanged if the members are the same or `voters` is empty.
   [[nodiscard]] Proposed change_members(std::uint64_t now_ms, std::vector<NodeId> voters,
                                         std::vector<NodeId> learners);
@@ -577,17 +577,17 @@ class Raft {
   [[nodiscard]] const Configuration& configuration() const {
     return configurations_.back().configuration;
   }
-  // Returns the index of the entry that set configuration(), or 0 for the founding members.
+  // Returns the index of the entry that set configuration(), or 0 for the initial members.
   [[nodiscard]] Index configuration_index() const { return configurations_.back().index; }
-  // Sets Config::voters after construction, if the founding members were not known before. All
-  // founders must use the same list. Aborts if the log is not empty.
+  // Sets Config::voters after construction, if the initial members were not known before. All
+  // initial members must use the same list. Aborts if the log is not empty.
   void bootstrap(std::vector<NodeId> voters) {
     require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
     std::sort(voters.begin(), voters.end());
     config_.voters = configurations_.back().configuration.voters = std::move(voters);
     update_peers();
   }
-  // Founds a group with this node as its only voter. Does nothing once members are known. Only one
+  // Creates a group with this node as its only voter. Does nothing once members are known. Only one
   // node of the group may ever call this function. That node must repeat the call after each
   // restart.
   void found_alone() {
@@ -861,7 +861,7 @@ class Raft {
   void handle(std::uint64_t now_ms, const Message& message, const TimeoutNow& request);
   void handle(std::uint64_t now_ms, const Message& message, const InstallSnapshot& request);
   // Steps down if the message has a higher term. Returns false if the message must be ignored.
-  [[nodiscard]] bool check_message_term(std::uint64_t now_ms, const Message& message);
+  [[nodiscard]] bool process_message_term(std::uint64_t now_ms, const Message& message);
   void reply_to_stale_request(const Message& message);
 
   // Roles (§5.1, Figure 4)
@@ -887,7 +887,7 @@ class Raft {
   [[nodiscard]] bool may_campaign(std::uint64_t now_ms) const;
   [[nodiscard]] bool is_eligible_to_lead() const;
   // Returns whether this node is a voter in the last committed configuration or in a later one.
-  [[nodiscard]] bool may_be_voter() const;
+  [[nodiscard]] bool is_voter_in_recent_configuration() const;
   void request_votes(bool is_pre_vote, bool is_transfer);
   // Avoids a split vote by deciding whether this node or the pre-candidate `rival` campaigns first.
   void break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
@@ -974,7 +974,7 @@ class Raft {
   void schedule_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
 
   // Leases and reads (thesis 6.4)
-  void count_heartbeat_acks(std::uint64_t now_ms);
+  void process_heartbeat_acks(std::uint64_t now_ms);
   // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
   // Completes the reads that wait for `confirmed_round` or an earlier heartbeat round. Starts a new
@@ -1428,13 +1428,13 @@ inline void Raft::step(std::uint64_t now_ms, const Message& message) {
   Peer* peer = find_peer(message.from);
   if (is_reply && peer == nullptr) return;
   if (peer != nullptr) peer->last_contact_at_ms = timeout_clock_at_tick_ms_;
-  if (!check_message_term(now_ms, message)) return;
+  if (!process_message_term(now_ms, message)) return;
   std::visit([&](const auto& body) { handle(now_ms, message, body); }, message.body);
 }
 
 // Compares the message's term with ours (§5.1): a higher term makes this node a follower, and a
 // lower term is rejected. Returns false if the message must be ignored.
-inline bool Raft::check_message_term(std::uint64_t now_ms, const Message& message) {
+inline bool Raft::process_message_term(std::uint64_t now_ms, const Message& message) {
   const auto* vote_request = std::get_if<RequestVote>(&message.body);
   const auto* vote_reply = std::get_if<RequestVoteReply>(&message.body);
   if (message.term < current_term_) {
@@ -1568,13 +1568,14 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
 // Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
 // it could not save its vote for itself.
 inline bool Raft::is_eligible_to_lead() const {
-  return may_vote() && may_be_voter() && !disk_stalled() && !snapshot_being_installed_;
+  return may_vote() && is_voter_in_recent_configuration() && !disk_stalled() &&
+         !snapshot_being_installed_;
 }
 
 // Returns whether this node is a voter in the last committed configuration or in a later one. A
 // removed node may campaign until it knows that its removal has committed, because it may be the
 // only node whose log is new enough to win (thesis 4.2.2).
-inline bool Raft::may_be_voter() const {
+inline bool Raft::is_voter_in_recent_configuration() const {
   for (std::size_t i = configurations_.size(); i-- > 0;) {
     if (configurations_[i].configuration.is_voter(config_.id)) return true;
     if (configurations_[i].index <= commit_index_) break;
@@ -1620,7 +1621,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Req
   if (request.pre_vote) {
     reply.granted = message.term > current_term_ && may_vote() && !withholds_votes(now_ms) &&
                     log_is_up_to_date(request);
-    if (config_.takes_turns) break_pre_vote_tie(now_ms, message.from, request, reply.granted);
+    if (config_.break_pre_vote_ties)
+      break_pre_vote_tie(now_ms, message.from, request, reply.granted);
     return send(message.from, reply.granted ? message.term : current_term_, reply);
   }
   reply.granted = may_vote() && (voted_for_ == NodeId{} || voted_for_ == message.from) &&
@@ -1836,7 +1838,7 @@ inline void Raft::broadcast_heartbeat(std::uint64_t now_ms) {
     // A peer that is being probed may be down: it receives entries only after it answers.
     if (peer.is_pipelining) replicate(peer);
   }
-  count_heartbeat_acks(now_ms);
+  process_heartbeat_acks(now_ms);
 }
 
 // Sends `peer` an AppendEntries without entries. Its prev_log_index is next_index - 1, so the reply
@@ -1969,7 +1971,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
     peer.acked_round = reply.round;
     peer.vote_withhold_ms = reply.withhold_ms;
   }
-  count_heartbeat_acks(now_ms);
+  process_heartbeat_acks(now_ms);
   if (reply.success) {
     advance_match_index(peer, reply);
   } else if (proves_lost_entries(peer, reply)) {
@@ -2216,7 +2218,7 @@ inline void Raft::installed(std::uint64_t) {
       leader_match_index_ = index;
   first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
-  // If the snapshot records no membership, the founding members still are the voters.
+  // If the snapshot records no membership, the initial members still are the voters.
   if (snapshot.configuration == Configuration{}) snapshot.configuration.voters = config_.voters;
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
   update_peers();
@@ -2417,7 +2419,7 @@ inline void Raft::start_read_round(std::uint64_t now_ms) {
 
 // Renews the lease and confirms reads if a majority has answered a new heartbeat round. The lease
 // starts when that round was SENT (thesis 6.4.1).
-inline void Raft::count_heartbeat_acks(std::uint64_t now_ms) {
+inline void Raft::process_heartbeat_acks(std::uint64_t now_ms) {
   const std::uint64_t majority_round =
       reached_by_majority(last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
   std::uint64_t min_withhold_ms = config_.vote_withhold_ms;

@@ -46,9 +46,9 @@ class SqlServer {
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
   // Prepares for shutdown. If this node runs the PostgreSQL primary, transfers that role to another
   // node. Call it repeatedly until it returns true. That takes at most 25 seconds.
-  [[nodiscard]] virtual bool try_prepare_shutdown() = 0;
+  [[nodiscard]] virtual bool poll_shutdown_preparation() = 0;
   // Sets the TLS context for new connections.
-  virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;
+  virtual void set_tls_context(std::shared_ptr<const tls::Context> tls) = 0;
 };
 
 // Creates the SQL server and opens its ports. This function is a template so that it can be

@@ -128,15 +128,15 @@ class Store final : public Storage {
   [[nodiscard]] bool is_new_node() const override {
     return is_new_node_.load(std::memory_order_relaxed);
   }
-  // Records whether this node founds or joins a cluster. Call this function before start(). Blocks
+  // Records whether this node creates or joins a cluster. Call this function before start(). Blocks
   // until the record is durable, and returns an Error if it can't be written.
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override {
     if (origin == identity_.origin) return {};
     identity_.origin = origin;
     return database_.persist_node_origin(origin);
   }
-  // Queues a durable write of the cluster's founding members and initial number of shards.
-  void set_founding_config(NodeOrigin origin, std::uint32_t shard_count) override {
+  // Queues a durable write of the cluster's initial members and initial number of shards.
+  void set_bootstrap_config(NodeOrigin origin, std::uint32_t shard_count) override {
     identity_.origin = std::move(origin);
     identity_.shard_count = shard_count;
     work_queue_.add(identity_);
@@ -173,7 +173,7 @@ class Store final : public Storage {
   // restore() once per group. Returns Raft's persistent state (Figure 2), or an Error if that state
   // is unreadable or inconsistent.
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
-    return group_by_id(id).load_state(machine, kPreloadedLogTailBytes);
+    return group_by_id(id).restore(machine, kPreloadedLogTailBytes);
   }
   // Starts the store's threads. They report to `events`, which must live until stop() returns.
   void start(StoreEvents& events) override;
@@ -203,7 +203,7 @@ class Store final : public Storage {
     return stats;
   }
   // Returns the approximate size of the group's applied data.
-  [[nodiscard]] std::uint64_t size_bytes(GroupId group) const override {
+  [[nodiscard]] std::uint64_t data_size_bytes(GroupId group) const override {
     return group_by_id(group).data_size_bytes;
   }
 
@@ -266,7 +266,7 @@ class Store final : public Storage {
   // Returns whether less than limits.min_free_disk_mb is free. Any thread may call it.
   [[nodiscard]] bool disk_low() const override { return database_.disk_space().is_below_reserve(); }
   // Returns whether less than twice limits.min_free_disk_mb is free.
-  [[nodiscard]] bool is_disk_nearly_low() const override {
+  [[nodiscard]] bool should_delete_snapshots() const override {
     return database_.disk_space().is_below_twice_reserve();
   }
   // Builds a snapshot of the group's applied data and `membership` (§7), replacing the previous
@@ -631,7 +631,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   std::vector<GroupId> missing_group_ids;
   std::size_t shard_count = 0;
   for (const GroupInfo& group : groups) {
-    if (!database_.has_group_families(group.id)) missing_group_ids.push_back(group.id);
+    if (!database_.has_column_families(group.id)) missing_group_ids.push_back(group.id);
     if (group.owns_keys()) ++shard_count;
   }
   const StoreOptions& options = database_.options();
@@ -644,7 +644,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     const std::lock_guard sync_lock(wal_sync_mutex_);
     Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
     if (!upgraded) return upgraded;
-    if (Result<void> created = database_.create_group_families(missing_group_ids); !created)
+    if (Result<void> created = database_.create_column_families(missing_group_ids); !created)
       return created;
   }
   for (const GroupInfo& info : groups) {
@@ -821,14 +821,13 @@ inline bool Store::write_log_batch(WorkBatch& work) {
     return false;
   }
   // Record the start time of this write, unless an older write is still unsynced.
-  std::uint64_t expected_unset_time_ms = 0;
-  oldest_unsynced_write_at_ms_.compare_exchange_strong(expected_unset_time_ms,
-                                                       BootClock().now_ms());
+  std::uint64_t expected_zero = 0;
+  oldest_unsynced_write_at_ms_.compare_exchange_strong(expected_zero, BootClock().now_ms());
   for (const LogWrite& log_write : work.log_writes) {
     if (status.ok()) status = log_write.group->log.append(log_write.write, batch);
   }
   if (status.ok() && work.identity_to_write) {
-    status = batch.Put(&database_.shared_family(store_detail::kDefaultFamily),
+    status = batch.Put(&database_.shared_column_family(store_detail::kDefaultColumnFamily),
                        StoreDatabase::kNodeIdentityKey, codec::encode(*work.identity_to_write));
   }
   rocksdb::WriteOptions options;
@@ -845,22 +844,22 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
   Group& group = *install.group;
   write_behind_flusher_.wait_for_running_flush(group);
   if (has_failed()) return;
-  Result<MachineState> machine_state =
+  Result<AppliedState> applied_state =
       group.machine->load_state(install.generation->blocking_disk_view());
-  if (!machine_state)
+  if (!applied_state)
     return report_fatal_error("group " + std::to_string(group.id.value) + ": " +
-                              machine_state.error().text);
-  raft::require(machine_state->applied_index.value >= group.applied_index,
+                              applied_state.error().text);
+  raft::require(applied_state->applied_index.value >= group.applied_index,
                 "an older snapshot was to be installed");
   rocksdb::WriteBatch batch;
-  rocksdb::Status status = group.stage_snapshot_install(*install.generation, *machine_state, batch);
+  rocksdb::Status status = group.stage_snapshot_install(*install.generation, *applied_state, batch);
   if (status.ok()) status = database_.write(rocksdb::WriteOptions(), batch);
   if (!status.ok())
     return fail_after_write_error("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
-  group.log.on_snapshot_reset_durable(machine_state->applied_index + 1);
-  group.applied_index = group.durable_applied_index = machine_state->applied_index.value;
-  write_behind_flusher_.set_flushed_applied_index(group, machine_state->applied_index);
+  group.log.on_snapshot_reset_durable(applied_state->applied_index + 1);
+  group.applied_index = group.durable_applied_index = applied_state->applied_index.value;
+  write_behind_flusher_.set_flushed_applied_index(group, applied_state->applied_index);
   is_new_node_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
   post_background_work(
@@ -872,7 +871,7 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
   counters_.increment(&StoreStats::installed_snapshot_count);
   has_unsynced_data_ = true;  // the housekeeping thread will sync and record the WAL position
   event_dispatcher_.dispatch(
-      [&](StoreEvents& events) { events.on_snapshot_installed(group.id, *machine_state); });
+      [&](StoreEvents& events) { events.on_snapshot_installed(group.id, *applied_state); });
 }
 
 // ---- Syncing ------------------------------------------------------------------------------------

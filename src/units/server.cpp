@@ -9,5 +9,5 @@ template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Cred
                                                        const Logger&, ReloadSettings);
 template Settings load_server_settings<>(const Arguments&, const Environment&);
 template const CommandIndex& server_detail::command_index<>();
-template CommandLine parse_command_line<>(const Arguments&, const Environment&);
+template ConfigLoadResult load_config<>(const Arguments&, const Environment&);
 }  // namespace seshat

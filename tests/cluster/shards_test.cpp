@@ -219,7 +219,7 @@ TEST_CASE("founders with different numbers of shards refuse each other", "[shard
   Cluster cluster(with_shards({.started = false}));
   cluster.set_settings(3, {{"cluster.shards", "6"}});
   cluster.start_all();
-  CHECK(cluster.log_contains(3, "give all founders the same cluster.shards"));
+  CHECK(cluster.log_contains(3, "give all initial members the same cluster.shards"));
   CHECK(cluster.cluster_client().ask("SET", "a", "1") == "+OK");
   cluster.kill(3);
   cluster.set_settings(3, {});

@@ -58,7 +58,7 @@ class GoldenReplica final : private Batch {
   std::uint64_t commit() {
     std::uint64_t hash = kFnv1aOffsetBasis;
     for (const auto& [key, value] : changes_) {
-      hash = fnv1a(key + (value ? "=" + value->substr(key == kMachineStateRowKey ? 2 : 0) : "-"),
+      hash = fnv1a(key + (value ? "=" + value->substr(key == kAppliedStateRowKey ? 2 : 0) : "-"),
                    hash);
       rows_[key] = value;
     }

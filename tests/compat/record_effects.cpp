@@ -18,7 +18,8 @@ void record(const std::string& folder, GroupId group, std::string& out) {
   std::vector<rocksdb::ColumnFamilyHandle*> families;
   rocksdb::DB* db = nullptr;  // stays open until the program ends
   const rocksdb::Status opened = rocksdb::DB::OpenForReadOnly(
-      {}, folder, {{"default", {}}, {store_detail::log_family_name(group), {}}}, &families, &db);
+      {}, folder, {{"default", {}}, {store_detail::log_column_family_name(group), {}}}, &families,
+      &db);
   raft::require(opened.ok(), opened.ToString().c_str());
   const std::unique_ptr<rocksdb::Iterator> row(db->NewIterator({}, families[1]));
   GoldenReplica replica;

@@ -493,7 +493,7 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
   check(other.map.bytes == group.map.bytes && other.outcomes == group.outcomes,
         "two replicas differ");
   KeyValueStateMachine fresh;
-  const Result<MachineState> state = fresh.load_state(group.map);
+  const Result<AppliedState> state = fresh.load_state(group.map);
   check(static_cast<bool>(state), "the state can't be read");
   // The rows of databases that were emptied may remain.
   const auto rows = [&](char prefix) {

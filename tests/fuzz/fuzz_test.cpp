@@ -123,7 +123,7 @@ void write_record_seeds() {
   write_seed("value", 'v', bytes_of(value));
   value.expires_at_ms = 1'700'000'000'001;
   write_seed("value_that_expires", 'v', bytes_of(value));
-  const std::string applied = codec::encode(MachineState{Index{42}, Term{7}, 3, 1'700'000'000'000});
+  const std::string applied = codec::encode(AppliedState{Index{42}, Term{7}, 3, 1'700'000'000'000});
   write_seed("machine_state", 'a', applied);
   write_seed("restored", 'r', applied);
   write_seed("identity", 'i', codec::encode(NodeIdentity{NodeId{1}, 11, kMembership.cluster_id}));

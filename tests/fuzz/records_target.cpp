@@ -46,7 +46,7 @@ void check_value(std::string_view, const std::vector<raft::Entry>& entries) {
   }
 }
 void check_value(std::string_view, const raft::HardState&) {}
-void check_value(std::string_view, const MachineState&) {}
+void check_value(std::string_view, const AppliedState&) {}
 void check_value(std::string_view, const NodeIdentity&) {}
 void check_value(std::string_view bytes, const StoredValue& value) {
   check(value.type <= ValueType::kStream, "a value of no type");
@@ -171,7 +171,7 @@ void apply(std::string_view input) {
     if (!outcomes) return check(!outcomes.error().text.empty(), "refused without a word");
     check(outcomes->size() == 1, "one entry, one outcome");
     Machine fresh;
-    const Result<MachineState> state = fresh.load_state(map);
+    const Result<AppliedState> state = fresh.load_state(map);
     check(state && state->applied_index == Index{index}, "applied, but it can't be restored");
   }
 }
@@ -182,7 +182,7 @@ void restore(std::string_view input) {
     SystemStateMachine machine;
     tests::MemoryMap map;
     map.bytes[std::string(key)] = input;
-    const Result<MachineState> state = machine.load_state(map);
+    const Result<AppliedState> state = machine.load_state(map);
     check(state || !state.error().text.empty(), "refused without a word");
   }
 }
@@ -197,7 +197,7 @@ constexpr std::array kReaders = {
     Reader{'l', &there_and_back<std::vector<raft::Entry>, &codec::decode_entries>},
     Reader{'h', &there_and_back<raft::HardState, &codec::decode_hard_state>},
     Reader{'v', &there_and_back<StoredValue, &codec::decode_stored_value>},
-    Reader{'a', &there_and_back<MachineState, &codec::decode_machine_state>},
+    Reader{'a', &there_and_back<AppliedState, &codec::decode_applied_state>},
     Reader{'m', &there_and_back<ClusterMembership, &codec::decode_membership>},
     Reader{'s', &there_and_back<ShardMap, &codec::decode_shard_map>},
     Reader{'i', &there_and_back<NodeIdentity, &codec::decode_node_identity>},

@@ -21,7 +21,7 @@ namespace seshat::fuzz {
 
 namespace {
 
-using Action = CommandLine::Action;
+using Action = ConfigLoadResult::Action;
 using config::SettingDefinition;
 using config::SettingType;
 
@@ -80,7 +80,7 @@ void give_again_by_flags(const Config& config) {
     flags.push_back("--" + std::string(key.path) + "=" +
                     (text != nullptr ? *text : config::format_value(value)));
   }
-  const CommandLine again = parse_command_line(flags, {});
+  const ConfigLoadResult again = load_config(flags, {});
   check(again.problems.empty(), "what was valid is not when flags give it");
   for (const SettingDefinition& key : config::setting_definitions()) {
     if (is_derived_list(key, config)) continue;
@@ -93,7 +93,7 @@ void give_again_by_flags(const Config& config) {
 void toml(std::string_view input) {
   static const ConfigFile file;
   file.write(input);
-  const CommandLine line = parse_command_line({"--config", file.path(), "--check-config"}, {});
+  const ConfigLoadResult line = load_config({"--config", file.path(), "--check-config"}, {});
   const auto lines = static_cast<std::size_t>(std::ranges::count(input, '\n')) + 1;
   for (const ConfigDiagnostic& problem : line.problems) check_problem(problem, file.path(), lines);
   for (const ConfigDiagnostic& warning : line.warnings) check_text(warning);

@@ -36,7 +36,7 @@ class Administrator {
         checks_(checks),
         cluster_(cluster),
         random_(world.random(0xad31)) {
-    for (std::size_t node = 1; node <= scenario.founders; ++node) {
+    for (std::size_t node = 1; node <= scenario.initial_members; ++node) {
       voters_.push_back(NodeId{node});
     }
   }
@@ -45,7 +45,7 @@ class Administrator {
     step();
     if (!scenario_.founder_wiped_at_us) return;
     world_.at(*scenario_.founder_wiped_at_us,
-              [this] { lose_disk(NodeId{random_.between(1, scenario_.founders)}); });
+              [this] { lose_disk(NodeId{random_.between(1, scenario_.initial_members)}); });
   }
   void begin(const MemberChange& change);
   void leave_out(NodeId node) {
@@ -331,7 +331,8 @@ inline bool Administrator::is_settled(GroupId group) {
     const Placement* placement =
         system == nullptr ? nullptr : &system->node().components().local_member.placement();
     if (placement == nullptr || !placement->shard_map() ||
-        !placement->is_on_selected_nodes(group) || !placement->shard_map()->leaving_nodes.empty())
+        !placement->is_partially_replicated(group) ||
+        !placement->shard_map()->leaving_nodes.empty())
       return false;
     wanted = {placement->shard_map_entry(group)->replicas, {}, {}};
     const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);

@@ -50,7 +50,7 @@ class CachedValues {
 
   // Without the rows of databases that were emptied.
   static Rows rows_of(GroupId shard, const Records& records) {
-    const MachineState state = state_of(shard, records);
+    const AppliedState state = state_of(shard, records);
     const KeySet absent = ownership_of(records).unowned_keys;
     Rows rows;
     for (auto row = records.lower_bound(std::string(1, kValueRowPrefix)); row != records.end();

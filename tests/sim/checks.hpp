@@ -178,7 +178,7 @@ class Checks {
   };
 
   [[nodiscard]] const raft::Configuration& founders(const Group& group) const {
-    return group.founders ? *group.founders : founders_;
+    return group.initial_members ? *group.initial_members : founders_;
   }
   void reconcile_members(const Records& system);
   void check_vote(Group& group, const raft::Message& message);
@@ -362,7 +362,7 @@ inline void Checks::check_change(const Group& group, const View& view, NodeId no
 inline void Checks::look_at_members(const Group& group, NodeId node, const raft::Raft& raft) const {
   const auto [index, members] = newest(group, group.views.at(node).changes);
   const bool founder = founders(group).is_voter(node) && !lost_.contains(node) &&
-                       !(group.founders && raft.is_empty()) &&
+                       !(group.initial_members && raft.is_empty()) &&
                        !disks_.at(node)->written().identity.origin.has_join_address();
   must(raft.configuration_index() == index, "wrong members", [&, at = index] {
     return name(node) + " goes by entry " + std::to_string(raft.configuration_index().value) +
@@ -634,8 +634,8 @@ inline void Checks::reconcile_members(const Records& system) {
   const std::optional<Move> before = map_.move;
   map_ = read_shard_map(RecordMap(system))->value_or(map_);
   for (const GroupInfo& shard : map_.shards) {
-    if (shard.founders.empty() || groups_[shard.id].founders) continue;
-    groups_[shard.id].founders = {shard.replicas, {}, {}};
+    if (shard.initial_members.empty() || groups_[shard.id].initial_members) continue;
+    groups_[shard.id].initial_members = {shard.replicas, {}, {}};
   }
   if (!map_.move || map_.move == before) return;
   if (map_.move->decision == Move::Decision::kCancelled) ++world_.counters().cancelled_moves;
@@ -732,7 +732,7 @@ inline void Checks::stamped(const Stamp& stamp) {
 
 inline void Checks::check_index_of(GroupId id, const Records& records) {
   if (id == kSystemGroup) return;
-  const MachineState state = state_of(id, records);
+  const AppliedState state = state_of(id, records);
   const Ownership ownership = ownership_of(records);
   std::size_t keys = 0;
   std::size_t ending = 0;

@@ -161,7 +161,7 @@ inline Cluster::Cluster(World& world, const Scenario& scenario, Checks& checks, 
       settings_random_(world.random(0x5e77)) {
   for (std::size_t i = 1; i <= scenario.nodes; ++i) {
     places_.push_back(std::make_unique<Place>(world, NodeId{i}, scenario.clocks[i - 1], groups_));
-    places_.back()->is_out = i > scenario.founders;
+    places_.back()->is_out = i > scenario.initial_members;
     checks_.know_disk(NodeId{i}, places_.back()->machine.disk);
   }
   note_clocks();
@@ -339,8 +339,8 @@ inline void Cluster::start(NodeId id) {
   Machine& machine = place.machine;
   const bool other = !is_calm_ && machine.was_started() &&
                      settings_random_.chance(scenario_.other_settings_permille);
-  const FoundingSettings settings = other ? other_settings(scenario_, machine, settings_random_)
-                                          : right_settings(scenario_, machine, member_to_ask(id));
+  const BootstrapSettings settings = other ? other_settings(scenario_, machine, settings_random_)
+                                           : right_settings(scenario_, machine, member_to_ask(id));
   ProcessHost& host = *this;
   auto process = std::make_unique<Process>(
       Process::Environment{world_, scenario_, packets_, checks_, host}, machine, settings);

@@ -130,11 +130,11 @@ struct SnapshotImage {
 };
 using SnapshotPtr = std::shared_ptr<const SnapshotImage>;
 
-inline MachineState state_of(GroupId group, const Records& records) {
+inline AppliedState state_of(GroupId group, const Records& records) {
   const auto found =
-      records.find(group == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey);
+      records.find(group == kSystemGroup ? kSystemAppliedStateKey : kAppliedStateRowKey);
   if (found == records.end()) return {};
-  const Result<MachineState> state = codec::decode_machine_state(found->second);
+  const Result<AppliedState> state = codec::decode_applied_state(found->second);
   must(bool(state), "records", "how far a state machine is can't be read");
   return *state;
 }
@@ -222,8 +222,8 @@ inline std::uint64_t hash_of(const Records& records) {
 
 // Whether these are the rows of a replica that was moved away.
 inline bool is_dropped(const Records& records) {
-  if (records.size() != 1 || !records.contains(kMachineStateRowKey)) return false;
-  const auto state = codec::decode_machine_state(records.begin()->second);
+  if (records.size() != 1 || !records.contains(kAppliedStateRowKey)) return false;
+  const auto state = codec::decode_applied_state(records.begin()->second);
   return state && state->is_dropped;
 }
 

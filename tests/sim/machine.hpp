@@ -1,7 +1,7 @@
 // A machine: its clock and its disk, which survive the processes that run on it, and the settings
 // that a node is started with.
 //
-// The first start uses the right settings. Later ones may use wrong settings: cluster/founding.hpp
+// The first start uses the right settings. Later ones may use wrong settings: cluster/origin.hpp
 // decides whether they are ignored or refused.
 #ifndef SESHAT_TESTS_SIM_MACHINE_HPP
 #define SESHAT_TESTS_SIM_MACHINE_HPP
@@ -10,7 +10,7 @@
 #include <cstdint>
 #include <string>
 
-#include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/origin.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/node/environment.hpp"
 #include "sim/disk.hpp"
@@ -92,21 +92,21 @@ struct Machine {
 // ---- Settings
 
 // A node that is no founder, or has lost its disk, joins.
-inline FoundingSettings right_settings(const Scenario& scenario, const Machine& machine,
-                                       NodeId member) {
-  FoundingSettings settings{machine.id, node_addr(machine.id), {}, {}};
+inline BootstrapSettings right_settings(const Scenario& scenario, const Machine& machine,
+                                        NodeId member) {
+  BootstrapSettings settings{machine.id, node_addr(machine.id), {}, {}};
   const bool founds =
-      scenario.auto_joins || (machine.id.value <= scenario.founders && machine.wipes == 0);
+      scenario.auto_joins || (machine.id.value <= scenario.initial_members && machine.wipes == 0);
   if (!founds) settings.join_addr = node_addr(member);
-  for (std::size_t node = 1; founds && node <= scenario.founders; ++node) {
+  for (std::size_t node = 1; founds && node <= scenario.initial_members; ++node) {
     settings.initial_members[NodeId{node}] = node_addr(NodeId{node});
   }
   return settings;
 }
 
-inline FoundingSettings other_settings(const Scenario& scenario, const Machine& machine,
-                                       Random& random) {
-  FoundingSettings settings{machine.id, node_addr(machine.id), {}, {}};
+inline BootstrapSettings other_settings(const Scenario& scenario, const Machine& machine,
+                                        Random& random) {
+  BootstrapSettings settings{machine.id, node_addr(machine.id), {}, {}};
   const std::uint64_t what = random.below(5);
   if (what == 0) settings.initial_members[machine.id] = node_addr(machine.id);
   if (what == 1) settings.join_addr = node_addr(NodeId{1 + random.below(scenario.nodes)});
@@ -117,7 +117,7 @@ inline FoundingSettings other_settings(const Scenario& scenario, const Machine& 
   return settings;  // otherwise neither is set
 }
 
-inline Config node_config(const Scenario& scenario, const FoundingSettings& founding) {
+inline Config node_config(const Scenario& scenario, const BootstrapSettings& founding) {
   Config config;
   config.storage.memory_mb = 4096;  // entries with scripts must not depend on this machine
   config.node.id = founding.id.value;

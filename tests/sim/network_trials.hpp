@@ -34,7 +34,7 @@ inline void try_burst(World& world, const Scenario& scenario, Cluster& cluster) 
 // All nodes but one founder lose their disks. Whether or not they reach that founder, they may
 // neither found a cluster nor replace themselves.
 inline void try_lost_founders(World& world, const Scenario& scenario, Cluster& cluster) {
-  const NodeId survivor{world.random(0x105f).between(1, scenario.founders)};
+  const NodeId survivor{world.random(0x105f).between(1, scenario.initial_members)};
   const auto expect_no_leader = [&] {
     world.run_until(world.now_us() + 8 * kSecond, [] { return false; });
     must(cluster.leading(kSystemGroup) == nullptr, "empty nodes elect a leader",

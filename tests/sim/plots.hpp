@@ -28,7 +28,7 @@ inline Scenario stage(Random& random, std::uint64_t seed, std::size_t nodes,
                       std::uint64_t faults_end_us) {
   Scenario scenario;
   scenario.seed = seed;
-  scenario.nodes = scenario.founders = nodes;
+  scenario.nodes = scenario.initial_members = nodes;
   scenario.faults_end_us = faults_end_us;
   scenario_detail::draw_raft(random.fork(1), scenario);
   scenario_detail::draw_weather(random.fork(2), scenario);
@@ -93,7 +93,7 @@ inline Scenario old_disk(Random random, std::uint64_t seed) {
 inline Scenario new_founder(Random random, std::uint64_t seed) {
   Scenario scenario = stage(random, seed, 2, 11 * kSecond);
   slow_down_replication(random, scenario);
-  scenario.founders = 1;
+  scenario.initial_members = 1;
   scenario.auto_promote = false;
   scenario.forces_changes = true;
   scenario.changes = {{ChangeKind::kSwap, ms(random, 2500, 4000), 0},
@@ -221,7 +221,7 @@ inline Scenario slow_links(Random random, std::uint64_t seed) {
 // first moment. Nobody removes a member. At the end, see network_trials.hpp.
 inline Scenario auto_join(Random random, std::uint64_t seed) {
   Scenario scenario = stage(random, seed, random.between(3, 5), 25 * kSecond);
-  scenario.founders = 3;
+  scenario.initial_members = 3;
   scenario.auto_joins = true;
   scenario.starts_within_us = random.scattered(50 * kMillisecond, 2 * kSecond);
   scenario_detail::draw_faults(random.fork(4), scenario);

@@ -56,7 +56,7 @@ class Process {
     Checks& checks;
     ProcessHost& host;
   };
-  Process(Environment environment, Machine& machine, const FoundingSettings& settings);
+  Process(Environment environment, Machine& machine, const BootstrapSettings& settings);
   ~Process();
   Process(const Process&) = delete;
   Process& operator=(const Process&) = delete;
@@ -145,7 +145,8 @@ class Process {
 
 // ---- Starting
 
-inline Process::Process(Environment environment, Machine& machine, const FoundingSettings& settings)
+inline Process::Process(Environment environment, Machine& machine,
+                        const BootstrapSettings& settings)
     : environment_(environment),
       machine_(machine),
       random_(environment.world.random(0x9a0c355 + machine.id.value * 1000 + ++machine.lives)),
@@ -176,7 +177,7 @@ inline NodeEnvironment Process::environment() {
   const NodeIdentity fresh{machine_.id,
                            machine_.incarnation(with.scenario.seed),
                            {},
-                           origin_from_settings(make_founding_settings(config_)),
+                           origin_from_settings(make_bootstrap_settings(config_)),
                            false,
                            {},
                            static_cast<std::uint32_t>(config_.has_join_address()
@@ -213,7 +214,7 @@ inline Result<void> Process::start() {
   store_.emplace(node_->store(), watch_);
   requests_.emplace(node(), machine_.disk, *store_);
   sessions_.emplace(environment_.world, *store_);
-  node_->set_remote_read_handler(&sessions_->remote_reader());
+  node_->set_remote_read_handler(&sessions_->remote_read_handler());
   watch_.started(node());
   if (Recording* recording = environment_.world.recording()) begin_recording(*recording);
   schedule_tick(0);

@@ -189,7 +189,7 @@ struct Scenario {
   std::size_t founders = 3;            // nodes 1, 2, ...; the others wait to be let in
   bool auto_promote = true;            // learners that have caught up become voters
   bool auto_joins = false;             // all nodes have the same settings, with cluster.auto_join
-  std::optional<std::uint64_t> founder_wiped_at_us;  // while the cluster is being founded
+  std::optional<std::uint64_t> founder_wiped_at_us;  // while the cluster is being created
   bool forces_changes = false;  // the administrator says FORCE, and awaits no answer
   std::vector<MemberChange> changes;
   Compaction compaction;
@@ -449,7 +449,7 @@ inline void draw_hunt(Random random, Scenario& scenario) {
   if (plot == 1) {
     kinds = {FaultKind::kCutPair, FaultKind::kKill, FaultKind::kRestart};
     scenario.hunts_restarts = true;
-    scenario.nodes = scenario.founders = 3;
+    scenario.nodes = scenario.initial_members = 3;
     scenario.clocks.resize(3);
   }
   Random outages = random.fork(1);
@@ -577,9 +577,9 @@ inline Scenario draw_without_plot(std::uint64_t seed) {
   const std::uint64_t what = added.below(8);
   const bool members_change = what >= 4 && what <= 6;
   if (members_change) scenario.nodes = added.between(3, 7);
-  scenario.founders = scenario.nodes;
+  scenario.initial_members = scenario.nodes;
   if (members_change) {
-    scenario.founders = added.between(1, std::min<std::size_t>(5, scenario.nodes));
+    scenario.initial_members = added.between(1, std::min<std::size_t>(5, scenario.nodes));
   }
   scenario_detail::draw_raft(random.fork(1), scenario);
   scenario_detail::draw_weather(random.fork(2), scenario);
@@ -649,7 +649,7 @@ inline std::string describe(const Scenario& scenario) {
             " bytes\n";
   }
   if (scenario.members_change()) {
-    text += "founders: " + n(scenario.founders) +
+    text += "founders: " + n(scenario.initial_members) +
             (scenario.auto_promote ? "; learners become voters\n" : "\n");
   }
   for (std::size_t i = 0; i < scenario.changes.size(); ++i) {

@@ -87,7 +87,7 @@ class Sessions final {
   Sessions(const Sessions&) = delete;
   Sessions& operator=(const Sessions&) = delete;
 
-  [[nodiscard]] RemoteReadHandler& remote_reader() { return remote_reads_; }
+  [[nodiscard]] RemoteReadHandler& remote_read_handler() { return remote_reads_; }
   void serve(SessionRequest request);
   // Once per iteration: executes new requests and returns the replies.
   void turn();

@@ -170,14 +170,14 @@ TEST_CASE("a node whose disk lost data stops, and no other", "[sim]") {
   int stopped = 0;
   for (std::uint64_t seed = 1; seed <= 12; ++seed) {
     const Scenario scenario = draw_scenario(seed);
-    if (scenario.founders < 3) continue;  // no majority
+    if (scenario.initial_members < 3) continue;  // no majority
     Options options;
     for (std::size_t i = 0; i < scenario.decisions(); ++i) {
       const bool is_fault = i < scenario.faults.size();
       const bool is_change = i >= scenario.first_change() && i < scenario.first_script();
       if (is_fault || is_change) options.without.insert(i);
     }
-    options.loses_values = NodeId{1 + seed % scenario.founders};
+    options.loses_values = NodeId{1 + seed % scenario.initial_members};
     const Result result = run(seed, options);
     if (result.violation != "node failed") continue;
     ++stopped;

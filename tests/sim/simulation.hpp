@@ -86,7 +86,7 @@ class Simulation final {
         loses_values_(options.loses_values),
         trace_(options.trace),
         world_(scenario.seed, trace_),
-        checks_(world_, scenario.founders),
+        checks_(world_, scenario.initial_members),
         cluster_(world_, scenario_, checks_,
                  {[this](NodeId node) { connections_broke(node); },
                   [this](NodeId node) { faults_.asked_for_votes(node); }}),

@@ -61,7 +61,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   [[nodiscard]] bool is_new_node() const override { return is_new_; }
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override;
-  void set_founding_config(NodeOrigin origin, std::uint32_t shards) override {
+  void set_bootstrap_config(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shard_count = shards;
     identity_waits_ = true;
@@ -269,7 +269,7 @@ inline void SimulatedStorage::mark_node_removed() {
 inline Result<raft::Restored> SimulatedStorage::restore(GroupId id, StateMachine& machine) {
   machines_[id] = &machine;
   const GroupImage& group = written(id);
-  const Result<MachineState> state = machine.load_state(RecordMap(group.records));
+  const Result<AppliedState> state = machine.load_state(RecordMap(group.records));
   must(bool(state), "restart", state ? "" : state.error().text);
   machine.on_batch_visible();
   raft::Restored restored;
@@ -564,7 +564,7 @@ inline void SimulatedStorage::build_snapshot(GroupId id, ClusterMembership membe
           if (failed_) return done(Error{"the storage has failed"});
           auto image = std::make_shared<SnapshotImage>();
           image->records = written(id).records;
-          const MachineState state = state_of(id, image->records);
+          const AppliedState state = state_of(id, image->records);
           image->snapshot = {state.applied_index, state.applied_term, state.configuration,
                              state.configuration_index};
           observer_.snapshot_taken(id, *image);

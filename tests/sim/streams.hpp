@@ -66,8 +66,8 @@ class SimulatedNetwork final : public Network {
   void set_security(PeerSecurity /*security*/) override {}
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   void send(GroupId group, raft::Message message) override;
-  PeerLink::PushResult send_forwarded(NodeId to, ForwardedMessage forwarded) override;
-  PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
+  PeerLink::PushResult send_forwarded_message(NodeId to, ForwardedMessage forwarded) override;
+  PeerLink::PushResult send_encoded_message(NodeId to, EncodedMessage message) override {
     Peer& peer = peers_[to];
     if (peer.out == 0) return PeerLink::PushResult::kDropped;
     peer.has_forwarded = true;
@@ -390,8 +390,8 @@ inline void SimulatedNetwork::send(GroupId group, raft::Message message) {
   peer->second.messages.push_back({group, std::move(message)});
 }
 
-inline PeerLink::PushResult SimulatedNetwork::send_forwarded(NodeId to,
-                                                             ForwardedMessage forwarded) {
+inline PeerLink::PushResult SimulatedNetwork::send_forwarded_message(NodeId to,
+                                                                     ForwardedMessage forwarded) {
   Peer& peer = peers_[to];
   if (peer.out == 0) return PeerLink::PushResult::kDropped;
   peer.has_forwarded = true;

@@ -63,7 +63,7 @@ class CommandReplica {
   }
 
   MemoryMap map;
-  MachineState state;
+  AppliedState state;
   Keyspace::ScratchBuffers scratch;
   std::uint64_t index = 0;
   Lookup lookup = Lookup::kFound;  // of the last read

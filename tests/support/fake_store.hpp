@@ -79,7 +79,7 @@ class FakeStore : public ReplicatedStore {
   [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::k1_0; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return true; }
   [[nodiscard]] bool pause_if_backlog_full(GroupId /*group*/) override { return false; }
-  [[nodiscard]] bool pause_if_version_bump_pending() override { return false; }
+  [[nodiscard]] bool should_wait_for_upgrade() override { return false; }
   [[nodiscard]] bool has_sql() const override { return false; }
 };
 

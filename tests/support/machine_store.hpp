@@ -73,13 +73,13 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override { return *this; }
   [[nodiscard]] bool start_tracking_ready_keys(GroupId /*group*/) override {
-    return machine.ready_key_reports().try_enable_reporting();
+    return machine.ready_key_reports().enable_and_confirm_reporting();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId /*group*/) override {
     return machine.ready_key_reports().take_reports_up_to(applied_);
   }
   [[nodiscard]] bool start_tracking_changed_keys(GroupId /*group*/) override {
-    return machine.changed_key_reports().try_enable_reporting();
+    return machine.changed_key_reports().enable_and_confirm_reporting();
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId /*group*/) override {
     return machine.changed_key_reports().take_reports_up_to(applied_);

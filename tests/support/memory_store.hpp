@@ -166,10 +166,10 @@ class MemoryStore final : public FakeStore, public FakeBackups {
 
   // Removals are remembered by key, so that a WATCH need not ask for that first.
   void keep_removals(Index since = Index{1}) {
-    MachineState state;
+    AppliedState state;
     state.applied_index = since;
     state.removal_tracking_start_index = since;
-    memory.bytes[std::string(kMachineStateRowKey)] = codec::encode(state);
+    memory.bytes[std::string(kAppliedStateRowKey)] = codec::encode(state);
   }
   // The oldest proposal is committed and applied.
   void apply_next(Outcome outcome = {}) {

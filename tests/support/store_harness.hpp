@@ -42,7 +42,7 @@ inline std::vector<rocksdb::ColumnFamilyDescriptor> fixed_families(const StoreOp
   std::vector<rocksdb::ColumnFamilyDescriptor> families;
   for (const char* name : store_detail::kColumnFamilyNames) {
     const auto family = static_cast<store_detail::ColumnFamilyIndex>(families.size());
-    families.emplace_back(name, store_detail::make_family_options(family, options, cache));
+    families.emplace_back(name, store_detail::make_column_family_options(family, options, cache));
   }
   return families;
 }
@@ -73,7 +73,7 @@ class Listener final : public StoreEvents {
   void on_log_compacted(GroupId group, Index first_index) override {
     note([&] { cuts_[group].push_back(first_index); });
   }
-  void on_snapshot_installed(GroupId group, const MachineState& state) override {
+  void on_snapshot_installed(GroupId group, const AppliedState& state) override {
     note([&] { installed_[group].push_back(state); });
   }
   void on_storage_failed(std::string what) override {
@@ -108,7 +108,7 @@ class Listener final : public StoreEvents {
     const std::lock_guard lock(mutex_);
     return cuts_[group];
   }
-  [[nodiscard]] std::vector<MachineState> installed(GroupId group) {
+  [[nodiscard]] std::vector<AppliedState> installed(GroupId group) {
     const std::lock_guard lock(mutex_);
     return installed_[group];
   }
@@ -154,7 +154,7 @@ class Listener final : public StoreEvents {
   std::map<GroupId, std::uint64_t> synced_;
   std::map<GroupId, Index> applied_;
   std::map<GroupId, std::vector<Index>> cuts_;
-  std::map<GroupId, std::vector<MachineState>> installed_;
+  std::map<GroupId, std::vector<AppliedState>> installed_;
   std::vector<Outcome> outcomes_;
   std::vector<Fetched> fetched_;
   std::vector<std::string> failures_;
@@ -222,12 +222,12 @@ class CountingMachine final : public StateMachine {
       const std::uint64_t next = (count.empty() ? 0 : std::stoull(count)) + 1;
       batch.put("count", std::to_string(next));
       outcomes.push_back({Outcome::Kind::kInteger, static_cast<std::int64_t>(next)});
-      batch.put(kSystemAppliedStateKey, codec::encode(MachineState{entry.index, entry.term}));
+      batch.put(kSystemAppliedStateKey, codec::encode(AppliedState{entry.index, entry.term}));
     }
     return outcomes;
   }
-  Result<MachineState> load_state(const OrderedMap& map) override {
-    return detail::read_machine_state(map, kSystemAppliedStateKey);
+  Result<AppliedState> load_state(const OrderedMap& map) override {
+    return detail::read_applied_state(map, kSystemAppliedStateKey);
   }
 };
 

@@ -113,7 +113,7 @@ TEST_CASE("each form of time that Seshat or PostgreSQL prints can be read", "[ba
                            "2027-01-31 14:05:00+01", "2027-01-31 09:35-03:30",
                            "2027-01-31 13:05:00 UTC", "1801400700", "1801400700000"})
     CHECK(parse_time_us(text) == kTimeUs);
-  CHECK(parse_time_us(format_iso_time(kTimeUs + 7)) == kTimeUs + 7);
+  CHECK(parse_time_us(format_iso_time_us(kTimeUs + 7)) == kTimeUs + 7);
   for (const char* text :
        {"", "yesterday", "2027-02-30", "2027-01-31 24:00", "2027-01-31 13:05 CET", "20270131"})
     CHECK_FALSE(parse_time_us(text));

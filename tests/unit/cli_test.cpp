@@ -327,8 +327,8 @@ TEST_CASE("backups from the future are deleted before the one that was just made
   const auto name = [&](std::chrono::minutes later) {
     return cli::detail::backup_file_name(now + later);
   };
-  CHECK(cli::detail::sorted_oldest_first({name(60min), name(0min), name(-60min), name(120min)},
-                                         now) ==
+  CHECK(cli::detail::sorted_in_deletion_order({name(60min), name(0min), name(-60min), name(120min)},
+                                              now) ==
         std::vector{name(60min), name(120min), name(-60min), name(0min)});
 }
 

@@ -24,27 +24,28 @@
 namespace seshat::config_test {
 
 using seshat::Arguments;
-using seshat::CommandLine;
 using seshat::Config;
 using seshat::ConfigDiagnostic;
+using seshat::ConfigLoadResult;
 using seshat::Environment;
 using seshat::HostPort;
 using seshat::config::SettingDefinition;
 using seshat::config::SettingType;
 using seshat::config::Value;
 using seshat::tests::TemporaryDir;
-using Action = seshat::CommandLine::Action;
+using Action = seshat::ConfigLoadResult::Action;
 
 namespace {
 
 constexpr std::string_view kThreeMembers = "1=a:7379,2=b:7379,3=c:7379";
 
 // Reads `toml` as the file seshat.toml; messages name it without its directory.
-CommandLine load(const std::string& toml, Arguments flags = {}, const Environment& variables = {}) {
+ConfigLoadResult load(const std::string& toml, Arguments flags = {},
+                      const Environment& variables = {}) {
   const TemporaryDir directory;
   const std::string file = directory.write("seshat.toml", toml);
   flags.insert(flags.begin(), {"--config", file});
-  CommandLine line = seshat::parse_command_line(flags, variables);
+  ConfigLoadResult line = seshat::load_config(flags, variables);
   for (auto* list : {&line.problems, &line.warnings}) {
     for (ConfigDiagnostic& problem : *list) {
       if (problem.source == file) problem.source = "seshat.toml";
@@ -61,17 +62,17 @@ std::string lines_of(const std::vector<ConfigDiagnostic>& problems) {
 
 // The messages of a refused file, one a line.
 std::string refusal(const std::string& toml) {
-  const CommandLine line = load(toml);
+  const ConfigLoadResult line = load(toml);
   CHECK(line.action == (line.problems.empty() ? Action::kRun : Action::kReportErrors));
   return lines_of(line.problems);
 }
 
 std::string refusal_of_flags(const Arguments& flags, const Environment& variables = {}) {
-  return lines_of(seshat::parse_command_line(flags, variables).problems);
+  return lines_of(seshat::load_config(flags, variables).problems);
 }
 
 std::string warnings_of_flags(const Arguments& flags, const Environment& variables = {}) {
-  const CommandLine line = seshat::parse_command_line(flags, variables);
+  const ConfigLoadResult line = seshat::load_config(flags, variables);
   CHECK(lines_of(line.problems).empty());
   return lines_of(line.warnings);
 }
@@ -139,7 +140,7 @@ std::string another_value(const SettingDefinition& key) {
 // ---- Without a file --------------------------------------------------------------------------
 
 TEST_CASE("no file and no flags: one node alone, for clients on this machine") {
-  const CommandLine line = seshat::parse_command_line({}, {});
+  const ConfigLoadResult line = seshat::load_config({}, {});
   REQUIRE(line.action == Action::kRun);
   CHECK(line.warnings.empty());
   CHECK(line.config.node.id == 1);
@@ -153,7 +154,7 @@ TEST_CASE("no file and no flags: one node alone, for clients on this machine") {
 }
 
 TEST_CASE("a node that alone opens its peer port stays the only member, under that address") {
-  const auto line = seshat::parse_command_line({"--internal-addr", "127.0.0.1:7379"}, {});
+  const auto line = seshat::load_config({"--internal-addr", "127.0.0.1:7379"}, {});
   REQUIRE(line.action == Action::kRun);
   CHECK(line.warnings.empty());
   CHECK(line.config.cluster.initial_members.empty());
@@ -253,14 +254,14 @@ TEST_CASE("what Kubernetes says of a service named like a setting is ignored, wi
                              {"SESHAT_CLIENT_TLS_PORT_6379_TCP_ADDR", "10.0.0.1"},
                              {"SESHAT_CLIENT_TLS_PORT_6379_TCP_PORT", "6379"},
                              {"SESHAT_CLIENT_TLS_PORT_6379_TCP_PROTO", "tcp"}};
-  const auto line = seshat::parse_command_line({}, environment);
+  const auto line = seshat::load_config({}, environment);
   CHECK(lines_of(line.problems).empty());
-  CHECK(line.config == seshat::parse_command_line({}, {}).config);
+  CHECK(line.config == seshat::load_config({}, {}).config);
   REQUIRE(line.warnings.size() == 1);
   CHECK_THAT(line.warnings.front().text(),
              StartsWith("SESHAT_CLIENT_TLS_PORT: ignored, because Kubernetes"));
   environment["SESHAT_CLIENT_TLS_PORT"] = "10.0.0.1:6379";
-  CHECK(seshat::parse_command_line({}, environment).problems.size() == 1);
+  CHECK(seshat::load_config({}, environment).problems.size() == 1);
 }
 
 TEST_CASE("a key of any type is the same from the file, the environment and a flag") {
@@ -271,11 +272,11 @@ TEST_CASE("a key of any type is the same from the file, the environment and a fl
     if (key.section() == "peer_tls") continue;  // all of it, or none
     CAPTURE(key.path, text);
     Arguments flags = {"--internal-addr", "127.0.0.1:7379", "--" + std::string(key.path), text};
-    const auto by_flag = seshat::parse_command_line(flags, {});
+    const auto by_flag = seshat::load_config(flags, {});
     flags.resize(2);
     if (key.path == "node.internal_addr") flags.clear();
     const auto by_environment =
-        seshat::parse_command_line(flags, {{seshat::config::environment_variable_name(key), text}});
+        seshat::load_config(flags, {{seshat::config::environment_variable_name(key), text}});
     REQUIRE(lines_of(by_flag.problems).empty());
     REQUIRE(lines_of(by_environment.problems).empty());
     CHECK(by_flag.config == by_environment.config);
@@ -300,9 +301,9 @@ TEST_CASE("short flags set their keys; --flag value and --flag=value are the sam
                            "debug"};
   Arguments joined;
   for (std::size_t i = 0; i < apart.size(); i += 2) joined.push_back(apart[i] + "=" + apart[i + 1]);
-  const auto line = seshat::parse_command_line(apart, {});
+  const auto line = seshat::load_config(apart, {});
   REQUIRE(line.action == Action::kRun);
-  CHECK(line.config == seshat::parse_command_line(joined, {}).config);
+  CHECK(line.config == seshat::load_config(joined, {}).config);
   const Config::Node expected = {
       2, "h:1", "127.0.0.1:2", "/d", "h:3", "h:4", default_thread_count(), {}, ""};
   CHECK(line.config.node == expected);
@@ -310,11 +311,11 @@ TEST_CASE("short flags set their keys; --flag value and --flag=value are the sam
 }
 
 TEST_CASE("a flag given twice: the last one counts") {
-  CHECK(seshat::parse_command_line({"--id", "2", "--id=3"}, {}).config.node.id == 3);
+  CHECK(seshat::load_config({"--id", "2", "--id=3"}, {}).config.node.id == 3);
 }
 
 TEST_CASE("lists read the same as TOML and as text") {
-  const CommandLine file = load(R"([node]
+  const ConfigLoadResult file = load(R"([node]
 internal_addr = "127.0.0.1:7379"
 [cluster]
 initial_members = [{id = 1, addr = "a:7379"}, {id = 2, addr = "b:7379"}, {id = 3, addr = "c:7379"}]
@@ -323,7 +324,7 @@ dial = {2 = "10.1.0.7:7379", 3 = "[fe80::1%eth0]:7379"}
   Arguments flags = three_members();
   flags.emplace_back("--cluster.dial=2=10.1.0.7:7379,3=[fe80::1%eth0]:7379");
   REQUIRE(lines_of(file.problems).empty());
-  CHECK(file.config == seshat::parse_command_line(flags, {}).config);
+  CHECK(file.config == seshat::load_config(flags, {}).config);
   CHECK(file.config.cluster.initial_members.at(2) == Config::Member{3, "c:7379"});
   CHECK(file.config.cluster.dial.at(2) == "10.1.0.7:7379");
 }
@@ -343,17 +344,16 @@ TEST_CASE("environ becomes a map; what has no '=' is skipped, the first '=' divi
 // ---- What the command line asks for ----------------------------------------------------------
 
 TEST_CASE("--help and --version win over everything, also over problems") {
-  CHECK(seshat::parse_command_line({"--id", "x", "--help"}, {}).action == Action::kShowHelp);
-  CHECK(seshat::parse_command_line({"--version", "--help"}, {}).action == Action::kShowVersion);
-  CHECK(seshat::parse_command_line({"--help", "nonsense"}, {}).problems.empty());
-  CHECK(seshat::parse_command_line({"--help", "--check-config"}, {}).action == Action::kShowHelp);
-  CHECK(seshat::parse_command_line({"--applications", "--help"}, {}).action == Action::kShowHelp);
+  CHECK(seshat::load_config({"--id", "x", "--help"}, {}).action == Action::kShowHelp);
+  CHECK(seshat::load_config({"--version", "--help"}, {}).action == Action::kShowVersion);
+  CHECK(seshat::load_config({"--help", "nonsense"}, {}).problems.empty());
+  CHECK(seshat::load_config({"--help", "--check-config"}, {}).action == Action::kShowHelp);
+  CHECK(seshat::load_config({"--applications", "--help"}, {}).action == Action::kShowHelp);
 }
 
 TEST_CASE("--check-config validates all sources") {
-  CHECK(seshat::parse_command_line({"--check-config"}, {}).action == Action::kCheckConfig);
-  CHECK(seshat::parse_command_line({"--check-config", "--id=0"}, {}).action ==
-        Action::kReportErrors);
+  CHECK(seshat::load_config({"--check-config"}, {}).action == Action::kCheckConfig);
+  CHECK(seshat::load_config({"--check-config", "--id=0"}, {}).action == Action::kReportErrors);
 }
 
 TEST_CASE("a flag of Redis, and a text without quotes, get a hint") {
@@ -460,7 +460,7 @@ TEST_CASE("only ASCII may follow a backslash in a long string") {
 }
 
 TEST_CASE("brackets in texts and comments mean nothing") {
-  const CommandLine line = load(R"([node] # [ ,}
+  const ConfigLoadResult line = load(R"([node] # [ ,}
 data_dir = "[,} \" # ["  # [}
 [cluster]
 dial = {}
@@ -552,8 +552,8 @@ TEST_CASE("text that is no value of its key is refused by variable or flag") {
 }
 
 TEST_CASE("all problems are told at once, those of the file from top to bottom") {
-  const CommandLine line = load("[storage]\nblock_cache_mb = 0\n[log]\nlevel = \"loud\"\n",
-                                {"--id=0"}, {{"SESHAT_LIMITS_MAX_KEY_SIZE_BYTES", "0"}});
+  const ConfigLoadResult line = load("[storage]\nblock_cache_mb = 0\n[log]\nlevel = \"loud\"\n",
+                                     {"--id=0"}, {{"SESHAT_LIMITS_MAX_KEY_SIZE_BYTES", "0"}});
   CHECK(lines_of(line.problems) ==
         "seshat.toml:2: storage.block_cache_mb = 0: must be an integer from 1 to 1048576 (MB)\n"
         "seshat.toml:4: log.level = \"loud\": must be \"debug\" or \"info\" or \"warn\" or "
@@ -650,7 +650,7 @@ TEST_CASE("what is advertised follows from what is listened on") {
 TEST_CASE("browsers find a node at http_addr, or else where clients find it") {
   const auto derived = [](const std::string& http) {
     const Arguments flags = {"--advertise-client-addr=clients:6379", "--admin.http_addr=" + http};
-    return seshat::parse_command_line(flags, {}).config.admin.advertise_http_addr;
+    return seshat::load_config(flags, {}).config.admin.advertise_http_addr;
   };
   CHECK(derived("127.0.0.1:9091") == "127.0.0.1:9091");
   CHECK(derived("0.0.0.0:9091") == "clients:9091");
@@ -659,9 +659,9 @@ TEST_CASE("browsers find a node at http_addr, or else where clients find it") {
 
 TEST_CASE("a node advertises the address that the members know it by, unless told otherwise") {
   Arguments flags = three_members("2");
-  CHECK(seshat::parse_command_line(flags, {}).config.node.advertise_addr == "b:7379");
+  CHECK(seshat::load_config(flags, {}).config.node.advertise_addr == "b:7379");
   flags.emplace_back("--advertise-addr=proxy:7379");
-  CHECK(seshat::parse_command_line(flags, {}).config.node.advertise_addr == "proxy:7379");
+  CHECK(seshat::load_config(flags, {}).config.node.advertise_addr == "proxy:7379");
 }
 
 TEST_CASE("the peer port can't be the clients' port") {
@@ -681,7 +681,7 @@ TEST_CASE("a new node refuses an open peer port, and one that has data warns") {
   const TemporaryDir dir;
   const auto load_with = [&](const std::string& flag) {
     return load_settings({"--data-dir", dir / "data", "--internal-addr=0.0.0.0:7379", flag}, {})
-        .command_line;
+        .config_result;
   };
   CHECK_THAT(lines_of(load_with("--id=1").problems),
              StartsWith("--internal-addr: node.internal_addr = \"0.0.0.0:7379\": anyone who can "
@@ -689,7 +689,7 @@ TEST_CASE("a new node refuses an open peer port, and one that has data warns") {
                  ContainsSubstring("openssl rand -hex 32"));
   for (const char* flag : {"--internal-addr=[::1]:7379", "--cluster.secret=0123456789abcdef",
                            "--cluster.private_network=true"}) {
-    const CommandLine line = load_with(flag);
+    const ConfigLoadResult line = load_with(flag);
     CHECK(lines_of(line.problems) + lines_of(line.warnings) == "");
   }
   std::filesystem::create_directories(dir / "data/rocksdb");
@@ -751,7 +751,7 @@ TEST_CASE("clients with TLS are sent to the port for it, and all are where there
   Arguments mapped = only;
   mapped.push_back("--client.tls_advertise_port=16380");
   const auto config = [](const Arguments& arguments) {
-    return seshat::parse_command_line(arguments, {}).config;
+    return seshat::load_config(arguments, {}).config;
   };
   CHECK(config({}).client.tls_advertise_port == 0);
   CHECK(config(files).client.tls_advertise_port == 6380);
@@ -787,7 +787,7 @@ TEST_CASE("a cluster's secret is long enough, stands in one place, and is never 
              StartsWith("--cluster.secret: cluster.secret: must not contain spaces"));
   const TemporaryDir dir;
   const std::string file = dir.write("seshat.toml", "[cluster]\nsecret = 12345678901234567\n");
-  const CommandLine line = seshat::parse_command_line({"--config", file}, {});
+  const ConfigLoadResult line = seshat::load_config({"--config", file}, {});
   REQUIRE(line.problems.size() == 1);
   CHECK_THAT(line.problems.front().text(), StartsWith(file + ":2: cluster.secret: must be"));
 }
@@ -795,7 +795,7 @@ TEST_CASE("a cluster's secret is long enough, stands in one place, and is never 
 TEST_CASE("an error about the clients' password does not show it") {
   const TemporaryDir dir;
   const std::string file = dir.write("seshat.toml", "[client]\nrequirepass = 90817263\n");
-  const CommandLine line = seshat::parse_command_line({"--config", file}, {});
+  const ConfigLoadResult line = seshat::load_config({"--config", file}, {});
   REQUIRE(line.problems.size() == 1);
   CHECK(line.problems.front().text().find("90817263") == std::string::npos);
   CHECK_THAT(refusal_of_flags({"-client.requirepass=90817263"}),
@@ -805,8 +805,8 @@ TEST_CASE("an error about the clients' password does not show it") {
 TEST_CASE("a line knows where each key was set, for what is found wrong later") {
   const TemporaryDir dir;
   const std::string file = dir.write("seshat.toml", "[client]\n\ntls_port = 0\n");
-  const CommandLine line =
-      seshat::parse_command_line({"--config", file}, {{"SESHAT_PEER_TLS_CERT_FILE", ""}});
+  const ConfigLoadResult line =
+      seshat::load_config({"--config", file}, {{"SESHAT_PEER_TLS_CERT_FILE", ""}});
   CHECK(line.locations.at("client.tls_port").source == file);
   CHECK(line.locations.at("client.tls_port").line == 3);
   CHECK(line.locations.at("peer_tls.cert_file").source == "SESHAT_PEER_TLS_CERT_FILE");
@@ -927,7 +927,8 @@ TEST_CASE("each rule between two integers holds at its edge and breaks one beyon
       left.set(config, number);
       const auto broken = seshat::config::find_rule_violations(config, {});
       return std::ranges::any_of(broken, [&](const auto& rule) {
-        return rule.key == limit.limited_path && rule.related_key == limit.bounding_path &&
+        return rule.setting_path == limit.limited_path &&
+               rule.related_setting_path == limit.bounding_path &&
                rule.severity == seshat::config::RuleViolation::Severity::kError;
       });
     };
@@ -957,7 +958,7 @@ TEST_CASE("the rules between integers are these") {
 
 TEST_CASE("the profile for applications changes what no other setting does") {
   const std::string memory = "--storage.memory_mb=1024";
-  const CommandLine file =
+  const ConfigLoadResult file =
       load("[limits]\nmax_key_size_bytes = 512\n[node]\nprofile = \"applications\"\n", {memory});
   CHECK(lines_of(file.problems).empty());
   CHECK(file.config.limits.max_key_size_bytes == 512);
@@ -965,10 +966,10 @@ TEST_CASE("the profile for applications changes what no other setting does") {
   CHECK(file.config.limits.max_request_size_bytes == 64 << 20);
   CHECK(file.config.cluster_max_request_bytes() == 32 << 20);
   CHECK(file.config.client.on_follower == Config::FollowerRequestPolicy::kAuto);
-  const CommandLine flag = seshat::parse_command_line({"--applications", memory}, {});
+  const ConfigLoadResult flag = seshat::load_config({"--applications", memory}, {});
   CHECK(flag.config.limits.max_key_size_bytes == 8192);
   CHECK(flag.config ==
-        seshat::parse_command_line({memory}, {{"SESHAT_NODE_PROFILE", "applications"}}).config);
+        seshat::load_config({memory}, {{"SESHAT_NODE_PROFILE", "applications"}}).config);
   CHECK(refusal_of_flags({"--applications=yes"}) == "--applications: takes no value\n");
 }
 
@@ -993,7 +994,7 @@ TEST_CASE("a setting that goes as far as the profile, or further, gets no warnin
 }
 
 TEST_CASE("a file that spells out all defaults gets a warning for each setting of the profile") {
-  const CommandLine old =
+  const ConfigLoadResult old =
       load(example_with_defaults_set(), {"--applications", "--storage.memory_mb=256"});
   CHECK(old.action == Action::kRun);
   REQUIRE(old.warnings.size() == seshat::config::kApplicationsProfile.size());
@@ -1042,7 +1043,7 @@ TEST_CASE("a node that joins starts no cluster and knows no members yet") {
   for (const bool says_so : {false, true}) {
     Arguments all = flags;
     if (says_so) all.insert(all.end(), {"--cluster.bootstrap", "false"});
-    const CommandLine line = seshat::parse_command_line(all, {});
+    const ConfigLoadResult line = seshat::load_config(all, {});
     CHECK(lines_of(line.problems).empty());
     CHECK(lines_of(line.warnings).empty());
     CHECK(line.config.has_join_address());
@@ -1080,7 +1081,7 @@ TEST_CASE("a node founds a cluster or joins one, not both") {
 
 TEST_CASE("peers are listened for exactly where internal_addr says so") {
   const auto listens = [](const Arguments& flags) {
-    return seshat::parse_command_line(flags, {}).config.listens_for_peers();
+    return seshat::load_config(flags, {}).config.listens_for_peers();
   };
   CHECK_FALSE(listens({}));
   CHECK(listens({"--internal-addr", "127.0.0.1:7379"}));
@@ -1092,8 +1093,8 @@ TEST_CASE("peers are listened for exactly where internal_addr says so") {
 TEST_CASE(
     "requests that a node's memory can't hold while they are stored are refused at the start") {
   const std::string large = "--limits.max_request_size_bytes=200000000";
-  CHECK(seshat::parse_command_line({large, "--storage.memory_mb=2048"}, {}).problems.empty());
-  const auto refused = seshat::parse_command_line({large, "--storage.memory_mb=1024"}, {});
+  CHECK(seshat::load_config({large, "--storage.memory_mb=2048"}, {}).problems.empty());
+  const auto refused = seshat::load_config({large, "--storage.memory_mb=1024"}, {});
   REQUIRE(refused.problems.size() == 1);
   CHECK_THAT(refused.problems[0].text(),
              ContainsSubstring("a request takes up to 8 times its size in memory") &&
@@ -1101,11 +1102,11 @@ TEST_CASE(
 }
 
 TEST_CASE("shares of storage.memory_mb that nobody set follow from it") {
-  const auto config = seshat::parse_command_line({"--storage.memory_mb=1024"}, {}).config;
+  const auto config = seshat::load_config({"--storage.memory_mb=1024"}, {}).config;
   CHECK(config.storage.row_cache_mb == 248);
   CHECK(config.storage.block_cache_mb == 186);
   CHECK(config.limits.max_memory_per_raft_log_mb == 124);
-  const auto large = seshat::parse_command_line({"--storage.memory_mb=16384"}, {}).config;
+  const auto large = seshat::load_config({"--storage.memory_mb=16384"}, {}).config;
   CHECK(large.storage.row_cache_mb == 4088);
   CHECK(large.storage.block_cache_mb == 3066);
   CHECK(large.limits.max_memory_per_raft_log_mb == 512);
@@ -1113,11 +1114,11 @@ TEST_CASE("shares of storage.memory_mb that nobody set follow from it") {
 
 TEST_CASE("the row cache takes what others leave; more than fits is refused, with the sum") {
   const auto squeezed =
-      seshat::parse_command_line({"--storage.memory_mb=1024", "--storage.block_cache_mb=500"}, {});
+      seshat::load_config({"--storage.memory_mb=1024", "--storage.block_cache_mb=500"}, {});
   REQUIRE(squeezed.action == Action::kRun);
   CHECK(squeezed.config.storage.row_cache_mb < 248);
   const auto refused =
-      seshat::parse_command_line({"--storage.memory_mb=1024", "--storage.row_cache_mb=900"}, {});
+      seshat::load_config({"--storage.memory_mb=1024", "--storage.row_cache_mb=900"}, {});
   REQUIRE(refused.problems.size() == 1);
   CHECK_THAT(refused.problems[0].text(),
              ContainsSubstring("storage.memory_mb = 1024: must be at least") &&
@@ -1126,7 +1127,7 @@ TEST_CASE("the row cache takes what others leave; more than fits is refused, wit
 
 TEST_CASE("the block cache makes room for a large row cache") {
   const auto line =
-      seshat::parse_command_line({"--storage.memory_mb=16384", "--storage.row_cache_mb=13000"}, {});
+      seshat::load_config({"--storage.memory_mb=16384", "--storage.row_cache_mb=13000"}, {});
   REQUIRE(line.action == Action::kRun);
   CHECK(line.config.storage.block_cache_mb == 256);
 }
@@ -1136,8 +1137,8 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
   config.storage.memory_mb = 512;
   config.storage.block_cache_mb = 256;
   config.limits.max_memory_per_raft_log_mb = 512;
-  const seshat::config::ExplicitlySetKeys given = {"storage.block_cache_mb",
-                                                   "limits.max_memory_per_raft_log_mb"};
+  const seshat::config::ExplicitSettingPaths given = {"storage.block_cache_mb",
+                                                      "limits.max_memory_per_raft_log_mb"};
   const auto lowered = seshat::config::derive_memory_settings(config, given);
   REQUIRE(lowered.size() == 2);
   CHECK_THAT(lowered[1].description, ContainsSubstring("60 MB are used"));
@@ -1148,7 +1149,7 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
 // ---- seshat.toml.example ---------------------------------------------------------------------
 
 TEST_CASE("seshat.toml.example sets nothing, so it cancels neither a profile nor join_addr") {
-  const CommandLine example = load(read_example());
+  const ConfigLoadResult example = load(read_example());
   CHECK(lines_of(example.problems).empty());
   for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CAPTURE(key.path);
@@ -1157,11 +1158,11 @@ TEST_CASE("seshat.toml.example sets nothing, so it cancels neither a profile nor
 }
 
 TEST_CASE("the defaults that seshat.toml.example shows load without a word and are the real ones") {
-  const CommandLine example = load(example_with_defaults_set());
+  const ConfigLoadResult example = load(example_with_defaults_set());
   CHECK(example.locations.contains("raft.lease_ms"));
   CHECK(lines_of(example.problems).empty());
   CHECK(lines_of(example.warnings).empty());
-  CHECK(example.config == seshat::parse_command_line({}, {}).config);
+  CHECK(example.config == seshat::load_config({}, {}).config);
 }
 
 TEST_CASE("every setting of a release still exists, and takes its default of that release") {
@@ -1221,7 +1222,7 @@ TEST_CASE("what seshat.toml.example has commented out is right too, but for join
     const bool goes_on = rest.starts_with("  {") || rest == "]";
     uncommented += (is_key || goes_on ? rest : line) + "\n";
   }
-  const CommandLine all = load(uncommented);
+  const ConfigLoadResult all = load(uncommented);
   // The file shows both ways to begin, and both places for a secret: no node can have both. And the
   // secret that it shows is none.
   REQUIRE(all.problems.size() == 4);

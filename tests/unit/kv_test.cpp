@@ -199,9 +199,9 @@ TEST_CASE("an outcome from another node is accepted only if the operation can ha
   CHECK(kv::is_valid_outcome({Kind::kReply, 0, "*2\r\n:1\r\n_\r\n"}, false, 1));
   CHECK(kv::is_valid_outcome({Kind::kReply, 0, "+OK\r\n:1\r\n"}, true, 2));
   CHECK(kv::is_valid_outcome({Kind::kReply, 0, ""}, true, 0));
-  CHECK(kv::is_valid_outcome({Kind::kNone, 0, {}}, true, 2));
-  CHECK_FALSE(kv::is_valid_outcome({Kind::kNone, 0, {}}, false, 1));
-  CHECK(kv::is_valid_outcome({Kind::kTooLarge, 0, {}}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kAborted, 0, {}}, true, 2));
+  CHECK_FALSE(kv::is_valid_outcome({Kind::kAborted, 0, {}}, false, 1));
+  CHECK(kv::is_valid_outcome({Kind::kLimitExceeded, 0, {}}, false, 1));
   CHECK_FALSE(kv::is_valid_outcome({Kind::kOk, 0, {}}, true, 1));
   CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, ""}, false, 1));
   CHECK_FALSE(kv::is_valid_outcome({Kind::kReply, 0, "*2\r\n:1\r\n"}, false, 1));

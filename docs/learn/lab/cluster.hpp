@@ -338,7 +338,7 @@ inline raft::Config Cluster::config_of(NodeId id, std::vector<NodeId> founders) 
   config.voters = std::move(founders);
   config.seed = settings_.seed * 100 + id.value;
   config.tick_interval_ms = kTickMs;
-  config.takes_turns = false;
+  config.break_pre_vote_ties = false;
   if (settings_.one_entry_a_message) config.max_append_size_bytes = 1;
   if (settings_.log_limit != 0) {
     config.applied_tail_size_bytes = 0;

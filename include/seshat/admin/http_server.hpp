@@ -615,7 +615,7 @@ class HttpServer final : public HttpEndpoint {
     context.metrics = has_fresh_metrics ? latest_metrics_.metrics.get() : nullptr;
     context.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_fresh_metrics) {
-      return response_without_metrics_ = make_response(page.render(context), page.content_type);
+      return metrics_timeout_response_ = make_response(page.render(context), page.content_type);
     }
     PreparedResponse& response = cached_responses_[&page];
     if (response.response == nullptr) {
@@ -710,7 +710,7 @@ class HttpServer final : public HttpEndpoint {
   bool is_metrics_request_pending_ = false;  // metrics were requested and have not arrived
   // Responses rendered from `latest_metrics_`.
   std::map<const Page*, PreparedResponse> cached_responses_;
-  PreparedResponse response_without_metrics_;
+  PreparedResponse metrics_timeout_response_;
   EventStreams streams_;
   AccessTokens access_tokens_;
   const std::string script_hashes_ = format_script_hashes(kRaftPage);

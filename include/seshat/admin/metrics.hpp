@@ -349,16 +349,17 @@ class MetricsPageWriter {
     write_counter("seshat_state_differences_total",
                   "How often other nodes had written other data than this node",
                   node_metrics_.digest_mismatch_count);
-    std::vector<LabeledMetrics<Histogram>> peers;
-    peers.reserve(node_metrics_.round_trip_histograms.size());
+    std::vector<LabeledMetrics<Histogram>> round_trips_by_peer;
+    round_trips_by_peer.reserve(node_metrics_.round_trip_histograms.size());
     for (const auto& [peer, durations] : node_metrics_.round_trip_histograms) {
-      peers.push_back({std::to_string(peer.value), durations});
+      round_trips_by_peer.push_back({std::to_string(peer.value), durations});
     }
-    peers = keep_busiest_and_sum_rest(std::move(peers), kMaxLabeledPeers,
-                                      [](const Histogram& histogram) { return histogram.count(); });
+    round_trips_by_peer =
+        keep_busiest_and_sum_rest(std::move(round_trips_by_peer), kMaxLabeledPeers,
+                                  [](const Histogram& histogram) { return histogram.count(); });
     writer_.begin_metric("seshat_peer_round_trip_time_seconds", "histogram",
                          "From a heartbeat of this leader to the reply of a peer");
-    for (const auto& [label, durations] : peers)
+    for (const auto& [label, durations] : round_trips_by_peer)
       writer_.write_histogram({{"to", label}}, durations);
   }
 
@@ -455,9 +456,9 @@ class MetricsPageWriter {
     write_counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
                   sql.archive_gap_count);
     write_gauge("seshat_sql_has_copy", "1 if this node has a copy of the database",
-                sql.has_copy ? 1 : 0);
+                sql.has_database_copy ? 1 : 0);
     write_gauge("seshat_sql_copies", "Nodes that report a copy of the database",
-                sql.nodes_with_copy_count);
+                sql.database_copy_count);
     write_counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
     write_gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs",
                 sql.retained_wal_bytes);

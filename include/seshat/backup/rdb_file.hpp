@@ -189,7 +189,7 @@ class RdbReader final : public RecordSource {
       return true;
     }
     if (!input_.is_valid()) return input_.first_error();
-    return end_or_unsupported_types_error();
+    return end_of_input_result();
   }
   // Describes the keys of unsupported types seen so far. Returns "" if there are none.
   [[nodiscard]] std::string describe_unsupported_keys() const override {
@@ -355,7 +355,7 @@ class RdbWriter final : public RecordSink {
     if (record.type == RecordType::kLibrary) {
       append_rdb_library(record.value, buffer_);
     } else if (record.type == RecordType::kStream) {
-      if (Result<void> add_result = add_stream_parts(record); !add_result) return add_result;
+      if (Result<void> add_result = add_stream_items(record); !add_result) return add_result;
     } else if (is_collection(record.type)) {
       if (Result<void> add_result = add_elements(record); !add_result) return add_result;
     } else {
@@ -409,18 +409,18 @@ class RdbWriter final : public RecordSink {
     return {};
   }
 
-  [[nodiscard]] Result<void> add_stream_parts(const Record& record) {
-    ElementReader parts(record);
+  [[nodiscard]] Result<void> add_stream_items(const Record& record) {
+    ElementReader items(record);
     if (!record.is_continuation()) {
       begin_key(record);
-      stream_writer_.emplace(kRdbTypeStreamRedis7, parts.total_elements(), backup_taken_at_ms_,
+      stream_writer_.emplace(kRdbTypeStreamRedis7, items.total_elements(), backup_taken_at_ms_,
                              buffer_);
     }
-    for (Element part; parts.next(part);) {
-      if (!stream_writer_ || !stream_writer_->add(part.name, buffer_))
+    for (Element item; items.next(item);) {
+      if (!stream_writer_ || !stream_writer_->add(item.name, buffer_))
         return Error{"a part of a stream is wrong"};
     }
-    if (parts.is_damaged()) return Error{"a record is damaged"};
+    if (items.is_damaged()) return Error{"a record is damaged"};
     return {};
   }
 

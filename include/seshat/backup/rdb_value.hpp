@@ -34,8 +34,8 @@
 // Every length is checked. A damaged value makes the RdbInput fail.
 //
 // Memory:  the stream reader holds one node and the pending entries of one consumer group. The
-//          writer holds the pending entries of all groups. The reader creates StreamParts
-//          (backup/record.hpp) only on demand. Thousands of parts may repeat the same long name, so
+//          writer holds the pending entries of all groups. The reader creates StreamItems
+//          (backup/record.hpp) only on demand. Thousands of items may repeat the same long name, so
 //          creating them all at once could take far more memory than the input.
 // Threads: none inside; one owner.
 #ifndef SESHAT_BACKUP_RDB_VALUE_HPP
@@ -139,7 +139,7 @@ inline void append_length_encoded_id(const StreamEntryId& id, std::string& out) 
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// Reads a Redis stream from RDB, one StreamPart at a time. A part is, for example, an entry or a
+// Reads a Redis stream from RDB, one StreamItem at a time. An item is, for example, an entry or a
 // consumer group. The reader checks that the entry ids ascend, and that no two consumer groups have
 // the same name.
 class RdbStreamReader {
@@ -147,10 +147,10 @@ class RdbStreamReader {
   RdbStreamReader(RdbInput& input, std::uint8_t type_byte)
       : input_(input), rdb_type_(type_byte), stream_nodes_left_(input.read_length()) {}
 
-  // Reads the next StreamPart into `serialized_part`. Returns false at the end of the stream or
+  // Reads the next StreamItem into `serialized_item`. Returns false at the end of the stream or
   // after an error.
-  [[nodiscard]] bool next(std::string& serialized_part) {
-    while (queued_parts_.empty() && input_.is_valid()) {
+  [[nodiscard]] bool next(std::string& serialized_item) {
+    while (queued_items_.empty() && input_.is_valid()) {
       if (node_cursor_ && !node_cursor_->is_at_end()) {
         read_entry(*node_cursor_);
       } else if (stream_nodes_left_ > 0) {
@@ -177,8 +177,8 @@ class RdbStreamReader {
       }
     }
     if (!input_.is_valid()) return false;
-    serialized_part = std::move(queued_parts_.front());
-    queued_parts_.pop_front();
+    serialized_item = std::move(queued_items_.front());
+    queued_items_.pop_front();
     return true;
   }
 
@@ -206,19 +206,19 @@ class RdbStreamReader {
     const StreamEntryId id{node_first_entry_id_.time_ms + time_delta_ms,
                            node_first_entry_id_.sequence + cursor.read_integer()};
     const std::string id_text = format_entry_id(id);
-    StreamPart part = make_stream_entry_part(id_text);
+    StreamItem item = make_stream_entry_item(id_text);
     const bool uses_shared_fields = (flags & rdb_stream_detail::kUsesSharedFields) != 0;
     const std::uint64_t field_count =
         uses_shared_fields ? shared_field_names_.size() : cursor.read_count();
     for (std::uint64_t i = 0; i < field_count; ++i) {
-      part.push_back(uses_shared_fields ? shared_field_names_[i] : cursor.next());
-      part.push_back(cursor.next());
+      item.push_back(uses_shared_fields ? shared_field_names_[i] : cursor.next());
+      item.push_back(cursor.next());
     }
     (void)cursor.read_integer();  // skip the number of listpack elements in this entry
     if (cursor.has_failed()) return report_corruption();
     if ((flags & rdb_stream_detail::kDeleted) != 0) return;
-    if (id <= last_entry_id_ || part.size() < 4) return report_corruption();
-    enqueue_stream_part(part);
+    if (id <= last_entry_id_ || item.size() < 4) return report_corruption();
+    enqueue_stream_item(item);
     last_entry_id_ = id;
     ++entry_count_;
   }
@@ -238,8 +238,8 @@ class RdbStreamReader {
     groups_left_ = input_.read_length();
     if (!input_.is_valid()) return;
     if (length != entry_count_ || last_id < last_entry_id_) return report_corruption();
-    if (length == 0) enqueue_stream_part(make_part_for_empty_stream());
-    enqueue_stream_part(make_stream_metadata_part(format_entry_id(last_id),
+    if (length == 0) enqueue_stream_item(make_empty_stream_item());
+    enqueue_stream_item(make_stream_metadata_item(format_entry_id(last_id),
                                                   std::to_string(entries_added), max_deleted_id));
   }
 
@@ -252,7 +252,7 @@ class RdbStreamReader {
       entries_read = std::to_string(static_cast<std::int64_t>(input_.read_length()));
     }
     if (!seen_group_names_.insert(group_name_).second) return report_corruption();
-    enqueue_stream_part(make_consumer_group_part(group_name_, last_delivered_id, entries_read));
+    enqueue_stream_item(make_consumer_group_item(group_name_, last_delivered_id, entries_read));
     pending_entries_.clear();
     for (std::uint64_t entries_left = input_.read_length(); entries_left > 0 && input_.is_valid();
          --entries_left) {
@@ -267,7 +267,7 @@ class RdbStreamReader {
   void read_consumer() {
     input_.read_string(consumer_name_);
     const std::string seen_at_ms = read_timestamp_as_text();
-    enqueue_stream_part(make_stream_consumer_part(
+    enqueue_stream_item(make_stream_consumer_item(
         group_name_, consumer_name_, seen_at_ms,
         rdb_type_ >= kRdbTypeStreamRedis72 ? read_timestamp_as_text() : seen_at_ms));
     pending_ids_left_ = input_.read_length();
@@ -277,7 +277,7 @@ class RdbStreamReader {
     const StreamEntryId id = read_raw_entry_id();
     const auto entry = pending_entries_.find(id);
     if (entry == pending_entries_.end()) return report_corruption();
-    enqueue_stream_part(make_pending_entry_part(group_name_, consumer_name_, format_entry_id(id),
+    enqueue_stream_item(make_pending_entry_item(group_name_, consumer_name_, format_entry_id(id),
                                                 std::to_string(entry->second.delivered_at_ms),
                                                 std::to_string(entry->second.delivery_count)));
   }
@@ -304,9 +304,9 @@ class RdbStreamReader {
     return std::to_string(
         std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
   }
-  void enqueue_stream_part(const StreamPart& part) {
-    queued_parts_.push_back(serialize_stream_part(part));
-    input_.charge_work(RdbInput::kWorkPerElement * part.size() + queued_parts_.back().size());
+  void enqueue_stream_item(const StreamItem& item) {
+    queued_items_.push_back(serialize_stream_item(item));
+    input_.charge_work(RdbInput::kWorkPerElement * item.size() + queued_items_.back().size());
   }
   [[nodiscard]] StreamEntryId read_length_encoded_id() {
     return {input_.read_length(), input_.read_length()};
@@ -349,12 +349,12 @@ class RdbStreamReader {
   std::uint64_t consumers_left_ = 0;
   std::string consumer_name_;
   std::uint64_t pending_ids_left_ = 0;
-  std::deque<std::string> queued_parts_;  // serialized StreamParts that next() has yet to return
+  std::deque<std::string> queued_items_;  // serialized StreamItems that next() has yet to return
 };
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Encodes a Redis stream as an RDB value. The input is a series of StreamParts: the stream's
+// Encodes a Redis stream as an RDB value. The input is a series of StreamItems: the stream's
 // entries, metadata and consumer groups. The caller writes the type byte and the key.
 class RdbStreamWriter {
  public:
@@ -365,14 +365,14 @@ class RdbStreamWriter {
     append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
-  // Adds one serialized StreamPart. Entries are buffered, and
-  // appended to `out` whenever a listpack is complete. Returns false if `bytes` is damaged.
+  // Adds one serialized StreamItem. Entries are buffered, and appended to `out` whenever a listpack
+  // is complete. Returns false if `bytes` is damaged.
   [[nodiscard]] bool add(std::string_view bytes, std::string& out) {
-    const std::optional<StreamPart> part = parse_stream_part(bytes);
-    if (!part) return false;
-    if (part->front() == "XADD") return (*part)[1] == "MAXLEN" || add_entry(*part, out);
-    if (part->front() == "XSETID") return parse_metadata_part(*part);
-    return add_consumer_group_part(*part);
+    const std::optional<StreamItem> item = parse_stream_item(bytes);
+    if (!item) return false;
+    if (item->front() == "XADD") return (*item)[1] == "MAXLEN" || add_entry(*item, out);
+    if (item->front() == "XSETID") return add_metadata_item(*item);
+    return add_consumer_group_item(*item);
   }
 
   // Appends the stream's metadata and consumer groups to `out`. Must be called after the last
@@ -406,19 +406,19 @@ class RdbStreamWriter {
     std::map<std::string, std::vector<StreamEntryId>, std::less<>> pending_ids_by_consumer;
   };
 
-  [[nodiscard]] bool add_entry(const StreamPart& part, std::string& out) {
-    const std::optional<StreamEntryId> id = parse_entry_id(part[1]);
-    if (!id || part.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
+  [[nodiscard]] bool add_entry(const StreamItem& item, std::string& out) {
+    const std::optional<StreamEntryId> id = parse_entry_id(item[1]);
+    if (!id || item.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
     if (node_entry_count_ == 0) node_first_entry_id_ = *id;
-    const std::uint64_t field_count = part.size() / 2 - 1;
+    const std::uint64_t field_count = item.size() / 2 - 1;
     buffered_entries_.add_integer(0);  // flags
     buffered_entries_.add_integer(
         static_cast<std::int64_t>(id->time_ms - node_first_entry_id_.time_ms));
     buffered_entries_.add_integer(
         static_cast<std::int64_t>(id->sequence - node_first_entry_id_.sequence));
     buffered_entries_.add_integer(static_cast<std::int64_t>(field_count));
-    for (std::size_t i = 2; i < part.size(); ++i) buffered_entries_.add_string(part[i]);
+    for (std::size_t i = 2; i < item.size(); ++i) buffered_entries_.add_string(item[i]);
     buffered_entries_.add_integer(static_cast<std::int64_t>(4 + 2 * field_count));
     ++entry_count_;
     if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_)
@@ -440,36 +440,36 @@ class RdbStreamWriter {
     node_entry_count_ = 0;
   }
 
-  [[nodiscard]] bool parse_metadata_part(const StreamPart& part) {
-    if (part.size() != 6 || entry_count_ != stream_length_) return false;
-    last_id_ = parse_entry_id(part[1]);
-    const auto entries_added = parse_number<std::uint64_t>(part[3]);
-    const auto max_deleted_id = parse_entry_id(part[5]);
+  [[nodiscard]] bool add_metadata_item(const StreamItem& item) {
+    if (item.size() != 6 || entry_count_ != stream_length_) return false;
+    last_id_ = parse_entry_id(item[1]);
+    const auto entries_added = parse_number<std::uint64_t>(item[3]);
+    const auto max_deleted_id = parse_entry_id(item[5]);
     entries_added_ = entries_added.value_or(0);
     max_deleted_id_ = max_deleted_id.value_or(StreamEntryId{});
     return last_id_ && entries_added && max_deleted_id;
   }
 
-  // Adds a consumer group, a consumer or a pending entry. Returns false if `part` is invalid.
-  [[nodiscard]] bool add_consumer_group_part(const StreamPart& part) {
-    const bool is_pending_entry = part.front() == "XCLAIM";
-    if (!is_pending_entry && part[1] == "CREATE") {
-      const auto last_delivered_id = parse_entry_id(part[3]);
-      if (!last_delivered_id || part.size() != 6) return false;
-      const auto entries_read = parse_number<std::uint64_t>(part[5]);
-      consumer_groups_[std::string(part[2])] = {
+  // Adds a consumer group, a consumer or a pending entry. Returns false if `item` is invalid.
+  [[nodiscard]] bool add_consumer_group_item(const StreamItem& item) {
+    const bool is_pending_entry = item.front() == "XCLAIM";
+    if (!is_pending_entry && item[1] == "CREATE") {
+      const auto last_delivered_id = parse_entry_id(item[3]);
+      if (!last_delivered_id || item.size() != 6) return false;
+      const auto entries_read = parse_number<std::uint64_t>(item[5]);
+      consumer_groups_[std::string(item[2])] = {
           *last_delivered_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
       return true;
     }
-    const auto group = consumer_groups_.find(part[is_pending_entry ? 1 : 2]);
+    const auto group = consumer_groups_.find(item[is_pending_entry ? 1 : 2]);
     if (group == consumer_groups_.end()) return false;
-    const std::string consumer(part[is_pending_entry ? 2 : 3]);
+    const std::string consumer(item[is_pending_entry ? 2 : 3]);
     std::vector<StreamEntryId>& pending_ids = group->second.pending_ids_by_consumer[consumer];
     if (!is_pending_entry) return true;
-    if (part.size() != 11) return false;
-    const auto id = parse_entry_id(part[4]);
-    const auto delivered_at_ms = parse_number<std::uint64_t>(part[6]);
-    const auto delivery_count = parse_number<std::uint64_t>(part[8]);
+    if (item.size() != 11) return false;
+    const auto id = parse_entry_id(item[4]);
+    const auto delivered_at_ms = parse_number<std::uint64_t>(item[6]);
+    const auto delivery_count = parse_number<std::uint64_t>(item[8]);
     if (!id || !delivered_at_ms || !delivery_count) return false;
     group->second.pending_entries[*id] = {*delivered_at_ms, *delivery_count};
     pending_ids.push_back(*id);
@@ -505,7 +505,7 @@ class RdbStreamWriter {
   StreamEntryId node_first_entry_id_;  // id of the first entry in `buffered_entries_`
   std::uint64_t node_entry_count_ = 0;
   StreamEntryId first_id_;
-  // Set by parse_metadata_part().
+  // Set by add_metadata_item().
   std::optional<StreamEntryId> last_id_;
   StreamEntryId max_deleted_id_;
   std::uint64_t entries_added_ = 0;
@@ -599,7 +599,7 @@ class RdbElementReader {
     if (stream_reader_) {
       if (!stream_reader_->next(element_name_)) return false;
       element = {element_name_};
-      element.is_stream_part = true;
+      element.is_stream_item = true;
       return true;
     }
     const bool has_field_expiry = type() == RecordType::kExpiringHash;

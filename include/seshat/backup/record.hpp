@@ -129,7 +129,7 @@ class RecordSource {
  protected:
   // Returns the final result of next(): false, or an error if the source had unsupported types.
   // skip_unsupported_types() suppresses that error.
-  [[nodiscard]] Result<bool> end_or_unsupported_types_error() const {
+  [[nodiscard]] Result<bool> end_of_input_result() const {
     if (should_skip_unsupported_types_ || describe_unsupported_keys().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + describe_unsupported_keys() +
                  "; --skip-unsupported leaves these keys out"};
@@ -260,12 +260,12 @@ inline void append_record(const Record& record, std::string& out) {
 //   before     varint: how many elements of the key were in earlier records; 0: the key begins here
 //   total      varint: how many elements (for a stream: entries) the key has; 0: unknown
 //   elements   hash: field, value    list: element    set: member    sorted set: member, score
-//              stream: a part        expiring hash: field, value, expiry time (varint; 0: never)
+//              stream: an item       expiring hash: field, value, expiry time (varint; 0: never)
 //
 // Each string is prefixed with its size as a varint. A score is a little-endian double of 8 bytes.
 // A large collection is split into consecutive records, so it never has to fit into memory.
 //
-// A stream is stored in parts. Each part is the command that recreates one item, minus the key:
+// A stream is stored as items. Each item is the command that recreates it, minus the key:
 //
 //   XADD id field value ...                                    an entry
 //   XSETID last-id ENTRIESADDED number MAXDELETEDID id
@@ -273,41 +273,41 @@ inline void append_record(const Record& record, std::string& out) {
 //   XGROUP CREATECONSUMER group consumer [seen-ms active-ms]   0: never active
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
-// The parts come in this order. XSETID can't create a stream, so an empty stream begins with a
-// dummy XADD (see make_part_for_empty_stream()). SESHAT.XRESTORE creates a stream from its parts.
-// A part is serialized as a varint word count, followed by the size-prefixed words.
-// ---- Parts of streams ---------------------------------------------------------------------------
+// The items come in this order. XSETID can't create a stream, so an empty stream begins with a
+// dummy XADD (see make_empty_stream_item()). SESHAT.XRESTORE creates a stream from its items.
+// An item is serialized as a varint word count, followed by the size-prefixed words.
+// ---- Items of streams ---------------------------------------------------------------------------
 
 // One item of a Redis stream, such as an entry or a consumer group. The strings are the words of
-// the command that recreates the item. A StreamPart does not own its strings.
-using StreamPart = std::vector<std::string_view>;
+// the command that recreates the item. A StreamItem does not own its strings.
+using StreamItem = std::vector<std::string_view>;
 
 // Returns the first words of the XADD command that recreates a stream entry. The caller appends the
 // entry's fields and values.
-[[nodiscard]] inline StreamPart make_stream_entry_part(std::string_view id) { return {"XADD", id}; }
+[[nodiscard]] inline StreamItem make_stream_entry_item(std::string_view id) { return {"XADD", id}; }
 // Returns the XADD command that creates an empty stream. The command adds a dummy entry, and MAXLEN
 // 0 removes that entry at once.
-[[nodiscard]] inline StreamPart make_part_for_empty_stream() {
+[[nodiscard]] inline StreamItem make_empty_stream_item() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
-[[nodiscard]] inline StreamPart make_stream_metadata_part(std::string_view last_id,
+[[nodiscard]] inline StreamItem make_stream_metadata_item(std::string_view last_id,
                                                           std::string_view entries_added,
                                                           std::string_view max_deleted_id) {
   return {"XSETID", last_id, "ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id};
 }
-[[nodiscard]] inline StreamPart make_consumer_group_part(std::string_view group,
+[[nodiscard]] inline StreamItem make_consumer_group_item(std::string_view group,
                                                          std::string_view last_delivered_id,
                                                          std::string_view entries_read) {
   return {"XGROUP", "CREATE", group, last_delivered_id, "ENTRIESREAD", entries_read};
 }
 // Returns the command that recreates a consumer of a stream's consumer group.
-[[nodiscard]] inline StreamPart make_stream_consumer_part(std::string_view group,
+[[nodiscard]] inline StreamItem make_stream_consumer_item(std::string_view group,
                                                           std::string_view consumer,
                                                           std::string_view seen_at_ms,
                                                           std::string_view active_at_ms) {
   return {"XGROUP", "CREATECONSUMER", group, consumer, seen_at_ms, active_at_ms};
 }
-[[nodiscard]] inline StreamPart make_pending_entry_part(std::string_view group,
+[[nodiscard]] inline StreamItem make_pending_entry_item(std::string_view group,
                                                         std::string_view consumer,
                                                         std::string_view id,
                                                         std::string_view delivered_at_ms,
@@ -316,28 +316,28 @@ using StreamPart = std::vector<std::string_view>;
           delivered_at_ms, "RETRYCOUNT", delivery_count, "FORCE", "JUSTID"};
 }
 
-[[nodiscard]] inline std::string serialize_stream_part(const StreamPart& part) {
+[[nodiscard]] inline std::string serialize_stream_item(const StreamItem& item) {
   std::string bytes;
-  append_varint(part.size(), bytes);
-  for (const std::string_view word : part) append_length_prefixed(word, bytes);
+  append_varint(item.size(), bytes);
+  for (const std::string_view word : item) append_length_prefixed(word, bytes);
   return bytes;
 }
 
-// Parses a serialized StreamPart. The result points into `bytes`. Returns nullopt if `bytes` is
+// Parses a serialized StreamItem. The result points into `bytes`. Returns nullopt if `bytes` is
 // damaged.
-[[nodiscard]] inline std::optional<StreamPart> parse_stream_part(std::string_view bytes) {
+[[nodiscard]] inline std::optional<StreamItem> parse_stream_item(std::string_view bytes) {
   constexpr std::size_t kMinWordCount = 4;
   const auto word_count = take_varint(bytes);
   if (!word_count || *word_count < kMinWordCount || *word_count > bytes.size()) return std::nullopt;
-  StreamPart part;
-  part.reserve(*word_count);
+  StreamItem item;
+  item.reserve(*word_count);
   for (std::uint64_t i = 0; i < *word_count; ++i) {
     const auto size = take_varint(bytes);
     if (!size || *size > bytes.size()) return std::nullopt;
-    part.push_back(bytes.substr(0, *size));
+    item.push_back(bytes.substr(0, *size));
     bytes.remove_prefix(*size);
   }
-  return bytes.empty() ? std::optional(part) : std::nullopt;
+  return bytes.empty() ? std::optional(item) : std::nullopt;
 }
 
 // The id of a stream entry, such as 1700000000000-0.
@@ -369,17 +369,17 @@ inline constexpr std::size_t kTargetRecordSizeBytes = 64 << 10;
 
 // One element of a collection or stream.
 struct Element {
-  std::string_view name;        // a hash field, set member, list element or serialized StreamPart
+  std::string_view name;        // a hash field, set member, list element or serialized StreamItem
   std::string_view value = {};  // value of a hash field
   double score = 0;
-  bool is_stream_part = false;      // `name` is a serialized StreamPart
+  bool is_stream_item = false;      // `name` is a serialized StreamItem
   std::uint64_t expires_at_ms = 0;  // expiry time of a hash field; 0: never
 
   // Returns the size of the longest argument that a client would send to create this element.
   [[nodiscard]] std::size_t longest_argument_bytes() const {
-    if (!is_stream_part) return std::max(name.size(), value.size());
+    if (!is_stream_item) return std::max(name.size(), value.size());
     std::size_t longest_bytes = 0;
-    for (const std::string_view word : parse_stream_part(name).value_or(StreamPart())) {
+    for (const std::string_view word : parse_stream_item(name).value_or(StreamItem())) {
       longest_bytes = std::max(longest_bytes, word.size());
     }
     return longest_bytes;
@@ -471,7 +471,7 @@ class ElementReader {
   [[nodiscard]] bool next(Element& element) {
     if (cursor_.is_at_end() || is_damaged()) return false;
     element = {cursor_.read_bytes(cursor_.read_varint())};
-    element.is_stream_part = type_ == RecordType::kStream;
+    element.is_stream_item = type_ == RecordType::kStream;
     if (is_hash(type_)) element.value = cursor_.read_bytes(cursor_.read_varint());
     if (type_ == RecordType::kExpiringHash) element.expires_at_ms = cursor_.read_varint();
     if (type_ == RecordType::kSortedSet) {

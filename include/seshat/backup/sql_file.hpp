@@ -74,7 +74,7 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Reads a whole SQL backup file, and passes its bytes to `write`. Returns an error if the file is
 // damaged, or does not belong to the key-value backup that `kv_backup_info` describes.
-[[nodiscard]] inline Result<void> read_sql_file(
+[[nodiscard]] inline Result<void> copy_and_verify_sql_file(
     InputFile& file, const BackupInfo& kv_backup_info,
     const std::function<Result<void>(std::string_view)>& write) {
   const std::size_t trailer_bytes = sql_file_trailer(kv_backup_info, 0).size();

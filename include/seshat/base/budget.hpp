@@ -144,7 +144,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   // call this for row values; put() counts those.
   bool charge_memory(std::uint64_t bytes) {
     extra_memory_bytes_ += bytes;
-    return check_memory_limit();
+    return enforce_memory_limit();
   }
   // Counts a changed row's key and a fixed overhead against the memory limit. The row's value is
   // counted separately.
@@ -169,7 +169,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
     recorded_value_bytes = value.size();
     // Skip the write once the budget is exceeded. The log entry's changes will be discarded anyway,
     // and buffering them could take much memory.
-    if (check_memory_limit()) rows_.put(key, value);
+    if (enforce_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
     if (const auto changed_row = value_sizes_by_row_hash_.find(hash_row_key(key));
@@ -201,7 +201,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   }
   // Sets `is_over_budget_` if the memory limit is exceeded. Returns true if still within the
   // budget.
-  bool check_memory_limit() {
+  bool enforce_memory_limit() {
     is_over_budget_ =
         is_over_budget_ || changed_value_bytes_ + extra_memory_bytes_ > budget_.max_memory_bytes;
     return !is_over_budget_;

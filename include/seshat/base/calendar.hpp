@@ -18,7 +18,7 @@
 namespace seshat {
 
 // Formats a Unix time in ISO 8601, such as "2027-01-31T13:05:00.250000Z".
-[[nodiscard]] inline std::string format_iso_time(std::uint64_t time_us) {
+[[nodiscard]] inline std::string format_iso_time_us(std::uint64_t time_us) {
   const auto unix_secs = static_cast<std::time_t>(time_us / 1'000'000);
   std::tm utc_time{};
   std::string text(32, '\0');

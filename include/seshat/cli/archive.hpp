@@ -43,8 +43,8 @@ inline void check_wal_history(const std::string& history_dir,
     }
     report.restorable_ranges_text += last_commit_us == 0
                                          ? "  WAL without a commit\n"
-                                         : "  from " + format_iso_time(first_commit_us) + " to " +
-                                               format_iso_time(last_commit_us) + "\n";
+                                         : "  from " + format_iso_time_us(first_commit_us) +
+                                               " to " + format_iso_time_us(last_commit_us) + "\n";
     for (const std::string& file : wal_reader.damaged_files(first_record->start_lsn, end_lsn))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
     if (wal_reader.has_wal_after(end_lsn))
@@ -90,10 +90,10 @@ inline void check_wal_history(const std::string& history_dir,
   };
   if (!arguments.empty() && !arguments[0].starts_with('-'))
     arguments.insert(arguments.begin(), "--sql.archive_dir");
-  const CommandLine command_line = parse_command_line(arguments, environment);
-  const std::string& directory = command_line.config.sql.archive_dir;
-  if (!command_line.problems.empty())
-    return report_error(command_line.problems.front().text(), kBadUsage);
+  const ConfigLoadResult config_result = load_config(arguments, environment);
+  const std::string& directory = config_result.config.sql.archive_dir;
+  if (!config_result.problems.empty())
+    return report_error(config_result.problems.front().text(), kBadUsage);
   if (directory.empty() || backup::is_url(directory))
     return report_error("name a directory, or a --config FILE with sql.archive_dir", kBadUsage);
   const Result<ArchiveReport> report = check_archive(directory);

@@ -134,7 +134,7 @@ class NodeBackupReader final : public backup::RecordSource {
   if (summary.sql_size_bytes != 0) text += " and the SQL database";
   return summary.sql_restored_until_us == 0
              ? text
-             : text + " as of " + format_iso_time(summary.sql_restored_until_us);
+             : text + " as of " + format_iso_time_us(summary.sql_restored_until_us);
 }
 
 // A sink that passes records on to another sink and counts the ACL users among them.

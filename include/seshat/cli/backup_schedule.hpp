@@ -74,8 +74,8 @@ inline bool has_recent_backup(const std::vector<std::string>& backup_names,
 // Sorts backup names into the order of deletion, oldest first. A date in the future means that the
 // clock was wrong. Backups with such a date sort first, so that they don't outlive backups that
 // were in fact made later.
-inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> backup_names,
-                                                    WallClock::time_point now) {
+inline std::vector<std::string> sorted_in_deletion_order(std::vector<std::string> backup_names,
+                                                         WallClock::time_point now) {
   std::sort(backup_names.begin(), backup_names.end());
   const auto first_future_backup =
       std::upper_bound(backup_names.begin(), backup_names.end(), backup_file_name(now));
@@ -174,7 +174,7 @@ class BackupScheduler {
     if (const auto file_names = backup::list_folder(folder_); !file_names)
       return report_failure(file_names.error().text);
     for (;;) {
-      const int exit_code = back_up_from_any_node();
+      const int exit_code = run_backup_round();
       if (options_.runs_once || exit_code == kBadUsage) return exit_code;
       const auto next_check_at = Clock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
@@ -194,7 +194,7 @@ class BackupScheduler {
 
   // Makes a backup if one is due, and then deletes old backups. Tries the known nodes in turn,
   // starting with the one that worked last time. Returns an exit code.
-  [[nodiscard]] int back_up_from_any_node() {
+  [[nodiscard]] int run_backup_round() {
     int exit_code = kNotReachable;
     for (std::size_t i = 0;
          i < node_addresses_.size() && exit_code != kDone && exit_code != kBadUsage; ++i) {
@@ -225,7 +225,7 @@ class BackupScheduler {
     }
     cluster_suffix_ = "-" + cluster_id.substr(0, 8) + (options_.omits_sql ? "-keys" : "");
     return outcome.exit_code == kDone && cluster_id.empty()
-               ? detail::make_refusal_outcome("the cluster is still being founded")
+               ? detail::make_refusal_outcome("the cluster is still being created")
                : outcome;
   }
 
@@ -261,23 +261,24 @@ class BackupScheduler {
   // separate SQL file. Partial uploads are deleted after a day. With --archive, obsolete WAL is
   // deleted too.
   [[nodiscard]] Result<void> delete_old_backups() {
-    std::vector<std::string> old_backups =
-        detail::sorted_oldest_first(cluster_backup_names_, Clock::now());
-    const auto first_kept = old_backups.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
-                                                    options_.backups_to_keep, old_backups.size()));
-    const std::string oldest_kept_backup = *std::min_element(first_kept, old_backups.end());
-    old_backups.erase(first_kept, old_backups.end());
-    const std::string day_old_backup_name =
+    std::vector<std::string> backups_to_delete =
+        detail::sorted_in_deletion_order(cluster_backup_names_, Clock::now());
+    const auto first_kept =
+        backups_to_delete.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
+                                      options_.backups_to_keep, backups_to_delete.size()));
+    const std::string oldest_kept_backup = *std::min_element(first_kept, backups_to_delete.end());
+    backups_to_delete.erase(first_kept, backups_to_delete.end());
+    const std::string abandoned_upload_cutoff_name =
         detail::backup_file_name(Clock::now() - std::chrono::hours(24));
     for (const std::string& name : file_names_in_folder_) {
       const std::string backup_name = name.substr(0, name.find('.')) + ".backup";
-      const bool is_old =
-          std::ranges::count(old_backups, backup_name) != 0 &&
+      const bool is_beyond_retention =
+          std::ranges::count(backups_to_delete, backup_name) != 0 &&
           (name == backup_name || name == backup_name + std::string(backup::kSqlBackupFileSuffix));
       const bool is_abandoned_upload =
           name == backup_name + std::string(backup::kPartialUploadSuffix) &&
-          is_backup_of_this_cluster(backup_name) && backup_name < day_old_backup_name;
-      if (!is_old && !is_abandoned_upload) continue;
+          is_backup_of_this_cluster(backup_name) && backup_name < abandoned_upload_cutoff_name;
+      if (!is_beyond_retention && !is_abandoned_upload) continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
         return removed;
       if (!options_.prints_json)

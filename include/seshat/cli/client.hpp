@@ -571,10 +571,10 @@ inline CommandOutcome call_with_retries(const Options& options,
     request_may_take_effect = request_may_take_effect || outcome.exit_code == kInProgress;
     const bool is_timed_out = SteadyClock::now() + retry_delay > deadline;
     if (!is_temporary_failure(outcome.reply) || is_timed_out) {
-      const bool is_unknown_outcome_explained =
+      const bool message_states_uncertainty =
           outcome.exit_code == kInProgress && outcome.reply.kind != resp::Kind::kError;
       if (request_may_take_effect) outcome.exit_code = kInProgress;
-      if (request_may_take_effect && !is_unknown_outcome_explained)
+      if (request_may_take_effect && !message_states_uncertainty)
         outcome.error_message += "; it may still happen";
       if (is_temporary_failure(outcome.reply)) {
         outcome.error_message += "; gave up after " + timeout_text +

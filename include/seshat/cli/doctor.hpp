@@ -157,7 +157,7 @@ namespace seshat::cli {
 class Doctor {
  public:
   explicit Doctor(const Settings& settings)
-      : settings_(settings), config_(settings.command_line.config) {}
+      : settings_(settings), config_(settings.config_result.config) {}
 
   // Runs all checks of `seshat doctor`, and returns their results.
   [[nodiscard]] Findings run_checks() {
@@ -189,10 +189,10 @@ class Doctor {
 
   void check_settings() {
     completed_checks_.emplace_back("the settings, and the files that they name");
-    for (const ConfigDiagnostic& problem : settings_.command_line.problems) {
+    for (const ConfigDiagnostic& problem : settings_.config_result.problems) {
       findings_.push_back({Severity::kProblem, problem.text(), "correct this setting"});
     }
-    for (const ConfigDiagnostic& warning : settings_.command_line.warnings) {
+    for (const ConfigDiagnostic& warning : settings_.config_result.warnings) {
       findings_.push_back({Severity::kWarning, warning.text()});
     }
   }
@@ -205,7 +205,7 @@ class Doctor {
     }
     completed_checks_.emplace_back("the limit of open files, and the clock");
     add_findings(check_open_file_limit(
-        reserve_client_descriptors(config_, config_.limits.max_concurrent_client_connections),
+        raise_file_limit_for_clients(config_, config_.limits.max_concurrent_client_connections),
         config_));
 #if __has_include(<sys/timex.h>)
     timex clock_status{};

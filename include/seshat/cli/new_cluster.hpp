@@ -64,14 +64,14 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   Settings settings = load_settings(arguments, {});
   // Use the highest possible size limits, so that data from any cluster fits. Set them after
   // load_settings(), which would reject them as too high for this node's memory.
-  Config::Limits& limits = settings.command_line.config.limits;
+  Config::Limits& limits = settings.config_result.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;
   limits.max_request_size_bytes = backup::kMaxRecordSizeBytes;
   limits.max_memory_per_write_mb = 1024;
-  settings.command_line.config.sql.is_restored = options.has_sql;
-  settings.command_line.config.node.client_addr.clear();
-  settings.command_line.config.node.advertise_client_addr.clear();
+  settings.config_result.config.sql.is_restored_from_backup = options.has_sql;
+  settings.config_result.config.node.client_addr.clear();
+  settings.config_result.config.node.advertise_client_addr.clear();
   return settings;
 }
 
@@ -128,10 +128,10 @@ class NewClusterWriter final : public backup::RecordSink {
   // Opens the in-process node in the staging directory, and runs the node on a new thread.
   [[nodiscard]] Result<void> start_node(const NewClusterOptions& options) {
     settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
-    const CommandLine& command_line = settings_.command_line;
-    if (!command_line.problems.empty()) return Error{command_line.problems.front().text()};
-    const Logger logger(LogLevel::kError, command_line.config.log.format);
-    auto server = open_server(command_line.config, settings_.credentials, logger, nullptr);
+    const ConfigLoadResult& config_result = settings_.config_result;
+    if (!config_result.problems.empty()) return Error{config_result.problems.front().text()};
+    const Logger logger(LogLevel::kError, config_result.config.log.format);
+    auto server = open_server(config_result.config, settings_.credentials, logger, nullptr);
     if (!server) return server.error();
     server_ = *std::move(server);
     node_thread_ = std::thread([this] { run_node(); });
@@ -172,7 +172,7 @@ class NewClusterWriter final : public backup::RecordSink {
         lock, [&] { return in_flight_batch_count_ <= max_batch_count || !first_error_.empty(); });
     if (first_error_.empty()) return {};
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
-                 detail::explain_write_error(first_error_, settings_.command_line.config.limits)};
+                 detail::explain_write_error(first_error_, settings_.config_result.config.limits)};
   }
   // Stops the node, and waits until all its data is on disk.
   void stop_node() {
@@ -290,8 +290,7 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
   while (std::chrono::steady_clock::now() < deadline) {
-    if (Result<void> health_check = wait_for_in_flight_batches(0); !health_check)
-      return health_check;
+    if (Result<void> wait_result = wait_for_in_flight_batches(0); !wait_result) return wait_result;
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();
     server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
@@ -309,7 +308,7 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
 // concurrently. But a batch that continues a collection waits for all earlier batches, so that the
 // elements stay in order.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
-  const std::uint64_t shard_count = settings_.command_line.config.cluster.shards;
+  const std::uint64_t shard_count = settings_.config_result.config.cluster.shards;
   if (const std::uint32_t database_count = shard_count > 1 ? kMaxDatabases : kStandardDatabaseCount;
       record.database >= database_count) {
     return Error{"the data has keys in database " + std::to_string(record.database) +

@@ -172,11 +172,11 @@ namespace detail {
 inline std::optional<std::string> data_dir_from_arguments(const Arguments& arguments,
                                                           const Environment& environment,
                                                           std::ostream& err) {
-  const CommandLine command_line = parse_command_line(arguments, environment);
-  for (const ConfigDiagnostic& problem : command_line.problems)
+  const ConfigLoadResult config_result = load_config(arguments, environment);
+  for (const ConfigDiagnostic& problem : config_result.problems)
     err << "seshat recover: " << problem.text() << "\n";
-  if (!command_line.problems.empty()) return std::nullopt;
-  if (command_line.locations.contains("node.data_dir")) return command_line.config.node.data_dir;
+  if (!config_result.problems.empty()) return std::nullopt;
+  if (config_result.locations.contains("node.data_dir")) return config_result.config.node.data_dir;
   err << "seshat recover: which data directory? Use --data-dir DIR, or --config FILE\n";
   return std::nullopt;
 }
@@ -290,7 +290,7 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
          "  seshat join HOST:PORT --id ID --internal-addr HOST:PORT --data-dir DIR\n\n"
          "Give them the same cluster.secret or [peer_tls] as this node.\n"
          "With cluster.auto_join, start them as before. Their cluster.initial_members must list\n"
-         "this node, or they found a second cluster.\n";
+         "this node, or they create a second cluster.\n";
   return kDone;
 }
 

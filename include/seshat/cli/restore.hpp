@@ -128,7 +128,8 @@ inline Result<void> read_legacy_sql_file(const std::string& location,
     return Error{"its SQL database is in a second file, which is missing (" + file.error().text +
                  "); --without-sql restores only the keys"};
   const Result<void> rewind_result = file->rewind();
-  return rewind_result ? backup::read_sql_file(*file, backup_info, on_sql_chunk) : rewind_result;
+  return rewind_result ? backup::copy_and_verify_sql_file(*file, backup_info, on_sql_chunk)
+                       : rewind_result;
 }
 
 // Returns whether the backup was made after the --until time. Users see a backup's time in whole
@@ -159,7 +160,7 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   const backup::BackupInfo& info = (*source)->info();
   summary.info = info;
   if (is_backup_after_target_time(info, options))
-    return Error{"this backup was made after " + format_iso_time(*options.sql_restore_until_us) +
+    return Error{"this backup was made after " + format_iso_time_us(*options.sql_restore_until_us) +
                  ": use an older one"};
   if (info.has_separate_sql_file && !options.omits_sql) {
     if (Result<void> read_result = read_legacy_sql_file(file.name(), info, on_sql_chunk);

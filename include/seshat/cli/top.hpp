@@ -191,9 +191,9 @@ class NodePoller {
     const auto now = detail::SteadyClock::now();
     const auto elapsed = std::chrono::ceil<std::chrono::milliseconds>(now - sampled_at_);
     CallStatsByCommand cumulative_stats = parse_latency_histograms(*histograms);
-    for (const auto& [name, command_total] : cumulative_stats) {
+    for (const auto& [name, cumulative_calls] : cumulative_stats) {
       if (!previous_cumulative_stats_ || is_monitoring_command(name)) continue;
-      CallStats calls = command_total.delta_since((*previous_cumulative_stats_)[name]);
+      CallStats calls = cumulative_calls.delta_since((*previous_cumulative_stats_)[name]);
       if (calls.count <= own_call_counts_[name]) continue;
       const auto elapsed_ms = static_cast<std::uint64_t>(elapsed.count()) + 1;
       calls.count = ((calls.count - own_call_counts_[name]) * 1000 + elapsed_ms / 2) / elapsed_ms;
@@ -241,17 +241,17 @@ class LargestKeyScanner {
     last_error_.clear();
     for (const detail::DatabaseSize& database_size : databases)
       total_key_count_ += database_size.key_count;
-    const std::uint64_t scanned_count_goal = scanned_key_count_ + kKeysPerBatch;
+    const std::uint64_t target_scanned_count = scanned_key_count_ + kKeysPerBatch;
     for (const detail::DatabaseSize& database_size : databases) {
       if (database_size.database < current_database_) continue;
       if (database_size.database > current_database_) cursor_ = "0";
       current_database_ = database_size.database;
-      if (scanned_key_count_ >= scanned_count_goal) return;
+      if (scanned_key_count_ >= target_scanned_count) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
       for (std::size_t page_count = 0; page_count < kMaxScanCallsPerBatch; ++page_count) {
         if (!scan_next_page(leader_poller)) last_error_ = leader_poller.last_error();
         if (!last_error_.empty() || cursor_ == "0" ||
-            scanned_key_count_ + kKeysPerBatch / 2 >= scanned_count_goal)
+            scanned_key_count_ + kKeysPerBatch / 2 >= target_scanned_count)
           break;
       }
       if (!last_error_.empty() || cursor_ != "0") return;

@@ -64,8 +64,8 @@ struct TracedReply {
 
 namespace trace_detail {
 
-// One step of a trace, shown as one row of the table.
-struct StepRow {
+// One span of a trace, shown as one row of the table.
+struct SpanRow {
   std::string name;
   std::uint64_t node = 0;
   std::size_t depth = 0;
@@ -83,17 +83,17 @@ inline std::string replace_unprintable(std::string text) {
   return text;
 }
 
-// Converts each step of a trace to a row of the printed table.
-inline std::vector<StepRow> parse_step_rows(const resp::Value& trace) {
+// Converts each span of a trace to a row of the printed table.
+inline std::vector<SpanRow> parse_span_rows(const resp::Value& trace) {
   constexpr std::size_t kMaxDepth = 8;
-  std::vector<StepRow> rows;
-  const resp::Value* steps = detail::find_field(trace, "steps");
-  if (steps == nullptr) return rows;
-  for (const resp::Value& step : steps->elements) {
-    rows.push_back({replace_unprintable(detail::field_as_text(step, "name")),
-                    number_field_or_zero(step, "node"),
-                    std::min<std::size_t>(number_field_or_zero(step, "depth"), kMaxDepth),
-                    number_field_or_zero(step, "begin-us"), number_field_or_zero(step, "took-us")});
+  std::vector<SpanRow> rows;
+  const resp::Value* spans = detail::find_field(trace, "steps");
+  if (spans == nullptr) return rows;
+  for (const resp::Value& span : spans->elements) {
+    rows.push_back({replace_unprintable(detail::field_as_text(span, "name")),
+                    number_field_or_zero(span, "node"),
+                    std::min<std::size_t>(number_field_or_zero(span, "depth"), kMaxDepth),
+                    number_field_or_zero(span, "begin-us"), number_field_or_zero(span, "took-us")});
   }
   return rows;
 }
@@ -106,7 +106,7 @@ inline std::string format_us_as_ms(std::uint64_t us) {
 
 // Returns the bar of '#' characters for `row`, on a time axis that ends at `trace_end_us`. A bar
 // has at least one character.
-inline std::string format_timeline_bar(const StepRow& row, std::uint64_t trace_end_us) {
+inline std::string format_timeline_bar(const SpanRow& row, std::uint64_t trace_end_us) {
   constexpr std::uint64_t kTimelineWidth = 40;
   const auto column_at = [&](std::uint64_t us) {
     return us * kTimelineWidth / std::max<std::uint64_t>(trace_end_us, 1);
@@ -124,14 +124,14 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
 
 }  // namespace trace_detail
 
-// Formats the steps of a trace as a table with a bar for each step.
+// Formats the spans of a trace as a table with a bar for each span.
 [[nodiscard]] inline std::string format_trace_timeline(const resp::Value& trace) {
   using trace_detail::format_us_as_ms;
   using trace_detail::pad_to_width;
-  const std::vector<trace_detail::StepRow> rows = trace_detail::parse_step_rows(trace);
+  const std::vector<trace_detail::SpanRow> rows = trace_detail::parse_span_rows(trace);
   std::size_t name_width = 4;
   std::uint64_t trace_end_us = 0;
-  for (const trace_detail::StepRow& row : rows) {
+  for (const trace_detail::SpanRow& row : rows) {
     name_width = std::max(name_width, 2 * row.depth + row.name.size());
     trace_end_us = std::max(trace_end_us, row.begin_us + row.duration_us);
   }
@@ -139,7 +139,7 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
   std::string out = pad_to_width("STEP", name_width, Align::kLeft) + "  NODE  " +
                     pad_to_width("START-MS", time_width, Align::kRight) + "  " +
                     pad_to_width("TOOK-MS", time_width, Align::kRight) + "\n";
-  for (const trace_detail::StepRow& row : rows) {
+  for (const trace_detail::SpanRow& row : rows) {
     out += pad_to_width(std::string(2 * row.depth, ' ') + row.name, name_width, Align::kLeft) +
            "  " + pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.begin_us), time_width, Align::kRight) + "  " +

@@ -83,8 +83,8 @@ class ClusterChangeCoordinator {
   void add_replica(Replica& replica) {
     if (replica.group_kind() == GroupKind::kSql) sql_replica_ = &replica;
     if (sql_replica_ != &replica)
-      (replica.is_on_selected_nodes() ? shard_replicas_ : cluster_wide_replicas_)[replica.group()] =
-          &replica;
+      (replica.is_partially_replicated() ? shard_replicas_
+                                         : cluster_wide_replicas_)[replica.group()] = &replica;
   }
 
   // ---- requests
@@ -258,13 +258,12 @@ class ClusterChangeCoordinator {
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
-    SystemGroupStateAtElection& state_at_election = system_states_at_election_[group];
-    if (state_at_election.elected_in_term != raft.current_term()) {
-      state_at_election = {raft.current_term(), system_raft.current_term(),
-                           system_raft.round_received()};
+    SystemHeartbeatBaseline& baseline = system_heartbeat_baselines_[group];
+    if (baseline.elected_in_term != raft.current_term()) {
+      baseline = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
     }
-    return system_raft.current_term() > state_at_election.system_term ||
-           system_raft.round_received() > state_at_election.system_round;
+    return system_raft.current_term() > baseline.system_term ||
+           system_raft.round_received() > baseline.heartbeat_round;
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_leadership_away(Replica& replica) {
@@ -422,12 +421,12 @@ class ClusterChangeCoordinator {
   Placement* placement_;
   // The system group's term and heartbeat round, saved after this node wins an election in another
   // Raft group. has_heard_from_system_leader() checks whether they have advanced since.
-  struct SystemGroupStateAtElection {
+  struct SystemHeartbeatBaseline {
     Term elected_in_term;
     Term system_term;
-    std::uint64_t system_round = 0;  // the last heartbeat round received in the system group
+    std::uint64_t heartbeat_round = 0;  // the last heartbeat round received in the system group
   };
-  std::map<GroupId, SystemGroupStateAtElection> system_states_at_election_;
+  std::map<GroupId, SystemHeartbeatBaseline> system_heartbeat_baselines_;
   const Clock& clock_;
   OtherNodes& other_nodes_;
 
@@ -440,7 +439,7 @@ class ClusterChangeCoordinator {
   // The pending request about moving keys between shards, if any.
   std::optional<AdminRequest> pending_key_move_request_;
   // A backup time that is not stored in the membership record yet.
-  std::optional<std::uint64_t> backup_time_to_record_ms_;
+  std::optional<std::uint64_t> pending_backup_time_ms_;
   std::deque<PendingRequest> pending_requests_;
   bool was_self_removed_ = false;
   std::uint64_t next_leader_transfer_at_ms_ = 0;
@@ -493,14 +492,14 @@ inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& req
   const Hello& hello = request.hello;
   CallReply reply = membership_.make_join_reply(hello);
   if (reply.status != CallStatus::kAccepted) return on_reply(std::move(reply));
-  const bool is_recorded = !membership_.record_with_new_member(hello, 0).has_value();
+  const bool is_recorded = !membership_.membership_with_new_member(hello, 0).has_value();
   if (is_recorded) return on_reply(std::move(reply));
   pending_joins_[hello.node_id] = hello;
   add_pending_request(
       hello.node_id,
       [this, hello] {
-        return membership_.record_with_new_member(hello, 0) ? RequestStage::kRequested
-                                                            : RequestStage::kDone;
+        return membership_.membership_with_new_member(hello, 0) ? RequestStage::kRequested
+                                                                : RequestStage::kDone;
       },
       // Check the join again before replying: another node with this id may have joined first.
       [this, hello, on_reply = std::move(on_reply)](CallReply final_reply) {
@@ -576,12 +575,12 @@ inline std::optional<std::string> ClusterChangeCoordinator::why_cannot_promote(N
 
 inline void ClusterChangeCoordinator::record_backup_time(std::uint64_t backup_time_ms,
                                                          ReplyCallback on_reply) {
-  backup_time_to_record_ms_ = backup_time_ms;
+  pending_backup_time_ms_ = backup_time_ms;
   add_pending_request(
       {},
       [this] {
-        return backup_time_to_record_ms_ || !leads_system_group() ? RequestStage::kRequested
-                                                                  : RequestStage::kDone;
+        return pending_backup_time_ms_ || !leads_system_group() ? RequestStage::kRequested
+                                                                : RequestStage::kDone;
       },
       std::move(on_reply));
 }
@@ -625,7 +624,7 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
                                                    "; seshat shards lists them"});
   }
   if (!placement_->shard_map()) {
-    return on_reply({CallStatus::kNotReady, "the cluster is still being founded"});
+    return on_reply({CallStatus::kNotReady, "the cluster is still being created"});
   }
   if (const auto refusal_reason = why_cannot_lead(node))
     return on_reply({CallStatus::kRefused, *refusal_reason});
@@ -664,7 +663,7 @@ inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& re
                                                           ReplyCallback on_reply) {
   const NodeId target_node = request.node;
   if (!membership_.record()) {
-    return on_reply({CallStatus::kNotReady, "the cluster is still being founded"});
+    return on_reply({CallStatus::kNotReady, "the cluster is still being created"});
   }
   if (const auto refusal_reason = why_cannot_lead(target_node))
     return on_reply({CallStatus::kRefused, *refusal_reason});
@@ -747,11 +746,11 @@ inline void ClusterChangeCoordinator::tick() {
 inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membership_record(
     std::uint64_t time_ms) {
   if (!membership_.record()) return std::nullopt;
-  if (backup_time_to_record_ms_ == membership_.record()->last_backup_at_ms)
-    backup_time_to_record_ms_.reset();
-  if (backup_time_to_record_ms_) {
+  if (pending_backup_time_ms_ == membership_.record()->last_backup_at_ms)
+    pending_backup_time_ms_.reset();
+  if (pending_backup_time_ms_) {
     ClusterMembership next_record = *membership_.record();
-    next_record.last_backup_at_ms = *backup_time_to_record_ms_;
+    next_record.last_backup_at_ms = *pending_backup_time_ms_;
     ++next_record.membership_version;
     return next_record;
   }
@@ -760,7 +759,7 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
     const bool is_still_accepted =
         membership_.make_join_reply(hello).status == CallStatus::kAccepted;
     auto next_record =
-        is_still_accepted ? membership_.record_with_new_member(hello, time_ms) : std::nullopt;
+        is_still_accepted ? membership_.membership_with_new_member(hello, time_ms) : std::nullopt;
     if (next_record) return next_record;
     pending_joins_.erase(pending_joins_.begin());
   }
@@ -783,16 +782,17 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
         (wanted_state != MemberState::kLeaving ||
          (would_any_voter_remain_without(node) && is_drained(node) &&
           (request->second.force || can_elect_leader_without(node))));
-    if (can_change_now) return membership_.record_with_member_state(node, wanted_state, time_ms);
+    if (can_change_now)
+      return membership_.membership_with_member_state(node, wanted_state, time_ms);
     request = is_applicable ? std::next(request) : requested_member_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
     const bool should_auto_promote = info.state == MemberState::kJoining && options_.auto_promote;
     if (should_auto_promote && has_caught_up(node)) {
-      return membership_.record_with_member_state(node, MemberState::kActive, time_ms);
+      return membership_.membership_with_member_state(node, MemberState::kActive, time_ms);
     }
     if (info.state == MemberState::kLeaving && has_left_cluster_wide_groups(node)) {
-      return membership_.record_with_member_state(node, MemberState::kRemoved, time_ms);
+      return membership_.membership_with_member_state(node, MemberState::kRemoved, time_ms);
     }
   }
   return std::nullopt;
@@ -801,7 +801,7 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
 // Makes the Raft configuration of `group` match the membership record or the shard map. This node
 // must lead the group. Changes no members while this node's membership record may be stale.
 inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Replica& replica) {
-  if (!membership_.have_all_founders_started() && !replica.is_on_selected_nodes()) return;
+  if (!membership_.have_initial_members_started() && !replica.is_partially_replicated()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // The log has no configuration yet. Append the initial members, so that the group's membership
@@ -819,7 +819,7 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
   const bool is_system_replica_current =
       system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
   if (!has_heard_from_system_leader(group, raft)) return;
-  if (is_system_replica_current && replica.is_on_selected_nodes())
+  if (is_system_replica_current && replica.is_partially_replicated())
     return placement_->reconcile_members(replica);
   if (!is_system_replica_current || (group != kSystemGroup && !is_system_group_config_current()))
     return;
@@ -855,7 +855,7 @@ inline void ClusterChangeCoordinator::answer_pending_requests() {
     pending_joins_.clear();
     requested_member_states_.clear();
     leader_requests_by_shard_.clear();
-    backup_time_to_record_ms_.reset();
+    pending_backup_time_ms_.reset();
   }
   std::erase_if(leader_requests_by_shard_, [this](const auto& leader_request) {
     const GroupInfo& shard_info = *placement_->shard_map_entry(leader_request.first);

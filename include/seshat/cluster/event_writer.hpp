@@ -272,14 +272,16 @@ class EventWriter final : public RaftListener {
   void report_lease_change(ReportedGroupState& reported, const raft::Raft& raft) {
     const std::uint64_t lease_end_ms =
         raft.has_lease(now_.raft_time_ms) ? raft.lease_until_ms() : 0;
-    const bool has_ended = lease_end_ms <= now_.raft_time_ms;
-    const bool has_reported_lease_ended = reported.lease_until_ms <= now_.raft_time_ms;
-    if (lease_end_ms == reported.lease_until_ms || (has_ended && has_reported_lease_ended)) return;
+    const bool is_lease_expired = lease_end_ms <= now_.raft_time_ms;
+    const bool is_reported_lease_expired = reported.lease_until_ms <= now_.raft_time_ms;
+    if (lease_end_ms == reported.lease_until_ms || (is_lease_expired && is_reported_lease_expired))
+      return;
     if (!sink_.wants_event(EventKind::kLease)) return;
     reported.lease_until_ms = lease_end_ms;
     EventLine line = this->begin_line(EventKind::kLease, reported);
     line.add_time_as_ms(
-        "until", has_ended ? 0 : now_.event_time_us + (lease_end_ms - now_.raft_time_ms) * 1000);
+        "until",
+        is_lease_expired ? 0 : now_.event_time_us + (lease_end_ms - now_.raft_time_ms) * 1000);
     write_line(EventKind::kLease, line, "thesis 6.4");
   }
   // Writes an event if the election timer has restarted. While the timeout is unchanged, writes at

@@ -83,7 +83,7 @@ class RequestForwarder {
     // Returns the timestamp that a new log entry would get now. Called on the group's leader.
     [[nodiscard]] virtual std::uint64_t leader_clock_ms(GroupId group) const = 0;
     // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
-    [[nodiscard]] virtual std::optional<Leadership> leader_if_no_local_replica(
+    [[nodiscard]] virtual std::optional<Leadership> find_remote_leadership(
         GroupId /*group*/) const {
       return std::nullopt;
     }
@@ -322,7 +322,7 @@ class RequestForwarder {
     return replicas_.at(group)->raft();
   }
   [[nodiscard]] Leadership leadership_of(GroupId group) const {
-    const auto remote_leadership = host_.leader_if_no_local_replica(group);
+    const auto remote_leadership = host_.find_remote_leadership(group);
     return remote_leadership ? *remote_leadership : replicas_.at(group)->leadership();
   }
   // Returns whether an overdue request should keep waiting, because its leader is slow but alive.
@@ -331,30 +331,30 @@ class RequestForwarder {
     if (request.is_leader_replaced || !replicas_.contains(request.group) ||
         now_ms + reply_timeout_ms_ >= request.deadline_ms + slow_leader_timeout_ms_)
       return false;
-    return host_.leader_if_no_local_replica(request.group) ||
+    return host_.find_remote_leadership(request.group) ||
            raft_of(request.group).election_elapsed_ms(now_ms) < reply_timeout_ms_;
   }
   [[nodiscard]] bool has_active_listener() const {
     return raft_listener_ != nullptr && raft_listener_->is_listening;
   }
-  // Reports a request event to the listener. `trace_steps` are the steps that the leader sent, if
+  // Reports a request event to the listener. `trace_spans` are the spans that the leader sent, if
   // any. Call it only if has_active_listener().
   void report_request_event(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
-                            const std::vector<TraceStep>* trace_steps = nullptr) const {
-    raft_listener_->on_request_event({kind, waiter.trace_handle().id, group, 0, trace_steps});
+                            const std::vector<TraceSpan>* trace_spans = nullptr) const {
+    raft_listener_->on_request_event({kind, waiter.trace_handle().id, group, 0, trace_spans});
   }
   // Records the leader's reply in the traces of the requests that waited for it.
   void trace_leader_reply(const SentRequest& request, const ForwardedReply& reply) const {
     using Kind = RequestEvent::Kind;
     for (const Waiter* read_waiter : request.read_waiters) {
-      report_request_event(Kind::kLeaderAnswered, request.group, *read_waiter, &reply.steps);
+      report_request_event(Kind::kLeaderAnswered, request.group, *read_waiter, &reply.spans);
     }
     if (request.waiter == nullptr) return;
-    report_request_event(Kind::kLeaderAnswered, request.group, *request.waiter, &reply.steps);
+    report_request_event(Kind::kLeaderAnswered, request.group, *request.waiter, &reply.spans);
     report_request_event(Kind::kReply, request.group, *request.waiter);
   }
   // Returns the lowest trace threshold among `waiters`, or 0 if no waiter is traced. The leader
-  // sends trace steps back only for a request that takes at least that many microseconds.
+  // sends spans back only for a request that takes at least that many microseconds.
   [[nodiscard]] std::uint32_t lowest_trace_threshold_us(const std::vector<Waiter*>& waiters) const {
     std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
@@ -466,7 +466,7 @@ class RequestForwarder {
   void finish_incoming_request(IncomingRequest& incoming, ForwardedReply reply) {
     const IncomingRequestId key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
-      reply.steps =
+      reply.spans =
           raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
     const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
     if (incoming.is_running)
@@ -554,7 +554,7 @@ inline void RequestForwarder::send_read_batch(GroupId group, ReadBatch batch) {
     return;
   }
   // This node's replica may have moved away after the reads were queued.
-  if (host_.leader_if_no_local_replica(group)) return refuse(Refusal::kNotLeader);
+  if (host_.find_remote_leadership(group)) return refuse(Refusal::kNotLeader);
   const NodeId leader = raft_of(group).leader();
   if (leader == NodeId{}) return refuse(refusal_for_unknown_leader(group));
   if (in_flight_totals_[group].count >= kMaxPendingRequests) return refuse(Refusal::kBusy);
@@ -626,7 +626,7 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     decode_integer_or_detail(outcome, reply.integer, request.operation_type);
     return request.waiter->on_done(outcome);
   }
-  if (host_.leader_if_no_local_replica(request.group))
+  if (host_.find_remote_leadership(request.group))
     return fail_waiters(request, Refusal::kOutcomeUnknown, Refusal::kNotLeader);
   if (request.term == raft_of(request.group).current_term()) {
     std::uint64_t& latest_clock_ms = last_seen_leader_clock_ms_[request.group];

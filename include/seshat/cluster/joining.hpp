@@ -36,15 +36,15 @@ class ClusterJoiner {
 
   ClusterJoiner(std::string addr, SendRpc send_rpc)
       : member_addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
-  ClusterJoiner(FoundingDecider decider, SendRpc send_rpc)
-      : send_rpc_(std::move(send_rpc)), founding_decider_(std::move(decider)) {}
+  ClusterJoiner(BootstrapDecider decider, SendRpc send_rpc)
+      : send_rpc_(std::move(send_rpc)), bootstrap_decider_(std::move(decider)) {}
 
   // Starts the next attempt to join, if one is due. Call it every tick with this node's handshake.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     own_hello_ = hello;
     const bool has_joining_ended =
-        membership_ || fatal_error_ || (founding_decider_ && founding_decider_->node_origin());
+        membership_ || fatal_error_ || (bootstrap_decider_ && bootstrap_decider_->node_origin());
     if (is_request_in_flight_ || has_joining_ended || now_ms < next_attempt_at_ms_) return;
     tried_addr_count_ = redirect_count_ = 0;
     ++attempt_count_;
@@ -67,13 +67,13 @@ class ClusterJoiner {
   // nullopt.
   [[nodiscard]] const std::optional<std::string>& fatal_error() const { return fatal_error_; }
 
-  // Returns the state of automatic founding, or null if cluster.auto_join is off.
-  [[nodiscard]] FoundingDecider* founding_decider() {
-    return founding_decider_ ? &*founding_decider_ : nullptr;
+  // Returns the state of the automatic bootstrap, or null if cluster.auto_join is off.
+  [[nodiscard]] BootstrapDecider* bootstrap_decider() {
+    return bootstrap_decider_ ? &*bootstrap_decider_ : nullptr;
   }
   // Returns a description of what this node is waiting for, to be used in log messages.
   [[nodiscard]] std::string wait_reason() const {
-    return founding_decider_ ? wait_reason_ : "the node at " + member_addrs_.front();
+    return bootstrap_decider_ ? wait_reason_ : "the node at " + member_addrs_.front();
   }
 
   static constexpr std::uint64_t kRetryIntervalMs = 2'000;
@@ -84,11 +84,11 @@ class ClusterJoiner {
  private:
   void send_join_request(const std::string& addr) {
     is_request_in_flight_ = true;
-    if (founding_decider_) founding_decider_->on_join_request_started();
+    if (bootstrap_decider_) bootstrap_decider_->on_join_request_started();
     send_rpc_(addr,
               {own_hello_.node_id,
                own_hello_.cluster_id,
-               JoinRequest{own_hello_, founding_decider_.has_value()},
+               JoinRequest{own_hello_, bootstrap_decider_.has_value()},
                {}},
               [this, addr](const Result<CallReply>& reply) {
                 is_request_in_flight_ = false;
@@ -97,14 +97,15 @@ class ClusterJoiner {
   }
   void on_reply(const std::string& addr, const Result<CallReply>& reply) {
     if (!reply) {
-      if (!founding_decider_ || last_failure_reason_.empty())
+      if (!bootstrap_decider_ || last_failure_reason_.empty())
         last_failure_reason_ = reply.error().text;
       return try_next_address();
     }
-    if (founding_decider_) founding_decider_->on_join_reply(*reply);
-    if (founding_decider_ && founding_decider_->node_origin()) return;
+    if (bootstrap_decider_) bootstrap_decider_->on_join_reply(*reply);
+    if (bootstrap_decider_ && bootstrap_decider_->node_origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
-    if (reply->founder_report && reply->founder_report->is_undecided) return try_next_address();
+    if (reply->initial_member_report && reply->initial_member_report->is_undecided)
+      return try_next_address();
     switch (reply->status) {
       case CallStatus::kAccepted:
         if (reply->membership) membership_ = *reply->membership;
@@ -114,7 +115,7 @@ class ClusterJoiner {
         return;
       case CallStatus::kNotLeader:
         last_failure_reason_ = addr + " replied: " + reply->reason;
-        if (founding_decider_ && reply->leader_addr.empty())
+        if (bootstrap_decider_ && reply->leader_addr.empty())
           last_failure_reason_ += " (if it has lost its majority for good, see docs/recovery.md)";
         add_member_address(reply->leader_addr);
         // Follow only a few redirects, because two nodes may each report the other as the leader.
@@ -136,9 +137,9 @@ class ClusterJoiner {
     if (tried_addr_count_ < member_addrs_.size())
       return send_join_request(member_addrs_[tried_addr_count_++]);
     next_attempt_at_ms_ =
-        now_ms_ + (founding_decider_ ? kAutoJoinRetryIntervalMs : kRetryIntervalMs);
-    if (founding_decider_) {
-      wait_reason_ = founding_decider_->end_join_round(now_ms_);
+        now_ms_ + (bootstrap_decider_ ? kAutoJoinRetryIntervalMs : kRetryIntervalMs);
+    if (bootstrap_decider_) {
+      wait_reason_ = bootstrap_decider_->end_join_round(now_ms_);
       if (wait_reason_.empty()) wait_reason_ = "the existing cluster";
       if (!last_failure_reason_.empty())
         wait_reason_ += "; one reason: " + std::exchange(last_failure_reason_, {});
@@ -157,7 +158,7 @@ class ClusterJoiner {
 
   std::vector<std::string> member_addrs_;
   SendRpc send_rpc_;
-  std::optional<FoundingDecider> founding_decider_;
+  std::optional<BootstrapDecider> bootstrap_decider_;
   std::string wait_reason_ = "the other nodes";
   Hello own_hello_;
   std::uint64_t now_ms_ = 0;

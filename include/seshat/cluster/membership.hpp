@@ -33,7 +33,7 @@
 #include <string>
 #include <utility>
 
-#include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/origin.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
@@ -48,19 +48,19 @@ class Membership {
     bool started_empty = false;
   };
 
-  // Creates the membership state of the node `self`. `founder_addrs` is cluster.initial_members,
-  // including this node. The map is empty on a joining node.
-  Membership(LocalNodeInfo self, std::map<NodeId, std::string> founder_addrs)
+  // Creates the membership state of the node `self`. `initial_member_addrs` is
+  // cluster.initial_members, including this node. The map is empty on a joining node.
+  Membership(LocalNodeInfo self, std::map<NodeId, std::string> initial_member_addrs)
       : self_(std::move(self)) {
-    set_founders(std::move(founder_addrs));
+    set_bootstrap_members(std::move(initial_member_addrs));
   }
 
-  // Sets the founders' addresses and data directory ids, which come from the node's NodeOrigin.
-  void set_founders(std::map<NodeId, std::string> founder_addrs,
-                    std::map<NodeId, std::uint64_t> incarnations = {}) {
-    founder_incarnations_ = std::move(incarnations);
-    joins_existing_cluster_ = !founder_addrs.contains(self_.node_id);
-    set_initial_members(std::move(founder_addrs));
+  // Sets the initial members' addresses and data directory ids, which come from the NodeOrigin.
+  void set_bootstrap_members(std::map<NodeId, std::string> initial_member_addrs,
+                             std::map<NodeId, std::uint64_t> incarnations = {}) {
+    initial_member_incarnations_ = std::move(incarnations);
+    joins_existing_cluster_ = !initial_member_addrs.contains(self_.node_id);
+    set_initial_members(std::move(initial_member_addrs));
   }
 
   // Keeps using this node's recorded address ("a.example.com") if its current address is only the
@@ -83,9 +83,10 @@ class Membership {
   // Returns whether the sender of `hello` was removed and still has its old data directory.
   [[nodiscard]] bool is_from_removed_member(const Hello& hello) const {
     if (is_incarnation_fenced(hello.incarnation)) return true;
-    if (!record_) return false;
-    const auto member = record_->members.find(hello.node_id);
-    return member != record_->members.end() && member->second.state == MemberState::kRemoved &&
+    if (!stored_membership_) return false;
+    const auto member = stored_membership_->members.find(hello.node_id);
+    return member != stored_membership_->members.end() &&
+           member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
   }
   // Returns whether the data directory with the id `incarnation` is fenced: banned from the
@@ -136,9 +137,11 @@ class Membership {
   // ---- the system group
   void set_record(ClusterMembership record) {
     if (self_.cluster_id.empty()) self_.cluster_id = record.cluster_id;
-    record_ = std::move(record);
+    stored_membership_ = std::move(record);
   }
-  [[nodiscard]] const std::optional<ClusterMembership>& record() const { return record_; }
+  [[nodiscard]] const std::optional<ClusterMembership>& record() const {
+    return stored_membership_;
+  }
   // Returns the membership record that the leader should propose, or nullopt if the current one is
   // up to date. A new cluster gets the id `fresh_cluster_id`.
   [[nodiscard]] std::optional<ClusterMembership> next_record_to_propose(
@@ -146,45 +149,48 @@ class Membership {
 
   // ---- the cluster version (format/cluster_version.hpp)
   [[nodiscard]] ClusterVersion cluster_version() const {
-    return record_ ? record_->cluster_version() : ClusterVersion::k1_0;
+    return stored_membership_ ? stored_membership_->cluster_version() : ClusterVersion::k1_0;
   }
   // Returns a copy of the membership record with a higher cluster version. Returns nullopt if any
   // member does not accept that version. Also returns nullopt while a member is down, because it
   // may restart with an older release.
-  [[nodiscard]] std::optional<ClusterMembership> record_with_upgraded_version(
+  [[nodiscard]] std::optional<ClusterMembership> membership_with_upgraded_version(
       const std::function<bool(NodeId)>& is_connected) const;
 
   // ---- members
   // Returns the peer addresses of all members that are not removed, including this node.
   [[nodiscard]] std::map<NodeId, std::string> member_addrs() const;
   [[nodiscard]] std::optional<MemberState> member_state(NodeId id) const {
-    if (!record_) return std::nullopt;
-    const auto member = record_->members.find(id);
-    return member == record_->members.end() ? std::nullopt : std::optional(member->second.state);
+    if (!stored_membership_) return std::nullopt;
+    const auto member = stored_membership_->members.find(id);
+    return member == stored_membership_->members.end() ? std::nullopt
+                                                       : std::optional(member->second.state);
   }
   // Returns the voters and learners that the groups should have according to the membership record.
   [[nodiscard]] raft::Configuration desired_configuration() const;
-  // Returns whether every founder has started, or is being removed.
-  [[nodiscard]] bool have_all_founders_started() const {
-    return record_ && std::ranges::none_of(record_->members, [](const auto& member) {
+  // Returns whether every initial member has started, or is being removed.
+  [[nodiscard]] bool have_initial_members_started() const {
+    return stored_membership_ &&
+           std::ranges::none_of(stored_membership_->members, [](const auto& member) {
              return has_never_started(member.second);
            });
   }
-  // Returns whether all members can run Lua scripts. Ignores founders that have never started.
+  // Returns whether all members can run Lua scripts. Ignores initial members that never started.
   [[nodiscard]] bool all_members_support_lua() const {
-    return !record_ || std::ranges::none_of(record_->members, [](const auto& member) {
-      return is_active_or_joining(member.second) && lacks_lua(member.second.capabilities);
-    });
+    return !stored_membership_ ||
+           std::ranges::none_of(stored_membership_->members, [](const auto& member) {
+             return is_active_or_joining(member.second) && lacks_lua(member.second.capabilities);
+           });
   }
   // Returns the reply to a node that asks to join. Call it on the leader of the system group.
   [[nodiscard]] CallReply make_join_reply(const Hello& hello) const;
   // Returns a copy of the membership record with the sender of `hello` added as a learner. Returns
   // nullopt if the sender is already a member.
-  [[nodiscard]] std::optional<ClusterMembership> record_with_new_member(
+  [[nodiscard]] std::optional<ClusterMembership> membership_with_new_member(
       const Hello& hello, std::uint64_t time_ms) const;
   // Returns a copy of the membership record in which member `id` has `state`.
-  [[nodiscard]] ClusterMembership record_with_member_state(NodeId id, MemberState state,
-                                                           std::uint64_t time_ms) const;
+  [[nodiscard]] ClusterMembership membership_with_member_state(NodeId id, MemberState state,
+                                                               std::uint64_t time_ms) const;
   // Takes the cluster id and the peers from the reply to a successful join request. This node uses
   // them until the membership record arrives through the log.
   void on_join_accepted(const ClusterMembership& membership);
@@ -199,17 +205,18 @@ class Membership {
   [[nodiscard]] std::optional<NodeId> peer_blocking_our_vote() const;
   // Returns whether the membership record lists this node with its current data directory.
   [[nodiscard]] bool is_self_recorded_as_member() const {
-    if (!record_) return false;
-    const auto member = record_->members.find(self_.node_id);
-    return member != record_->members.end() && member->second.state != MemberState::kRemoved &&
+    if (!stored_membership_) return false;
+    const auto member = stored_membership_->members.find(self_.node_id);
+    return member != stored_membership_->members.end() &&
+           member->second.state != MemberState::kRemoved &&
            member->second.incarnation == self_.incarnation;
   }
   // Returns whether this node has lost its data: the membership record lists its node id with a
   // different data directory.
   [[nodiscard]] bool has_lost_own_data() const {
-    if (!record_) return false;
-    const auto member = record_->members.find(self_.node_id);
-    return member != record_->members.end() && member->second.incarnation != 0 &&
+    if (!stored_membership_) return false;
+    const auto member = stored_membership_->members.find(self_.node_id);
+    return member != stored_membership_->members.end() && member->second.incarnation != 0 &&
            member->second.incarnation != self_.incarnation;
   }
 
@@ -247,7 +254,7 @@ class Membership {
   // Sets the initial members and their addresses, and updates their hash for the handshake.
   void set_initial_members(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
-    self_.members_hash = hash_founding_settings(initial_members_, self_.shard_count);
+    self_.members_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
@@ -273,13 +280,13 @@ class Membership {
   }
   // Returns the data directory id of node `id`, or 0 if it is unknown.
   [[nodiscard]] std::uint64_t known_incarnation(NodeId id) const {
-    if (record_) {
-      const auto member = record_->members.find(id);
-      if (member != record_->members.end() && member->second.incarnation != 0) {
+    if (stored_membership_) {
+      const auto member = stored_membership_->members.find(id);
+      if (member != stored_membership_->members.end() && member->second.incarnation != 0) {
         return member->second.incarnation;
       }
     }
-    if (founder_incarnations_.contains(id)) return founder_incarnations_.at(id);
+    if (initial_member_incarnations_.contains(id)) return initial_member_incarnations_.at(id);
     const auto peer = peer_hellos_.find(id);
     return peer == peer_hellos_.end() ? 0 : peer->second.incarnation;
   }
@@ -297,18 +304,20 @@ class Membership {
   }
   // Returns whether the peer has data of the old cluster that `seshat recover` has replaced.
   [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
-    return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->previous_cluster_id;
+    return stored_membership_ && !hello.cluster_id.empty() &&
+           hello.cluster_id == stored_membership_->previous_cluster_id;
   }
   // Returns whether the peer has a newer membership record of this cluster. Such a peer is accepted
   // without the membership checks, because a leader has already admitted it. Refusing the peer
   // could keep this node from ever receiving the newer record.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
-    const std::uint64_t own_membership_version = record_ ? record_->membership_version : 0;
+    const std::uint64_t own_membership_version =
+        stored_membership_ ? stored_membership_->membership_version : 0;
     return hello.membership_version > own_membership_version && !describe_cluster_mismatch(hello);
   }
   // Restarts the timer after which forget_silent_peers() forgets the peer. A peer is never
   // forgotten if it already belongs to a cluster with our initial members. Otherwise this node
-  // could found a second cluster while that peer is down.
+  // could create a second cluster while that peer is down.
   void reset_peer_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       peer_silence_secs_.erase(hello.node_id);
@@ -319,11 +328,11 @@ class Membership {
 
   // This node's own identity and addresses.
   LocalNodeInfo self_;
-  bool joins_existing_cluster_ = false;  // this node joins a cluster instead of founding it
+  bool joins_existing_cluster_ = false;  // this node joins a cluster instead of creating it
   std::uint64_t membership_version_at_join_ = 0;
   std::map<NodeId, std::string> initial_members_;
-  // The ids of the founders' data directories, as agreed through cluster.auto_join.
-  std::map<NodeId, std::uint64_t> founder_incarnations_;
+  // The ids of the initial members' data directories, as agreed through cluster.auto_join.
+  std::map<NodeId, std::uint64_t> initial_member_incarnations_;
   std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
   // The peers that have refused this node. A peer stays here until it accepts this node or is
   // forgotten.
@@ -333,7 +342,7 @@ class Membership {
   // The data directory ids of nodes that a shard recovery declared lost. These nodes are refused.
   std::vector<std::uint64_t> fenced_incarnations_;
   // The cluster's member list, as stored in the system group; nullopt: not known yet.
-  std::optional<ClusterMembership> record_;
+  std::optional<ClusterMembership> stored_membership_;
 };
 
 // =================================================================================================
@@ -346,7 +355,7 @@ inline Hello Membership::make_hello(bool log_is_empty, bool voted_for_another) c
   // later ones: the candidate would have data, and empty nodes may not vote while a peer has data.
   hello.has_no_log_or_vote = log_is_empty && !voted_for_another;
   hello.log_is_empty = log_is_empty;
-  hello.membership_version = record_ ? record_->membership_version : 0;
+  hello.membership_version = stored_membership_ ? stored_membership_->membership_version : 0;
   return hello;
 }
 
@@ -366,7 +375,8 @@ inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& h
   if (peer_shard_count_differs(hello)) {
     return node_name + " has " + format_shard_count(hello.shard_count) + ", this node " +
            format_shard_count(self_.shard_count) +
-           ": give all founders the same cluster.shards, and an empty data directory to those "
+           ": give all initial members the same cluster.shards, and an empty data directory to "
+           "those "
            "that had another number";
   }
   if (peer_has_newer_record(hello)) return std::nullopt;
@@ -405,8 +415,8 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
   // The hashes may differ within one cluster. A node that has joined hashes the members at the time
-  // of its join, but a founder that starts late hashes the initial members. So accept the sender if
-  // it has the same cluster id as a peer that is already accepted.
+  // of its join, but an initial member that starts late hashes the initial members. So accept the
+  // sender if it has the same cluster id as a peer that is already accepted.
   const bool matches_accepted_peer =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
@@ -417,11 +427,12 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
 }
 
 // Records that a peer has refused this node, which usually means that this node has lost its data.
-// Ignores the refusal if the peer has no data and merely has a different list of founders.
+// Ignores the refusal if the peer has no data and merely has a different list of initial members.
 inline void Membership::on_refused_by_peer(const Hello& hello) {
-  const bool is_founding_other_cluster = hello.has_no_log_or_vote && hello.cluster_id.empty() &&
-                                         hello.members_hash != self_.members_hash;
-  if (is_founding_other_cluster) return on_accepted_by_peer(hello.node_id);
+  const bool is_bootstrapping_other_cluster = hello.has_no_log_or_vote &&
+                                              hello.cluster_id.empty() &&
+                                              hello.members_hash != self_.members_hash;
+  if (is_bootstrapping_other_cluster) return on_accepted_by_peer(hello.node_id);
   peers_that_refused_us_.insert(hello.node_id);
   reset_peer_silence_timer(hello);
 }
@@ -429,7 +440,7 @@ inline void Membership::on_refused_by_peer(const Hello& hello) {
 // Forgets the peers that have been disconnected for more than kMaxSilentSecs. The delay allows for
 // a restart or a brief network failure.
 inline void Membership::forget_silent_peers(const std::function<bool(NodeId)>& is_connected) {
-  if (record_) return;
+  if (stored_membership_) return;
   for (auto& [id, silent_secs] : peer_silence_secs_)
     silent_secs = is_connected(id) ? 0 : silent_secs + 1;
   std::erase_if(peer_silence_secs_, [this](const auto& peer) {
@@ -443,14 +454,15 @@ inline void Membership::forget_silent_peers(const std::function<bool(NodeId)>& i
 
 inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     const std::string& fresh_cluster_id, std::uint64_t time_ms) const {
-  ClusterMembership next_record = record_.value_or(ClusterMembership{});
+  ClusterMembership next_record = stored_membership_.value_or(ClusterMembership{});
   if (next_record.cluster_id.empty()) next_record.cluster_id = fresh_cluster_id;
-  if (!record_) {
+  if (!stored_membership_) {
     for (const auto& [id, addr] : initial_members_) {
       NodeInfo& info = next_record.members[id];
       info.id = id;
       info.addr = addr;
-      if (founder_incarnations_.contains(id)) info.incarnation = founder_incarnations_.at(id);
+      if (initial_member_incarnations_.contains(id))
+        info.incarnation = initial_member_incarnations_.at(id);
       info.joined_at_ms = time_ms;
     }
   }
@@ -462,17 +474,17 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     if (info.incarnation != 0 && info.incarnation != hello.incarnation) continue;
     copy_from_hello(hello, info);
   }
-  if (record_ && next_record == *record_) return std::nullopt;
+  if (stored_membership_ && next_record == *stored_membership_) return std::nullopt;
   ++next_record.membership_version;
   return next_record;
 }
 
-inline std::optional<ClusterMembership> Membership::record_with_upgraded_version(
+inline std::optional<ClusterMembership> Membership::membership_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
   ClusterVersion common_version = self_.max_cluster_version();
-  if (!record_ || common_version <= cluster_version() || self_.blocks_version_upgrade)
+  if (!stored_membership_ || common_version <= cluster_version() || self_.blocks_version_upgrade)
     return std::nullopt;
-  for (const auto& [id, info] : record_->members) {
+  for (const auto& [id, info] : stored_membership_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
     const auto peer = peer_hellos_.find(id);
     if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.blocks_version_upgrade)
@@ -480,7 +492,7 @@ inline std::optional<ClusterMembership> Membership::record_with_upgraded_version
     common_version = std::min(common_version, peer->second.max_cluster_version());
   }
   if (common_version <= cluster_version()) return std::nullopt;
-  ClusterMembership next_record = *record_;
+  ClusterMembership next_record = *stored_membership_;
   next_record.version = record_format_version(common_version);
   ++next_record.membership_version;
   return next_record;
@@ -490,10 +502,10 @@ inline std::optional<ClusterMembership> Membership::record_with_upgraded_version
 
 inline std::map<NodeId, std::string> Membership::member_addrs() const {
   std::map<NodeId, std::string> addrs_by_node;
-  if (!record_) {
+  if (!stored_membership_) {
     addrs_by_node = initial_members_;
   } else {
-    for (const auto& [id, info] : record_->members) {
+    for (const auto& [id, info] : stored_membership_->members) {
       if (info.state != MemberState::kRemoved) addrs_by_node[id] = info.addr;
     }
   }
@@ -505,8 +517,8 @@ inline std::map<NodeId, std::string> Membership::member_addrs() const {
 
 inline raft::Configuration Membership::desired_configuration() const {
   raft::Configuration configuration;
-  if (!record_) return configuration;
-  for (const auto& [id, info] : record_->members) {
+  if (!stored_membership_) return configuration;
+  for (const auto& [id, info] : stored_membership_->members) {
     if (info.state == MemberState::kActive) configuration.voters.push_back(id);
     if (info.state == MemberState::kJoining) configuration.learners.push_back(id);
   }
@@ -515,7 +527,7 @@ inline raft::Configuration Membership::desired_configuration() const {
 
 // Returns a refusal if another member already has the address of the joining node.
 inline std::optional<CallReply> Membership::refusal_if_address_taken(const Hello& hello) const {
-  for (const auto& [id, info] : record_->members) {
+  for (const auto& [id, info] : stored_membership_->members) {
     const bool is_same_addr = id != hello.node_id && info.addr == hello.addr;
     if (!is_same_addr || info.state == MemberState::kRemoved) continue;
     const std::string other_id_text = std::to_string(id.value);
@@ -535,10 +547,10 @@ inline std::optional<CallReply> Membership::refusal_if_address_taken(const Hello
 
 inline CallReply Membership::make_join_reply(const Hello& hello) const {
   const std::string node_name = "node " + std::to_string(hello.node_id.value);
-  if (!record_) return {CallStatus::kNotReady, "the cluster is still being founded"};
-  if (!hello.cluster_id.empty() && hello.cluster_id != record_->cluster_id) {
+  if (!stored_membership_) return {CallStatus::kNotReady, "the cluster is still being created"};
+  if (!hello.cluster_id.empty() && hello.cluster_id != stored_membership_->cluster_id) {
     return {CallStatus::kWrongCluster, node_name + " has data of cluster " + hello.cluster_id +
-                                           ", this is cluster " + record_->cluster_id +
+                                           ", this is cluster " + stored_membership_->cluster_id +
                                            ": start it with an empty node.data_dir"};
   }
   if (hello.addr.empty() || hello.node_id == NodeId{} || hello.incarnation == 0) {
@@ -549,8 +561,9 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
     return {CallStatus::kRefused, node_name + " was removed from this cluster and still has its " +
                                       "old data: start it with an empty node.data_dir"};
   }
-  const auto member = record_->members.find(hello.node_id);
-  if (member != record_->members.end() && member->second.state != MemberState::kRemoved &&
+  const auto member = stored_membership_->members.find(hello.node_id);
+  if (member != stored_membership_->members.end() &&
+      member->second.state != MemberState::kRemoved &&
       member->second.incarnation != hello.incarnation) {
     return {CallStatus::kDuplicateId,
             "the cluster has a " + node_name + " already, at " + member->second.addr +
@@ -573,23 +586,24 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
                 " was built without Lua, but the logs of this cluster may contain scripts: `make "
                 "help` says how to build Seshat with Lua"};
   }
-  for (const auto& [id, info] : record_->members) {
+  for (const auto& [id, info] : stored_membership_->members) {
     if (!has_never_started(info)) continue;
     return {CallStatus::kNotReady,
             "node " + std::to_string(id.value) +
                 " has never been seen: start it, or remove it (seshat leave " +
                 std::to_string(id.value) + ")"};
   }
-  return {.status = CallStatus::kAccepted, .membership = record_};
+  return {.status = CallStatus::kAccepted, .membership = stored_membership_};
 }
 
-inline std::optional<ClusterMembership> Membership::record_with_new_member(
+inline std::optional<ClusterMembership> Membership::membership_with_new_member(
     const Hello& hello, std::uint64_t time_ms) const {
-  const auto member = record_->members.find(hello.node_id);
-  if (member != record_->members.end() && member->second.state != MemberState::kRemoved) {
+  const auto member = stored_membership_->members.find(hello.node_id);
+  if (member != stored_membership_->members.end() &&
+      member->second.state != MemberState::kRemoved) {
     return std::nullopt;
   }
-  ClusterMembership next_record = *record_;
+  ClusterMembership next_record = *stored_membership_;
   NodeInfo& info = next_record.members[hello.node_id];
   info.id = hello.node_id;
   copy_from_hello(hello, info);
@@ -600,9 +614,9 @@ inline std::optional<ClusterMembership> Membership::record_with_new_member(
   return next_record;
 }
 
-inline ClusterMembership Membership::record_with_member_state(NodeId id, MemberState state,
-                                                              std::uint64_t time_ms) const {
-  ClusterMembership next_record = *record_;
+inline ClusterMembership Membership::membership_with_member_state(NodeId id, MemberState state,
+                                                                  std::uint64_t time_ms) const {
+  ClusterMembership next_record = *stored_membership_;
   NodeInfo& info = next_record.members.at(id);
   const bool is_or_becomes_voter =
       info.state == MemberState::kActive || state == MemberState::kActive;
@@ -614,7 +628,7 @@ inline ClusterMembership Membership::record_with_member_state(NodeId id, MemberS
 
 inline void Membership::on_join_accepted(const ClusterMembership& membership) {
   membership_version_at_join_ = membership.membership_version;
-  if (record_) return;
+  if (stored_membership_) return;
   self_.cluster_id = membership.cluster_id;
   std::map<NodeId, std::string> addresses;
   for (const auto& [id, info] : membership.members) {
@@ -637,33 +651,34 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 //
 // Without a membership record:
 // - A node that joins a cluster may not vote. A leader exists and will accept the node.
-// - A founder may vote if it has data, or if all founders have agreed on its data directory id.
-// - A founder without data may vote unless a known peer has data or has refused this founder.
+// - An initial member may vote if it has data, or if all initial members have agreed on its data
+//   directory id.
+// - An initial member without data may vote unless a known peer has data or has refused it.
 inline bool Membership::may_vote(GroupId group, bool has_voted) const {
-  if (record_) {
-    const auto member = record_->members.find(self_.node_id);
-    if (member == record_->members.end()) return false;
+  if (stored_membership_) {
+    const auto member = stored_membership_->members.find(self_.node_id);
+    if (member == stored_membership_->members.end()) return false;
     const NodeInfo& info = member->second;
     const bool was_promoted = info.state == MemberState::kActive || info.promoted_at_ms != 0;
     return info.incarnation == self_.incarnation && (group == kSystemGroup || was_promoted);
   }
   if (joins_existing_cluster_) return false;
-  if (!self_.started_empty || has_voted || !founder_incarnations_.empty()) return true;
+  if (!self_.started_empty || has_voted || !initial_member_incarnations_.empty()) return true;
   if (!self_.cluster_id.empty()) return false;
   return !peer_blocking_our_vote();
 }
 
 inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
-  if (record_) return std::nullopt;
+  if (stored_membership_) return std::nullopt;
   if (!peers_that_refused_us_.empty()) return *peers_that_refused_us_.begin();
-  // Exception: if no founder (initial member) has a log entry, there has never been a leader. This
-  // node may then vote safely, even if it has lost an earlier vote. Without the exception, a
-  // founder's stored vote would count as data, and would keep the founders that start later from
+  // Exception: if no initial member has a log entry, there has never been a leader. This node may
+  // then vote safely, even if it has lost an earlier vote. Without the exception, an initial
+  // member's stored vote would count as data, and would keep the members that start later from
   // voting.
-  const bool never_had_leader =
-      std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
-        const auto peer = peer_hellos_.find(founder.first);
-        return founder.first == self_.node_id ||
+  const bool never_had_leader = std::all_of(
+      initial_members_.begin(), initial_members_.end(), [&](const auto& initial_member) {
+        const auto peer = peer_hellos_.find(initial_member.first);
+        return initial_member.first == self_.node_id ||
                (peer != peer_hellos_.end() && peer->second.log_is_empty);
       });
   if (never_had_leader) return std::nullopt;
@@ -680,9 +695,9 @@ Value Membership::node_attribute(NodeId id, Value Hello::* hello_field,
   if (id == self_.node_id) return self_.*hello_field;
   const auto peer = peer_hellos_.find(id);
   if (peer != peer_hellos_.end()) return peer->second.*hello_field;
-  if (!record_) return {};
-  const auto member = record_->members.find(id);
-  return member == record_->members.end() ? Value{} : member->second.*record_field;
+  if (!stored_membership_) return {};
+  const auto member = stored_membership_->members.find(id);
+  return member == stored_membership_->members.end() ? Value{} : member->second.*record_field;
 }
 
 }  // namespace seshat

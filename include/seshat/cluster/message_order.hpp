@@ -77,7 +77,7 @@ class MessageReorderBuffer {
   [[nodiscard]] bool may_have_ready_messages() const { return may_have_ready_messages_; }
   // Delivers the messages that need not wait any more.
   void deliver_ready_messages() {
-    while (queued_bytes_ != 0 && (deliver_unblocked_messages() || unblock_oldest_if_over_limit())) {
+    while (queued_bytes_ != 0 && (deliver_unblocked_messages() || try_unblock_oldest())) {
     }
     may_have_ready_messages_ = false;
   }
@@ -140,7 +140,7 @@ class MessageReorderBuffer {
   }
   // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxQueuedBytes.
   // Returns whether a message was unblocked.
-  bool unblock_oldest_if_over_limit() {
+  bool try_unblock_oldest() {
     const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : source_queues_) {
       if (source.waiting_messages.empty()) continue;

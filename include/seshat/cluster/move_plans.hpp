@@ -50,7 +50,7 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
 
   shard->slots = keys.slots;
   shard->databases = keys.databases;
-  if (shard->is_on_selected_nodes || !keys.empty()) return;
+  if (shard->is_partially_replicated || !keys.empty()) return;
   map.shards.erase(shard);
   map.other_groups.push_back({id});
 }
@@ -169,7 +169,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
 // caller must set the map's epoch and the plan's number.
 [[nodiscard]] inline Result<ShardMap> map_with_move_plan(ShardMap map,
                                                          const AdminRequest& request) {
-  map.founding_shard_count = initial_shard_count(map);
+  map.initial_shard_count = initial_shard_count(map);
   for (std::uint32_t i = RoutingTable(map).database_count(); i < kMaxDatabases; ++i)
     map.shards.front().databases.push_back(i);
   const auto incoming_keys = incoming_keys_by_shard(map, request);
@@ -205,18 +205,18 @@ inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shard
   map.plan->targets.front().to = replacement;
 }
 
-// Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
-inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
+// Commits or cancels the current move. If `should_commit`, the destination shard gets the keys.
+inline void commit_or_cancel_move(ShardMap& map, bool should_commit, std::uint64_t epoch) {
   // The limit of `plan.recent_failure_count`. Each failure halves the size of the next move, if its
   // keys can be split.
   constexpr std::uint32_t kMaxMoveSizeHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;
-  move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
-  plan.recent_failure_count = has_moved
+  move.decision = should_commit ? Move::Decision::kMoved : Move::Decision::kCancelled;
+  plan.recent_failure_count = should_commit
                                   ? plan.recent_failure_count / 2
                                   : std::min(plan.recent_failure_count + 1, kMaxMoveSizeHalvings);
-  if (!has_moved) return;
+  if (!should_commit) return;
   set_shard_keys(map, move.to, keys_owned_by_shard(map, move.to) + move.keys, epoch);
   set_shard_keys(map, move.from, keys_owned_by_shard(map, move.from) - move.keys, epoch);
   map.routing_epoch = epoch;
@@ -335,7 +335,7 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
     move.number = inputs.epoch;
     move.sender = inputs.leader_of(move.from);
     if (std::ranges::count(all_groups_of(map), move.to, &GroupInfo::id) == 0) {
-      map.shards.push_back({.id = move.to, .is_on_selected_nodes = true});
+      map.shards.push_back({.id = move.to, .is_partially_replicated = true});
       std::ranges::sort(map.shards, {}, &GroupInfo::id);
     } else if (move.sender != NodeId{} && inputs.can_reach(move.sender) &&
                inputs.leader_of(move.to) != NodeId{}) {

@@ -65,7 +65,7 @@ class Placement {
     const Clock& clock;
     std::function<bool(NodeId)> can_reach;  // returns true for this node itself
     PreferredLeaderEnforcer::NodeStatusLookup status_of;
-    std::uint32_t replication_factor = 0;  // used only when a cluster is founded
+    std::uint32_t replication_factor = 0;  // used only when a cluster is created
     // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
     std::uint64_t replace_unreachable_after_ms = 0;
   };
@@ -85,7 +85,7 @@ class Placement {
   // Registers this node's Replica object of a group. Call it for each group in the shard map.
   void add_replica(Replica& replica) {
     replicas_[replica.group()] = &replica;
-    if (!replica.is_on_selected_nodes()) return;
+    if (!replica.is_partially_replicated()) return;
     shard_states_by_id_.at(replica.group().value) = &shard_states_.emplace_back();
     shard_states_.back().replica = &replica;
     shard_states_.back().had_leader_at_ms = dependencies_.clock.now_ms();
@@ -129,7 +129,7 @@ class Placement {
   void transfer_to_preferred_leader(Replica& replica, bool has_no_writes) {
     if (!shard_map_) return;
     const GroupInfo* info =
-        is_on_selected_nodes(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
+        is_partially_replicated(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
     // Ignore a preferred leader that is not among the shard's planned replicas. That can happen for
     // a shard without keys, whose preferred leader is not kept up to date.
     NodeId preferred_node = info != nullptr && contains_node(info->replicas, info->preferred_leader)
@@ -187,7 +187,7 @@ class Placement {
 
   // ---- what this node knows, for any group
   // Returns whether `group` is a shard with replicas on selected nodes instead of on all nodes.
-  [[nodiscard]] bool is_on_selected_nodes(GroupId group) const {
+  [[nodiscard]] bool is_partially_replicated(GroupId group) const {
     return group.value < kMaxGroups && shard_states_by_id_[group.value] != nullptr;
   }
   // Returns whether this node is partially partitioned. That means: for several seconds, a peer has
@@ -210,7 +210,7 @@ class Placement {
   // Returns a number that changes each time this node gains a replica of `group`. Returns 0 while
   // this node has no replica.
   [[nodiscard]] std::uint64_t local_replica_generation(GroupId group) const {
-    if (!is_on_selected_nodes(group)) return 1;
+    if (!is_partially_replicated(group)) return 1;
     return shard_state(group).has_replica ? shard_state(group).replica_generation : 0;
   }
   [[nodiscard]] bool has_local_replica(GroupId group) const {
@@ -218,10 +218,10 @@ class Placement {
   }
   // Returns whether this node was removed from the members of `group`.
   [[nodiscard]] bool is_self_removed_from(GroupId group) const {
-    return is_on_selected_nodes(group) && shard_state(group).is_self_removed;
+    return is_partially_replicated(group) && shard_state(group).is_self_removed;
   }
   // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
-  [[nodiscard]] std::optional<Leadership> leader_if_no_local_replica(GroupId group) const {
+  [[nodiscard]] std::optional<Leadership> find_remote_leadership(GroupId group) const {
     return has_local_replica(group) ? std::nullopt
                                     : std::optional(shard_state(group).remote_leadership);
   }
@@ -232,7 +232,7 @@ class Placement {
   // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
   // Adds the shards and their leaders to `topology`.
-  void add_shard_state_to(Topology& topology, bool has_gateway) const;
+  void add_shard_state_to(Topology& topology, bool forwards_all_slots) const;
 
  private:
   static constexpr std::uint64_t kReconcileIntervalMs = 100;
@@ -262,8 +262,8 @@ class Placement {
     NodeId last_leader;
     Term last_leader_term;
     bool last_leader_still_leads = false;
-    raft::Configuration members;               // the committed configuration
-    raft::Position members_reported_position;  // the term and commit index reported with `members`
+    raft::Configuration members;             // the committed configuration
+    raft::Position members_commit_position;  // the term and commit index reported with `members`
     // The system group's applied index on the node that leads this shard. The index shows which
     // shard map that leader knows. It is 0 while the shard changes its members.
     Index leader_system_applied_index;
@@ -387,11 +387,11 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
               last_finished_move_number_, dependencies_.can_reach,
               [this](GroupId id) { return leader(id); }, unusable_empty_shards()});
   }
-  if (std::ranges::any_of(map.shards, &GroupInfo::is_on_selected_nodes) &&
+  if (std::ranges::any_of(map.shards, &GroupInfo::is_partially_replicated) &&
       dependencies_.membership.record())
     update_placement(map, overrides);
   for (GroupInfo& shard : map.shards) {
-    if (!shard.is_on_selected_nodes) shard.replicas = cluster_voters();
+    if (!shard.is_partially_replicated) shard.replicas = cluster_voters();
   }
   if (overrides.wants_sql &&
       std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
@@ -406,7 +406,8 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
 // abandoned shard wastes a group id.
 inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
+    if (!is_partially_replicated(info.id) || !is_empty_and_leaderless(shard_state(info.id)))
+      continue;
     const bool blocks_change = !map.leaving_nodes.empty() ||
                                key_owning_groups(map).contains(info.id) ||
                                (map.move && map.move->from == info.id);
@@ -454,18 +455,18 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
 // at a time, and only while the cluster is stable. Empty shards are not rebalanced.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> shards_with_keys = key_owning_groups(map);
-  ShardMap map_with_keys{{}, map.replication_factor};
-  ShardMap map_without_keys = map_with_keys;
+  ShardMap map_of_nonempty_shards{{}, map.replication_factor};
+  ShardMap map_of_empty_shards = map_of_nonempty_shards;
   for (const GroupInfo& shard : map.shards) {
-    if (shard.is_on_selected_nodes)
-      (shards_with_keys.contains(shard.id) ? map_with_keys : map_without_keys)
+    if (shard.is_partially_replicated)
+      (shards_with_keys.contains(shard.id) ? map_of_nonempty_shards : map_of_empty_shards)
           .shards.push_back(shard);
   }
   const auto copy_shards_into_map = [&](const ShardMap& partial_map) {
     for (const GroupInfo& shard : partial_map.shards)
       *std::ranges::find(map.shards, shard.id, &GroupInfo::id) = shard;
   };
-  for (ShardMap* partial_map : {&map_with_keys, &map_without_keys}) {
+  for (ShardMap* partial_map : {&map_of_nonempty_shards, &map_of_empty_shards}) {
     restore_replication_factor(*partial_map, hosts);
     copy_shards_into_map(*partial_map);
   }
@@ -477,16 +478,16 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
                           }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
   const bool has_placement_changed = is_stable
-                                         ? rebalance_one_replica(map_with_keys, hosts)
+                                         ? rebalance_one_replica(map_of_nonempty_shards, hosts)
                                          : !shard_map_ || map.shards != shard_map_->shards ||
                                                shards_with_keys != key_owning_groups(*shard_map_);
-  if (has_placement_changed) balance_preferred_leaders(map_with_keys.shards);
-  for (GroupInfo& shard : map_with_keys.shards) {
-    if (is_on_selected_nodes(shard.id)) continue;  // set `founders` only for new shards
+  if (has_placement_changed) balance_preferred_leaders(map_of_nonempty_shards.shards);
+  for (GroupInfo& shard : map_of_nonempty_shards.shards) {
+    if (is_partially_replicated(shard.id)) continue;  // set `initial_members` only for new shards
     for (const NodeId node : shard.replicas)
-      shard.founders[node] = dependencies_.membership.record()->members.at(node).incarnation;
+      shard.initial_members[node] = dependencies_.membership.record()->members.at(node).incarnation;
   }
-  copy_shards_into_map(map_with_keys);
+  copy_shards_into_map(map_of_nonempty_shards);
 }
 
 // Returns `hosts` without the nodes that have been unreachable for `replace_unreachable_after_ms`.
@@ -558,7 +559,7 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
 // newest replica.
 inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_on_selected_nodes(info.id)) continue;
+    if (!is_partially_replicated(info.id)) continue;
     const ShardState& shard = shard_state(info.id);
     if (!hosts.contains(info.sole_voter_candidate) || members_match_shard_map(shard))
       info.sole_voter_candidate = {};
@@ -651,7 +652,7 @@ inline void Placement::reconcile_members(Replica& replica) {
 // tied nodes is chosen.
 inline NodeId Placement::choose_leader_by_priority(const Replica& replica,
                                                    NodeId preferred_node) const {
-  std::vector<NodeId> candidates = replica.is_on_selected_nodes()
+  std::vector<NodeId> candidates = replica.is_partially_replicated()
                                        ? shard_map_entry(replica.group())->replicas
                                        : cluster_voters();
   std::erase_if(candidates, [&](NodeId node) {
@@ -665,7 +666,7 @@ inline NodeId Placement::choose_leader_by_priority(const Replica& replica,
                leader_priorities_.priority_of(self_id())) >=
           leader_priorities_.priority_of(top_priority_nodes.front()))
     return preferred_node;
-  return top_priority_nodes[replica.is_on_selected_nodes()
+  return top_priority_nodes[replica.is_partially_replicated()
                                 ? replica.group().value % top_priority_nodes.size()
                                 : 0];
 }
@@ -678,7 +679,7 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
   NodeId fallback_voter = self_id();
   for (const NodeId voter : replica.raft().configuration().voters) {
     if (voter == self_id() || !dependencies_.can_reach(voter)) continue;
-    if (replica.is_on_selected_nodes() &&
+    if (replica.is_partially_replicated() &&
         !contains_node(shard_map_entry(replica.group())->replicas, voter))
       continue;
     const std::optional<NodeStatus> status = dependencies_.status_of(voter);
@@ -724,7 +725,7 @@ inline void Placement::add_shard_state_to(NodeStatus& own_status) const {
                        dependencies_.can_reach);
   own_status.is_partially_partitioned = is_self_partially_partitioned();
   for (GroupStatus& status : own_status.groups) {
-    if (!is_on_selected_nodes(status.group)) continue;
+    if (!is_partially_replicated(status.group)) continue;
     const raft::Raft& raft = shard_state(status.group).replica->raft();
     status.lacks_replica = !has_local_replica(status.group);
     status.wants_recovery = shard_state(status.group).wants_recovery;
@@ -757,12 +758,12 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
     shard.wants_recovery = false;
     shard.usage = group->usage.value_or(shard.usage);
     const raft::Position commit_position{group->term, group->commit_index};
-    if (commit_position < shard.members_reported_position) continue;
+    if (commit_position < shard.members_commit_position) continue;
     shard.leader_system_applied_index =
         group->configuration ? system_group_status->applied_index : Index{};
     if (!group->configuration) continue;
     shard.members = *group->configuration;
-    shard.members_reported_position = commit_position;
+    shard.members_commit_position = commit_position;
   }
 }
 
@@ -813,7 +814,7 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
       shard.had_leader_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
     shard.is_self_removed = !shard.members.voters.empty() && !shard.members.has(self_id()) &&
-                            log_end <= shard.members_reported_position && !raft.is_leader();
+                            log_end <= shard.members_commit_position && !raft.is_leader();
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_self_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
@@ -857,8 +858,8 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
                      info.id,
                      info.preferred_leader,
                      info.replicas,
-                     info.is_on_selected_nodes};
-  if (info.is_on_selected_nodes) shard.replicas = replica.raft().configuration().voters;
+                     info.is_partially_replicated};
+  if (info.is_partially_replicated) shard.replicas = replica.raft().configuration().voters;
   if (has_local_replica(info.id)) return shard;
   shard.leader = shard_state(info.id).last_leader;
   shard.replicas = shard_state(info.id).members.voters;
@@ -868,7 +869,7 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
   return shard;
 }
 
-inline void Placement::add_shard_state_to(Topology& topology, bool has_gateway) const {
+inline void Placement::add_shard_state_to(Topology& topology, bool forwards_all_slots) const {
   const ShardMap map = shard_map_ ? *shard_map_ : desired_shard_map({});
   for (const GroupInfo& info : map.shards) {
     if (!info.owns_keys()) continue;
@@ -879,8 +880,8 @@ inline void Placement::add_shard_state_to(Topology& topology, bool has_gateway) 
     topology.has_any_leader = topology.has_any_leader || topology.shards.back().has_leader;
   }
   topology.move_status = key_move_status(map);
-  if (has_gateway)
-    topology.gateway_shard =
+  if (forwards_all_slots)
+    topology.all_slots_shard =
         describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
 }
 

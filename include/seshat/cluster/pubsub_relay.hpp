@@ -49,7 +49,7 @@ namespace seshat {
 class LocalSubscribers {
  public:
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
-  virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
+  virtual void deliver(bool is_sharded, std::string_view channel, std::string_view payload) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
   // Answers a peer's PubSubRelay::query_peer_subscriber_counts() with this node's subscriber
   // counts.
@@ -88,7 +88,7 @@ class PubSubRelay {
   class Host {
    public:
     // Queues a message for node `to`. The message may be lost.
-    virtual void send_pubsub_message(NodeId to, PubSubMessage published) = 0;
+    virtual void send_pubsub_message(NodeId to, PubSubMessage message) = 0;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the other nodes and their addresses.
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
@@ -107,12 +107,13 @@ class PubSubRelay {
   // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers.
   // `predecessor` is the id of the message that must be delivered first.
   void deliver_message_from_log(GroupId group, Index entry_index, PubSubMessageId predecessor,
-                                bool is_sharded, std::string_view channel, std::string_view text) {
+                                bool is_sharded, std::string_view channel,
+                                std::string_view payload) {
     const PubSubMessageId id{script_publisher_id(group), entry_index.value};
     if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
     if (predecessor.source != self_id_ && !host_.is_connected(predecessor.source)) predecessor = {};
-    if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, text)) {
-      subscribers_->deliver(is_sharded, channel, text);
+    if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, payload)) {
+      subscribers_->deliver(is_sharded, channel, payload);
     }
   }
 
@@ -121,7 +122,7 @@ class PubSubRelay {
   //
   // The message is delivered after any earlier messages from scripts in `shard`. If `shard` is
   // omitted, the shard of the most recent script message is used.
-  bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view text,
+  bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view payload,
                         GroupId shard = {});
 
   // Returns the id of the last Pub/Sub message that this node has published, or an empty id if that
@@ -261,11 +262,11 @@ class PubSubRelay {
     const auto query = pending_queries_.find(query_number);
     if (query == pending_queries_.end() || query->second.awaited_peers.erase(node) == 0) return;
     query->second.answers.push_back(std::move(answer));
-    finish_answered_or_late_queries(query_number);
+    finish_due_queries(query_number);
   }
   // Completes the queries that have all their answers or have timed out. Skips queries numbered
   // below `query_number`. The `done` callbacks may call query_peer_subscriber_counts().
-  void finish_answered_or_late_queries(std::uint64_t query_number = 0) {
+  void finish_due_queries(std::uint64_t query_number = 0) {
     for (auto it = pending_queries_.lower_bound(query_number); it != pending_queries_.end();) {
       query_number = it->first;
       if (it->second.awaited_peers.empty() || clock_.now_ms() >= it->second.deadline_ms) {
@@ -308,7 +309,7 @@ class PubSubRelay {
 // ---- Sending ------------------------------------------------------------------------------------
 
 inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view channel,
-                                          std::string_view text, GroupId shard) {
+                                          std::string_view payload, GroupId shard) {
   const PubSubMessageId id{self_id_, last_sent_message_.id.number + 1};
   if (shard == GroupId{}) shard = last_script_message_group_;
   const PubSubMessageId predecessor = message_id_if_recent(last_script_messages_[shard]);
@@ -317,12 +318,12 @@ inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view chan
     if (peers_that_requested_pause_.contains(node)) continue;
     const PubSubMessageKind kind =
         is_sharded ? PubSubMessageKind::kShardMessage : PubSubMessageKind::kMessage;
-    host_.send_pubsub_message(node,
-                              {kind, id.number, channel.size(), std::string(channel).append(text),
-                               Index{predecessor.number}, shard});
+    host_.send_pubsub_message(
+        node, {kind, id.number, channel.size(), std::string(channel).append(payload),
+               Index{predecessor.number}, shard});
   }
   if (has_subscribers())
-    return reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, text);
+    return reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, payload);
   reorder_buffer_.mark_handled(id);
   return true;
 }
@@ -340,7 +341,7 @@ inline void PubSubRelay::query_peer_subscriber_counts(
     query.awaited_peers.insert(node);
     host_.send_pubsub_message(node, {PubSubMessageKind::kCountRequest, query_number, 0, request});
   }
-  finish_answered_or_late_queries(query_number);
+  finish_due_queries(query_number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
@@ -378,12 +379,12 @@ inline void PubSubRelay::handle_message(NodeId from, PubSubMessage& message) {
   }
   const bool is_sharded = message.kind == PubSubMessageKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
-  const std::string_view text = std::string_view(message.body).substr(channel.size());
+  const std::string_view payload = std::string_view(message.body).substr(channel.size());
   const PubSubMessageId predecessor{script_publisher_id(message.preceding_entry_group),
                                     message.preceding_entry_index.value};
   if (reorder_buffer_.pass_through_or_queue({from, message.number}, predecessor, is_sharded,
-                                            channel, text))
-    subscribers_->deliver(is_sharded, channel, text);
+                                            channel, payload))
+    subscribers_->deliver(is_sharded, channel, payload);
 }
 
 // ---- Pausing and resuming -----------------------------------------------------------------------
@@ -402,7 +403,7 @@ inline bool PubSubRelay::try_resume_all_peers() {
 // Handles timeouts. Also repeats unanswered resume requests, which may have been lost.
 inline void PubSubRelay::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  finish_answered_or_late_queries();
+  finish_due_queries();
   reorder_buffer_.deliver_ready_messages();
   if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
   for (auto& [node, paused_peer] : peers_asked_to_pause_) {
@@ -420,7 +421,7 @@ inline void PubSubRelay::on_peer_down(NodeId peer) {
   reorder_buffer_.flush_and_forget_node(peer);
   peers_that_requested_pause_.erase(peer);
   for (auto& [number, query] : pending_queries_) query.awaited_peers.erase(peer);
-  finish_answered_or_late_queries();
+  finish_due_queries();
 }
 
 }  // namespace seshat

@@ -4,7 +4,7 @@
 //   Replica ──────────────────────────────── RaftEvent, messages ──> RaftListener
 //   Replica, RequestForwarder, the server ── RequestEvent ───────────────^
 //
-// A listener sees every step of an entry: proposed, sent, written, on disk, committed, applied. It
+// A listener sees every phase of an entry: proposed, sent, written, on disk, committed, applied. It
 // also sees what a traced request waits for, and the Raft core's state after each step (for
 // cluster/event_writer.hpp). A listener has no influence on Raft. Events carry no timestamps, so a
 // listener that needs the time reads a clock itself.
@@ -57,7 +57,7 @@ struct TraceHandle {
 // An event in the handling of a client request, reported for tracing.
 struct RequestEvent {
   enum class Kind : std::uint8_t {
-    // Each of the following kinds ends the current step of the trace and begins a new step.
+    // Each of the following kinds ends the current phase of the request and begins a new one.
     kForward,            // a write was sent to the leader
     kRequestReadIndex,   // a read asks the leader which entry this node must have applied
     kConfirmLeadership,  // a read waits for a majority to confirm that this node still leads
@@ -66,17 +66,16 @@ struct RequestEvent {
     kReadMemory,
     kReadDisk,
     kReply,
-    // The following kinds add details to the current step of the trace.
+    // The following kinds add details to the current phase of the request.
     kLeadershipConfirmed,  // a majority has answered heartbeat `heartbeat_round`
-    kLeaderAnswered,       // the leader has answered, perhaps with its own trace steps
+    kLeaderAnswered,       // the leader has answered, perhaps with its own spans
   };
   Kind kind = Kind::kReply;
   std::uint64_t trace_id = 0;  // the request's TraceHandle::id; 0: the request is not traced
   GroupId group = {};
   std::uint64_t heartbeat_round = 0;  // the heartbeat round, if `kind` is kLeadershipConfirmed
-  // The trace steps in the leader's reply, or null. The pointer is valid only during
-  // on_request_event().
-  const std::vector<TraceStep>* leader_steps = nullptr;
+  // The spans in the leader's reply, or null. The pointer is valid only during on_request_event().
+  const std::vector<TraceSpan>* leader_spans = nullptr;
 };
 
 // An observer of the events, messages and requests in this node's Raft groups.
@@ -102,8 +101,8 @@ class RaftListener {
   [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_duration_us*/) {
     return {};
   }
-  // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
-  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*trace*/,
+  // Ends the trace of a forwarded request and returns its spans. `index` is a write's log index.
+  [[nodiscard]] virtual std::vector<TraceSpan> end_forwarded_trace(const TraceHandle& /*trace*/,
                                                                    GroupId /*group*/,
                                                                    Index /*index*/) {
     return {};

@@ -55,9 +55,9 @@ class Replica {
     Applier& applier;
     SnapshotSender& snapshot_sender;
     LeadershipObserver& leadership_observer;
-    RaftListener* listener = nullptr;   // receives events for tracing; may be null
-    GroupKind kind = GroupKind::kData;  // the group's kind in the shard map
-    bool is_on_selected_nodes = false;  // the group has replicas on selected nodes only
+    RaftListener* listener = nullptr;      // receives events for tracing; may be null
+    GroupKind kind = GroupKind::kData;     // the group's kind in the shard map
+    bool is_partially_replicated = false;  // the group has replicas on selected nodes only
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
@@ -173,7 +173,9 @@ class Replica {
   void recover_as_sole_voter() { raft_.recover_alone(dependencies_.clock.now_ms()); }
   [[nodiscard]] GroupKind group_kind() const { return dependencies_.kind; }
   // Returns whether the group has replicas on selected nodes instead of on all nodes.
-  [[nodiscard]] bool is_on_selected_nodes() const { return dependencies_.is_on_selected_nodes; }
+  [[nodiscard]] bool is_partially_replicated() const {
+    return dependencies_.is_partially_replicated;
+  }
 
   // ---- compaction and snapshots; see raft::Raft
   void on_log_compacted(Index first_index) { raft_.compacted(first_index); }

@@ -59,8 +59,8 @@ struct Outcome {
     // The result is in `reply`, as RESP3. For a transaction, `reply` holds the replies of all
     // commands.
     kReply = 2,
-    kNone = 3,      // a transaction was not executed, because a watched key has changed
-    kTooLarge = 4,  // a transaction was not executed, because it would exceed a Limit
+    kAborted = 3,        // a transaction was not executed, because a watched key has changed
+    kLimitExceeded = 4,  // a transaction was not executed, because it would exceed a Limit
     // The operation was not executed, because a key is locked or has moved to another shard
     // (kv/shards/access_state.hpp). `reply` holds the encoded operation, so that the proposer can
     // retry it.
@@ -80,7 +80,7 @@ struct Outcome {
   };
 
   // Indicates that a multi-shard transaction was refused because an import has made the database
-  // read-only. The outcome's `kind` is kNone.
+  // read-only. The outcome's `kind` is kAborted.
   struct ReadOnlyDuringImport {
     friend bool operator==(ReadOnlyDuringImport, ReadOnlyDuringImport) = default;
   };
@@ -130,9 +130,9 @@ inline void decode_integer_or_detail(Outcome& outcome, std::int64_t encoded_numb
   using Kind = Outcome::Kind;
   if (encoded_number == 0 || outcome.kind <= Kind::kInteger) {
     outcome.integer = encoded_number;
-  } else if (outcome.kind == Kind::kTooLarge) {
+  } else if (outcome.kind == Kind::kLimitExceeded) {
     outcome.detail = static_cast<Outcome::Limit>(encoded_number);
-  } else if (outcome.kind == Kind::kNone) {
+  } else if (outcome.kind == Kind::kAborted) {
     outcome.detail = Outcome::ReadOnlyDuringImport{};
   } else if (type == OperationType::kMoveStep) {
     outcome.detail = static_cast<Outcome::UnownedRowsState>(encoded_number);

@@ -343,7 +343,7 @@ class SnapshotExchange final : public SnapshotSender {
   // replicas" in raft.hpp). Returns nullopt if the peer must wait until that change is applied.
   [[nodiscard]] std::optional<Index> min_snapshot_index_for(GroupAndPeer group_and_peer) const {
     const raft::Raft& raft = find_replica(group_and_peer.first)->raft();
-    if (!find_replica(group_and_peer.first)->is_on_selected_nodes()) return Index{};
+    if (!find_replica(group_and_peer.first)->is_partially_replicated()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(group_and_peer.second) ? std::optional(Index{})
                                                                 : std::nullopt;
@@ -610,7 +610,7 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer,
 // Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a
 // restart.
 inline void SnapshotExchange::remove_idle_snapshots() {
-  if (dependencies_.store.is_disk_nearly_low()) release_unused_snapshots();
+  if (dependencies_.store.should_delete_snapshots()) release_unused_snapshots();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
     const bool is_in_use =
@@ -818,13 +818,13 @@ inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
 
 inline void SnapshotExchange::install_empty_snapshot(GroupId group,
                                                      const raft::Snapshot& empty_snapshot) {
-  const MachineState state{.applied_index = empty_snapshot.last_included_index,
+  const AppliedState state{.applied_index = empty_snapshot.last_included_index,
                            .applied_term = empty_snapshot.last_included_term,
                            .configuration_index = empty_snapshot.configuration_index,
                            .configuration = empty_snapshot.configuration,
                            .is_dropped = true};
   std::string row;
-  append_snapshot_row(kMachineStateRowKey, codec::encode(state), row);
+  append_snapshot_row(kAppliedStateRowKey, codec::encode(state), row);
   const auto install_or_retry_later = [this, group](
                                           const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     if (writer) return dependencies_.store.install_snapshot(group, *writer);

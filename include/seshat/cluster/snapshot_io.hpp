@@ -52,7 +52,7 @@ class SnapshotStore {
   [[nodiscard]] virtual bool disk_low() const = 0;
   // Returns whether the disk is so full that snapshots should be deleted to leave room for
   // compactions.
-  [[nodiscard]] virtual bool is_disk_nearly_low() const { return disk_low(); }
+  [[nodiscard]] virtual bool should_delete_snapshots() const { return disk_low(); }
 
   using BuildCallback = std::function<void(Result<SnapshotMetadata>)>;
   using OpenCallback = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;

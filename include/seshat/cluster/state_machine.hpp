@@ -47,9 +47,9 @@ class StateMachine {
                                                    const std::vector<raft::Entry>& entries) {
     return apply(batch, entries, {});
   }
-  // Loads and returns the MachineState stored in `map`, or a zeroed state if `map` is empty. Call
+  // Loads and returns the AppliedState stored in `map`, or a zeroed state if `map` is empty. Call
   // on_batch_visible() after readers have switched to `map`.
-  [[nodiscard]] virtual Result<MachineState> load_state(const OrderedMap& map) = 0;
+  [[nodiscard]] virtual Result<AppliedState> load_state(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
   virtual void on_batch_visible() {}
   // Returns the keys of the rows that apply() will probably read for `entries`. This function may
@@ -73,13 +73,13 @@ inline Error unreadable_record_error(std::string_view key, const std::string& re
   return Error{"record '" + std::string(key) + "' can't be read: " + reason};
 }
 
-inline Result<MachineState> read_machine_state(const OrderedMap& map, std::string_view key) {
+inline Result<AppliedState> read_applied_state(const OrderedMap& map, std::string_view key) {
   std::string bytes;
   switch (map.get(key, bytes)) {
     case Lookup::kFound:
-      return codec::decode_machine_state(bytes);
+      return codec::decode_applied_state(bytes);
     case Lookup::kAbsent:
-      return MachineState{};
+      return AppliedState{};
     default:
       return unreadable_record_error("applied state", "the disk failed");
   }

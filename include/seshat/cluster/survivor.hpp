@@ -25,7 +25,7 @@ struct SurvivingNode {
   // The data and log of one Raft group on the surviving node.
   struct Group {
     const OrderedMap* rows = nullptr;
-    MachineState state;
+    AppliedState state;
     raft::Restored log;  // all unapplied entries, possibly preceded by some applied ones
 
     [[nodiscard]] Index last_index() const { return log.base_index + log.entries.size(); }
@@ -76,7 +76,7 @@ struct RecoveryPlan {
   // The state of a Raft group after the recovery. The group starts from this state as it would from
   // a snapshot, and this node is its only voter.
   struct RecoveredGroup {
-    MachineState state;
+    AppliedState state;
     std::map<std::string, std::optional<std::string>, std::less<>> rows;  // nullopt: erase the row
   };
 

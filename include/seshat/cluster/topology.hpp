@@ -50,7 +50,8 @@ struct ClusterShard {
   NodeId preferred_leader = {};  // 0: no node is preferred
   // The nodes that should have a replica. They differ from `replicas` while a replica is moved.
   std::vector<NodeId> wanted_replicas = {};
-  bool is_on_selected_nodes = false;  // whether only chosen members have a replica, instead of all
+  bool is_partially_replicated =
+      false;  // whether only chosen members have a replica, instead of all
 };
 
 // The progress of an operator's last request to move slots or databases between shards.
@@ -76,7 +77,7 @@ struct Topology {
   std::vector<ClusterShard> shards;
   // The only shard that Redis Cluster clients see when request forwarding is on. It is the first
   // data shard, presented as the owner of all slots.
-  std::optional<ClusterShard> gateway_shard = {};
+  std::optional<ClusterShard> all_slots_shard = {};
   // The progress of moving keys between shards.
   MoveStatus move_status = {};
 
@@ -104,10 +105,10 @@ struct Topology {
 // redirects the shard's requests. Without this stand-in, many clients would give up, because a slot
 // would have no reachable master.
 [[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
-  if (topology.gateway_shard) topology.shards = {*topology.gateway_shard};
+  if (topology.all_slots_shard) topology.shards = {*topology.all_slots_shard};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
   for (ClusterShard& shard : topology.shards)
-    shard.is_on_selected_nodes = shard.is_on_selected_nodes || topology.shards.size() > 1;
+    shard.is_partially_replicated = shard.is_partially_replicated || topology.shards.size() > 1;
   const auto shard_with_leader = std::ranges::find_if(topology.shards, &ClusterShard::has_leader);
   const NodeId fallback_leader =
       shard_with_leader != topology.shards.end() ? shard_with_leader->leader : topology.self;
@@ -116,8 +117,8 @@ struct Topology {
     const bool is_leader_up =
         leader != nullptr && !leader->host.empty() &&
         (shard.has_leader || leader->connected || leader->id == topology.self);
-    if (shard.is_on_selected_nodes && !is_leader_up) shard.leader = fallback_leader;
-    if (shard.is_on_selected_nodes) shard.replicas = {shard.leader};
+    if (shard.is_partially_replicated && !is_leader_up) shard.leader = fallback_leader;
+    if (shard.is_partially_replicated) shard.replicas = {shard.leader};
     const auto shard_with_same_leader =
         std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
     if (shard_with_same_leader == topology.shards.end()) {

@@ -125,10 +125,10 @@ class Collection {
     return is_damaged_ ? Lookup::kFailed : page_rows_ ? page_rows_->read_status() : Lookup::kFound;
   }
 
-  // Charges `work_bytes` to the request's budget. If the budget is exceeded, marks the collection
+  // Charges `work_units` to the request's budget. If the budget is exceeded, marks the collection
   // as failed and returns false.
-  bool try_charge_work(std::uint64_t work_bytes) {
-    is_over_work_budget_ = is_over_work_budget_ || !map_.try_charge_work(work_bytes);
+  bool try_charge_work(std::uint64_t work_units) {
+    is_over_work_budget_ = is_over_work_budget_ || !map_.try_charge_work(work_units);
     return !is_over_work_budget_;
   }
   [[nodiscard]] std::uint64_t bytes_read() const {
@@ -182,10 +182,10 @@ class Collection {
   void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // The next three functions change many elements at once, much faster than one by one. For streams
   // and sorted sets, the keys must ascend. If a key is repeated, its last value is stored.
-  // put_all() returns how many elements are new, and erase_all() how many were erased.
-  std::uint64_t put_all(std::span<const Element> elements);
-  std::uint64_t erase_all(std::span<const std::string_view> keys);
-  void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // for lists
+  // put_many() returns how many elements are new, and erase_many() how many were erased.
+  std::uint64_t put_many(std::span<const Element> elements);
+  std::uint64_t erase_many(std::span<const std::string_view> keys);
+  void insert_many_at(std::uint64_t rank, std::span<const std::string_view> values);  // for lists
 
   // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
   [[nodiscard]] Tree* member_to_score_tree() {
@@ -552,13 +552,13 @@ inline void Collection::erase_range(std::uint64_t first_rank, std::uint64_t coun
   packed_page_.entries.erase(range_begin, range_end);
 }
 
-inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
+inline std::uint64_t Collection::put_many(std::span<const Element> elements) {
   std::uint64_t added_count = 0;
   for (; !tree_ && !elements.empty(); elements = elements.subspan(1)) {
     added_count += put(elements.front().key, elements.front().value) ? 1 : 0;
   }
   if (elements.empty()) return added_count;
-  if (order_ != ElementOrder::kHash) return added_count + tree_->put_all(elements);
+  if (order_ != ElementOrder::kHash) return added_count + tree_->put_many(elements);
   if (!try_charge_work(elements.size() * kWorkPerElementSort)) return added_count;
   std::vector<std::string> tree_keys;
   tree_keys.reserve(elements.size());  // keeps the views in `sorted_elements` valid
@@ -572,35 +572,35 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
   const auto unique_begin = std::unique(sorted_elements.rbegin(), sorted_elements.rend(),
                                         [](const auto& a, const auto& b) { return a.key == b.key; })
                                 .base();
-  return added_count + tree_->put_all(std::span(sorted_elements)
-                                          .subspan(static_cast<std::size_t>(
-                                              unique_begin - sorted_elements.begin())));
+  return added_count + tree_->put_many(std::span(sorted_elements)
+                                           .subspan(static_cast<std::size_t>(
+                                               unique_begin - sorted_elements.begin())));
 }
 
-inline std::uint64_t Collection::erase_all(std::span<const std::string_view> keys) {
+inline std::uint64_t Collection::erase_many(std::span<const std::string_view> keys) {
   may_have_shrunk_ = true;
   std::uint64_t erased_count = 0;
   if (!tree_) {
     for (const std::string_view key : keys) erased_count += erase(key) ? 1 : 0;
     return erased_count;
   }
-  if (order_ != ElementOrder::kHash) return tree_->erase_all(keys);
+  if (order_ != ElementOrder::kHash) return tree_->erase_many(keys);
   if (!try_charge_work(keys.size() * kWorkPerElementSort)) return erased_count;
   std::vector<std::string> sorted_keys;
   sorted_keys.reserve(keys.size());
   for (const std::string_view key : keys) sorted_keys.push_back(hash_prefixed_key(key));
   std::ranges::sort(sorted_keys);
-  return tree_->erase_all(std::vector<std::string_view>(sorted_keys.begin(), sorted_keys.end()));
+  return tree_->erase_many(std::vector<std::string_view>(sorted_keys.begin(), sorted_keys.end()));
 }
 
-inline void Collection::insert_all_at(std::uint64_t rank,
-                                      std::span<const std::string_view> values) {
+inline void Collection::insert_many_at(std::uint64_t rank,
+                                       std::span<const std::string_view> values) {
   for (; !tree_ && !values.empty(); values = values.subspan(1)) insert_at(rank++, {}, values[0]);
   if (values.empty()) return;
   std::vector<Element> elements;
   elements.reserve(values.size());
   for (const std::string_view value : values) elements.push_back({{}, value});
-  tree_->insert_all_at(rank, elements);
+  tree_->insert_many_at(rank, elements);
 }
 
 // Copies all pages of a collection to `copy_id`, for COPY and MOVE. Each row is read once and

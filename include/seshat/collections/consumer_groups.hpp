@@ -288,7 +288,7 @@ inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
         return true;
       });
   stream_collection_.erase_range(consumer_range.first_position, consumer_range.count);
-  stream_collection_.erase_all(
+  stream_collection_.erase_many(
       std::vector<std::string_view>(pending_keys.begin(), pending_keys.end()));
   stream_collection_.erase(key_prefix(kConsumerName, existing_consumer->number));
   stream_collection_.erase(record_key(kConsumer, name));
@@ -362,11 +362,11 @@ inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids,
   std::vector<Element> elements;
   elements.reserve(ids.size());
   for (const StreamId& id : ids) elements.push_back({keys.emplace_back(record_key(id)), value});
-  stream_collection_.put_all(elements);
+  stream_collection_.put_many(elements);
   elements.clear();
   for (const StreamId& id : ids)
     elements.push_back({keys.emplace_back(record_key(id, consumer_number)), {}});
-  stream_collection_.put_all(elements);
+  stream_collection_.put_many(elements);
 }
 
 inline void ConsumerGroup::unassign_pending_entries(std::span<const StreamId> ids) {

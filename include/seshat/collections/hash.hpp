@@ -163,22 +163,22 @@ class Hash {
     fields_.put(field, value);
   }
   // Sets many fields and clears their expiry times. Returns how many fields are new.
-  std::uint64_t put_all(std::span<const Element> fields) {
+  std::uint64_t put_many(std::span<const Element> fields) {
     const std::uint64_t old_size = size();
     for (std::size_t i = 0; fields_by_expiry_ && i < fields.size(); ++i)
       set_field_expiry(fields[i].key, std::nullopt);
-    fields_.put_all(fields);
+    fields_.put_many(fields);
     return size() - old_size;
   }
   // Erases fields and returns how many were erased. Expired fields are left in place, because
   // erasing them would be a change that the result does not count. Callers save the hash only if
   // the result is above 0.
-  std::uint64_t erase_all(std::span<const std::string_view> fields) {
-    if (!fields_by_expiry_) return fields_.erase_all(fields);
+  std::uint64_t erase_many(std::span<const std::string_view> fields) {
+    if (!fields_by_expiry_) return fields_.erase_many(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
     std::erase_if(live_fields, [this](std::string_view field) { return is_field_expired(field); });
     for (const std::string_view field : live_fields) fields_by_expiry_->erase(field);
-    return fields_.erase_all(live_fields);
+    return fields_.erase_many(live_fields);
   }
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
@@ -207,7 +207,7 @@ class Hash {
   void add_field_expiries(std::span<const SortedSet::ScoredMember> expiries) {
     if (!fields_by_expiry_)
       fields_by_expiry_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
-    fields_by_expiry_->add_all(expiries);
+    fields_by_expiry_->add_many(expiries);
   }
   // Returns whether any field expires between now and `time_ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t time_ms) {
@@ -226,7 +226,7 @@ class Hash {
                                       kMaxBytesPerCall;
                              });
     fields_by_expiry_->erase_range(0, expired_fields.size());
-    fields_.erase_all(std::vector<std::string_view>(expired_fields.begin(), expired_fields.end()));
+    fields_.erase_many(std::vector<std::string_view>(expired_fields.begin(), expired_fields.end()));
     expired_field_count_ -= expired_fields.size();
   }
 

@@ -110,10 +110,10 @@ class PageRows {
   bool try_charge_search_work(std::uint64_t element_count = 1) {
     return try_charge_work(element_count * kWorkPerLookup);
   }
-  // Charges `work_bytes` to the request's work budget. Records a failure and returns false if the
+  // Charges `work_units` to the request's work budget. Records a failure and returns false if the
   // budget is exceeded.
-  bool try_charge_work(std::uint64_t work_bytes) {
-    return map_.try_charge_work(work_bytes) || fail(Lookup::kNotInMemory);
+  bool try_charge_work(std::uint64_t work_units) {
+    return map_.try_charge_work(work_units) || fail(Lookup::kNotInMemory);
   }
   void write(std::uint64_t page_number, std::string_view bytes) {
     bytes_written_ += bytes.size();

@@ -107,7 +107,7 @@ class SortedSet {
     double score;
   };
   // Adds many members, much faster than put(). They must be distinct and not in the set yet.
-  void add_all(std::span<const ScoredMember> members);
+  void add_many(std::span<const ScoredMember> members);
   bool erase(std::string_view member) {
     const auto old_score = score(member);
     if (!old_score) return false;
@@ -137,7 +137,7 @@ class SortedSet {
     elements.reserve(member_tree_entries.size());
     for (const auto& [member_key, score] : member_tree_entries)
       elements.push_back({member_key, score});
-    elements_.member_to_score_tree()->put_all(elements);
+    elements_.member_to_score_tree()->put_many(elements);
   }
 
   Collection elements_;
@@ -212,7 +212,7 @@ inline void SortedSet::put(std::string_view member, double score,
                                         encode_score_and_member(score, {}));
 }
 
-inline void SortedSet::add_all(std::span<const ScoredMember> members) {
+inline void SortedSet::add_many(std::span<const ScoredMember> members) {
   for (; elements_.is_packed() && !members.empty(); members = members.subspan(1)) {
     put(members.front().member, members.front().score, std::nullopt);
   }
@@ -230,7 +230,7 @@ inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   std::vector<Element> elements;
   elements.reserve(keys.size());
   for (const std::string& key : keys) elements.push_back({key, {}});
-  elements_.put_all(elements);
+  elements_.put_many(elements);
   put_in_member_tree(std::move(member_tree_entries));
 }
 
@@ -244,7 +244,7 @@ inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t firs
     return (total_member_bytes += member.size()) < max_bytes_per_erase_step_;
   });
   std::ranges::sort(erased_keys);
-  elements_.member_to_score_tree()->erase_all(
+  elements_.member_to_score_tree()->erase_many(
       std::vector<std::string_view>(erased_keys.begin(), erased_keys.end()));
   return total_member_bytes < max_bytes_per_erase_step_ ? count : erased_keys.size();
 }

@@ -84,11 +84,11 @@ class Tree {
   // Erases `count` elements from `first_rank` on. Whole subtrees are marked for later deletion.
   void erase_range(std::uint64_t first_rank, std::uint64_t count);
   // Bulk versions of put(), erase() and insert_at(). The keys must ascend. All changes to a leaf
-  // are written together, and an unchanged leaf is not written. put_all() returns how many elements
-  // are new, and erase_all() how many were erased.
-  std::uint64_t put_all(std::span<const Element> elements);
-  std::uint64_t erase_all(std::span<const std::string_view> keys);
-  void insert_all_at(std::uint64_t rank, std::span<const Element> elements);
+  // are written together, and an unchanged leaf is not written. put_many() returns how many
+  // elements are new, and erase_many() how many were erased.
+  std::uint64_t put_many(std::span<const Element> elements);
+  std::uint64_t erase_many(std::span<const std::string_view> keys);
+  void insert_many_at(std::uint64_t rank, std::span<const Element> elements);
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
@@ -132,7 +132,7 @@ class Tree {
   // Compares the entry's key with `key`, like strcmp().
   [[nodiscard]] int compare_key(const Entry& entry, std::string_view key);
   // Finds `key` from the root, and sets search_path_, search_position_rank_ and
-  // last_search_found_key_. Returns false if a read fails.
+  // has_found_element_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
@@ -146,7 +146,7 @@ class Tree {
   [[nodiscard]] Element load_element(const Entry& entry, std::string& element_buffer);
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
-                                      std::uint64_t overflow_row);
+                                      std::uint64_t overflow_page_number);
   // Inserts an element at the position that the last search has left in `search_path_`.
   void insert_at_search_position(std::string_view key, std::string_view value);
   // Replaces the value of the element that `search_path_` points to.
@@ -209,7 +209,7 @@ class Tree {
   std::vector<PathNode> search_path_;
   // The position in the tree, counted in elements, that search_path_ points at.
   std::uint64_t search_position_rank_ = 0;
-  bool last_search_found_key_ = false;
+  bool has_found_element_ = false;
   bool can_reuse_search_path_ = false;  // whether search_path_ is unchanged since the last find()
   // Owns the separator keys that the current change has created.
   std::forward_list<std::string> new_separator_keys_;
@@ -305,7 +305,7 @@ inline int Tree::compare_key(const Entry& entry, std::string_view key) {
 inline bool Tree::descend_to_key(std::string_view key) {
   if (root_.page_number == 0) search_path_.clear();
   search_position_rank_ = 0;
-  last_search_found_key_ = can_reuse_search_path_ = false;
+  has_found_element_ = can_reuse_search_path_ = false;
   for (std::uint64_t depth = 0, page_number = root_.page_number; page_number != 0; ++depth) {
     if (!load_page_into_path(depth, page_number)) return false;
     PathNode& node = search_path_[depth];
@@ -323,7 +323,7 @@ inline bool Tree::descend_to_key(std::string_view key) {
   return search_path_.empty() || page_rows_.fail();
 }
 
-// Searches the current leaf for `key`, sets last_search_found_key_, and adds the position in the
+// Searches the current leaf for `key`, sets has_found_element_, and adds the position in the
 // leaf to search_position_rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
   PathNode& leaf = search_path_.back();
@@ -333,7 +333,7 @@ inline void Tree::find_in_leaf(std::string_view key) {
                            [&](const Entry& entry) { return compare_key(entry, key) < 0; });
   leaf.entry_index = static_cast<std::size_t>(entry_it - entries.begin());
   search_position_rank_ += leaf.entry_index;
-  last_search_found_key_ = entry_it != entries.end() && compare_key(*entry_it, key) == 0;
+  has_found_element_ = entry_it != entries.end() && compare_key(*entry_it, key) == 0;
 }
 
 // Searches for `key`. Reuses the leaf of the preceding find() if possible. So ascending searches
@@ -354,7 +354,7 @@ inline bool Tree::seek(std::string_view key) {
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page_number == 0) search_path_.clear();
   search_position_rank_ = rank;
-  last_search_found_key_ = can_reuse_search_path_ = false;
+  has_found_element_ = can_reuse_search_path_ = false;
   for (std::uint64_t depth = 0, page_number = root_.page_number; page_number != 0; ++depth) {
     if (!load_page_into_path(depth, page_number)) return false;
     PathNode& node = search_path_[depth];
@@ -362,7 +362,7 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
     if (node.page.is_leaf()) {
       if (rank > entries.size()) return page_rows_.fail();
       node.entry_index = static_cast<std::size_t>(rank);
-      last_search_found_key_ = node.entry_index < entries.size();
+      has_found_element_ = node.entry_index < entries.size();
       return true;
     }
     for (node.entry_index = 0;
@@ -377,12 +377,12 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
 
 inline Tree::SearchResult Tree::find(std::string_view key) {
   can_reuse_search_path_ = seek(key);
-  return can_reuse_search_path_ ? SearchResult{search_position_rank_, last_search_found_key_}
+  return can_reuse_search_path_ ? SearchResult{search_position_rank_, has_found_element_}
                                 : SearchResult{};
 }
 
 inline Element Tree::found_element() {
-  if (!last_search_found_key_ || page_rows_.failed()) return {};
+  if (!has_found_element_ || page_rows_.failed()) return {};
   const PathNode& leaf = search_path_.back();
   return load_element(leaf.page.entries[leaf.entry_index], element_buffer_);
 }
@@ -435,24 +435,25 @@ bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, st
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Builds a leaf entry. Writes a large element to `overflow_row`, or to a new row if that is 0.
+// Builds a leaf entry. Writes a large element to the page `overflow_page_number`, or to a new row
+// if that number is 0.
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
-                                   std::uint64_t overflow_row) {
+                                   std::uint64_t overflow_page_number) {
   if (key.size() + value.size() <= kMaxInlineElementBytes) {
-    if (overflow_row != 0) page_rows_.erase(overflow_row);
+    if (overflow_page_number != 0) page_rows_.erase(overflow_page_number);
     return make_inline_entry(key, value);
   }
-  if (overflow_row == 0) overflow_row = page_rows_.allocate_page();
+  if (overflow_page_number == 0) overflow_page_number = page_rows_.allocate_page();
   const std::string_view key_prefix = key.substr(0, kInlineKeyPrefixBytes);
   overflow_buffer_.assign(key.substr(key_prefix.size()));
   overflow_buffer_ += value;
-  page_rows_.write(overflow_row, overflow_buffer_);
-  return {key_prefix, {}, overflow_row, 1, key.size(), value.size()};
+  page_rows_.write(overflow_page_number, overflow_buffer_);
+  return {key_prefix, {}, overflow_page_number, 1, key.size(), value.size()};
 }
 
 inline bool Tree::put(std::string_view key, std::string_view value) {
   if (!seek(key)) return false;
-  const bool is_new = !last_search_found_key_;
+  const bool is_new = !has_found_element_;
   is_new ? insert_at_search_position(key, value) : replace_at_search_position(value);
   return is_new;
 }
@@ -462,11 +463,11 @@ inline void Tree::insert_at(std::uint64_t rank, std::string_view key, std::strin
 }
 
 inline void Tree::replace_at(std::uint64_t rank, std::string_view value) {
-  if (descend_to_rank(rank) && last_search_found_key_) replace_at_search_position(value);
+  if (descend_to_rank(rank) && has_found_element_) replace_at_search_position(value);
 }
 
 inline bool Tree::erase(std::string_view key) {
-  if (!seek(key) || !last_search_found_key_) return false;
+  if (!seek(key) || !has_found_element_) return false;
   erase_at_search_position();
   return true;
 }
@@ -511,7 +512,7 @@ inline std::optional<std::string_view> Tree::next_leaf_start_key() const {
   return std::nullopt;
 }
 
-inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
+inline std::uint64_t Tree::put_many(std::span<const Element> elements) {
   const std::uint64_t old_size = root_.count;
   (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_key(elements.front().key)) {
@@ -559,7 +560,7 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
   return stored_count;
 }
 
-inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> elements) {
+inline void Tree::insert_many_at(std::uint64_t rank, std::span<const Element> elements) {
   (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_rank(rank)) {
     std::size_t inserted_count = 1;
@@ -591,7 +592,7 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   return new_entries.size();
 }
 
-inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
+inline std::uint64_t Tree::erase_many(std::span<const std::string_view> keys) {
   std::uint64_t erased_count = 0;
   (void)page_rows_.try_charge_search_work(keys.size());
   while (!keys.empty() && descend_to_key(keys.front()) && !search_path_.empty()) {
@@ -792,7 +793,7 @@ inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
   can_reuse_search_path_ = false;
   count = std::min(count, root_.count - first_rank);
   if (count == 1) {
-    if (descend_to_rank(first_rank) && last_search_found_key_) erase_at_search_position();
+    if (descend_to_rank(first_rank) && has_found_element_) erase_at_search_position();
     return;
   }
   if (count == root_.count) {

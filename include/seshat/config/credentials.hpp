@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/credentials.hpp - loads and checks certificates, keys and secrets.
 //
-//   arguments, environment ── load_settings() ──> Settings { command_line, credentials }
-//                                            └──> command_line.problems: exit code 2
+//   arguments, environment ── load_settings() ──┬──> Settings { config_result, credentials }
+//                                               └──> config_result.problems: exit code 2
 //
 // Reads the configuration and all files that it names, so that errors are reported before a port is
 // opened. On SIGHUP, a node does the same again (server.hpp).
@@ -50,13 +50,14 @@ struct Credentials {
 
 // Everything that a node needs to start.
 struct Settings {
-  CommandLine command_line;  // the parsed configuration and its problems, including bad credentials
+  ConfigLoadResult
+      config_result;  // the parsed configuration and its problems, including bad credentials
   Credentials credentials;
 };
 // Validates the file at `path`, and returns an error that says what is wrong with it.
 using FileValidator = std::function<Result<void>(const std::string& path)>;
 // Parses the configuration, and loads the credential files that it names. Errors are returned in
-// `Settings::command_line.problems`.
+// `Settings::config_result.problems`.
 [[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
                                      const FileValidator& check_acl_file = nullptr);
 using ReloadSettings = std::function<Settings()>;
@@ -70,8 +71,8 @@ namespace credentials_detail {
 class CredentialsLoader {
  public:
   explicit CredentialsLoader(Settings& settings)
-      : command_line_(settings.command_line),
-        config_(command_line_.config),
+      : config_result_(settings.config_result),
+        config_(config_result_.config),
         credentials_(settings.credentials) {}
 
   void load_certificates() {
@@ -100,9 +101,9 @@ class CredentialsLoader {
     const bool is_protected =
         config_.has_cluster_secret() || config_.has_peer_tls() || config_.cluster.private_network;
     if (!address || is_loopback_host(address->host) || is_protected) return;
-    (may_have_existing_database() && !config_.sql.enabled ? command_line_.warnings
-                                                          : command_line_.problems)
-        .push_back(make_problem(
+    (may_have_existing_database() && !config_.sql.enabled ? config_result_.warnings
+                                                          : config_result_.problems)
+        .push_back(make_diagnostic(
             "node.internal_addr", config::format_value(config_.node.internal_addr),
             "anyone who can reach this port can read and write all data. Make a secret with "
             "`openssl rand -hex 32`, and set it as cluster.secret on every node, or set "
@@ -128,9 +129,9 @@ class CredentialsLoader {
   void load_client_tls() {
     const Config::Client& client = config_.client;
     if (!tls::kIsAvailable) {
-      command_line_.problems.push_back(make_problem("client.tls_port",
-                                                    std::to_string(client.tls_port),
-                                                    std::string(tls::kNotAvailableMessage)));
+      config_result_.problems.push_back(make_diagnostic("client.tls_port",
+                                                        std::to_string(client.tls_port),
+                                                        std::string(tls::kNotAvailableMessage)));
       return;
     }
     const tls::PemFiles files = {{"client.tls_cert_file", client.tls_cert_file},
@@ -204,40 +205,40 @@ class CredentialsLoader {
     if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};
     const std::string& path = config_.cluster.secret_file;
     if (path.empty()) return;
-    const std::string key = "cluster.secret_file";
-    const std::size_t problem_count_before = command_line_.problems.size();
-    std::istringstream secret_lines(read_credential_file(key, path));
-    if (command_line_.problems.size() > problem_count_before) return;
+    const std::string setting_name = "cluster.secret_file";
+    const std::size_t problem_count_before = config_result_.problems.size();
+    std::istringstream secret_lines(read_credential_file(setting_name, path));
+    if (config_result_.problems.size() > problem_count_before) return;
     std::string line;
     for (int line_number = 1; std::getline(secret_lines, line); ++line_number) {
       line.resize(std::min(line.find('\r'), line.size()));
       const auto secret_error = config::secret_validation_error(line);
       if (secret_error && line_number == 1)
-        return add_path_problem(key, path, "its first line " + *secret_error);
+        return add_path_problem(setting_name, path, "its first line " + *secret_error);
       if (!secret_error) {
         secrets.push_back(line);
       } else if (!line.empty()) {
-        command_line_.warnings.push_back(make_problem(
-            key, config::format_value(path),
+        config_result_.warnings.push_back(make_diagnostic(
+            setting_name, config::format_value(path),
             "line " + std::to_string(line_number) + " is ignored: a secret " + *secret_error));
       }
     }
-    warn_if_others_can_read(key, path);
+    warn_if_others_can_read(setting_name, path);
   }
 
-  // Returns a diagnostic for the setting `key`. The diagnostic names the file, variable or flag
-  // that set the value.
-  [[nodiscard]] ConfigDiagnostic make_problem(const std::string& key, std::string value,
-                                              std::string description) const {
-    const auto location = command_line_.locations.find(key);
-    if (location == command_line_.locations.end())
-      return {"", 0, key, std::move(value), std::move(description)};
-    return {location->second.source, location->second.line, key, std::move(value),
+  // Returns a diagnostic for `setting_name` that names the file, variable or flag that set it.
+  [[nodiscard]] ConfigDiagnostic make_diagnostic(const std::string& setting_name, std::string value,
+                                                 std::string description) const {
+    const auto location = config_result_.locations.find(setting_name);
+    if (location == config_result_.locations.end())
+      return {"", 0, setting_name, std::move(value), std::move(description)};
+    return {location->second.source, location->second.line, setting_name, std::move(value),
             std::move(description)};
   }
-  void add_path_problem(const std::string& key, const std::string& path, std::string description) {
-    command_line_.problems.push_back(
-        make_problem(key, config::format_value(path), std::move(description)));
+  void add_path_problem(const std::string& setting_name, const std::string& path,
+                        std::string description) {
+    config_result_.problems.push_back(
+        make_diagnostic(setting_name, config::format_value(path), std::move(description)));
   }
 
   // Loads `files` into `context`, and reports errors and warnings. Returns false after an error.
@@ -248,39 +249,40 @@ class CredentialsLoader {
       return false;
     }
     if (const auto warning = context.expiry_warning()) {
-      command_line_.warnings.push_back(make_problem(
+      config_result_.warnings.push_back(make_diagnostic(
           warning->setting_name, config::format_value(warning->path), warning->description));
     }
     warn_if_others_can_read(files.private_key.setting_name, files.private_key.path);
     return true;
   }
 
-  void warn_if_others_can_read(const std::string& key, const std::string& path) {
+  void warn_if_others_can_read(const std::string& setting_name, const std::string& path) {
     std::error_code error;
     const auto permissions = std::filesystem::status(path, error).permissions();
     if (error ||
         (permissions & std::filesystem::perms::others_read) == std::filesystem::perms::none) {
       return;
     }
-    command_line_.warnings.push_back(
-        make_problem(key, config::format_value(path),
-                     "can be read by every user of this machine; use chmod 600"));
+    config_result_.warnings.push_back(
+        make_diagnostic(setting_name, config::format_value(path),
+                        "can be read by every user of this machine; use chmod 600"));
   }
 
-  [[nodiscard]] std::string read_credential_file(const std::string& key, const std::string& path) {
+  [[nodiscard]] std::string read_credential_file(const std::string& setting_name,
+                                                 const std::string& path) {
     errno = 0;
     std::ifstream stream(path, std::ios::binary);
     std::ostringstream text;
     if (stream) text << stream.rdbuf();
     if (!stream || text.str().empty()) {
       add_path_problem(
-          key, path,
+          setting_name, path,
           "can't be read: " + std::string(errno == 0 ? "it is empty" : std::strerror(errno)));
     }
     return text.str();
   }
 
-  CommandLine& command_line_;
+  ConfigLoadResult& config_result_;
   const Config& config_;
   Credentials& credentials_;
 };
@@ -289,13 +291,14 @@ class CredentialsLoader {
 
 inline Settings load_settings(const Arguments& arguments, const Environment& environment,
                               const FileValidator& check_acl_file) {
-  Settings settings{parse_command_line(arguments, environment), {}};
-  CommandLine& command_line = settings.command_line;
-  const bool needs_credentials = command_line.action == CommandLine::Action::kRun ||
-                                 command_line.action == CommandLine::Action::kCheckConfig;
+  Settings settings{load_config(arguments, environment), {}};
+  ConfigLoadResult& config_result = settings.config_result;
+  const bool needs_credentials = config_result.action == ConfigLoadResult::Action::kRun ||
+                                 config_result.action == ConfigLoadResult::Action::kCheckConfig;
   if (!needs_credentials) return settings;
   credentials_detail::CredentialsLoader(settings).load_and_validate(check_acl_file);
-  if (!command_line.problems.empty()) command_line.action = CommandLine::Action::kReportErrors;
+  if (!config_result.problems.empty())
+    config_result.action = ConfigLoadResult::Action::kReportErrors;
   return settings;
 }
 

@@ -270,7 +270,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
                                                       "a member of the cluster to join",
                                                       SettingType::kDialAddress, "--join"),
     define_setting<&Config::Cluster::auto_join>(
-        "cluster.auto_join", "an empty node founds, joins or replaces itself, as needed"),
+        "cluster.auto_join", "an empty node creates or joins a cluster, or replaces itself"),
     define_setting<&Config::Cluster::auto_promote>(
         "cluster.auto_promote", "a node that joined becomes a voter when it has caught up"),
     define_setting<&Config::Cluster::auto_upgrade>(

@@ -59,11 +59,11 @@ struct MemoryBudget {
 }
 
 // Returns the memory limit for one write operation. The limit applies both to the written data and
-// to a script's Lua memory. This memory comes on top of the shares in MemoryBudget. `setting_mb` is
-// limits.max_memory_per_write_mb; if that is 0, the limit is derived from `memory_mb`.
+// to a script's Lua memory. This memory comes on top of the shares in MemoryBudget. `configured_mb`
+// is limits.max_memory_per_write_mb; if that is 0, the limit is derived from `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t max_memory_per_write_bytes(std::uint64_t memory_mb,
-                                                                 std::uint64_t setting_mb) {
-  if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
+                                                                 std::uint64_t configured_mb) {
+  if (configured_mb != 0) return std::max(configured_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 

@@ -96,8 +96,8 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 
 // Tries to raise the process's limit of open files to fit `client_files` connections. The system
 // may grant less. Returns how many of these connections fit.
-[[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
-                                                            std::size_t client_files) {
+[[nodiscard]] inline std::size_t raise_file_limit_for_clients(const Config& config,
+                                                              std::size_t client_files) {
   raise_open_file_limit(open_file_budget_detail::base_descriptor_count(config) +
                         open_file_budget_detail::sql_descriptor_count(config) +
                         open_file_budget_detail::kMaxOpenFileBudget.total_without_clients() +

@@ -37,16 +37,17 @@ namespace seshat::config {
 struct RuleViolation {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
-  std::string key;  // path of the setting to change, such as "cluster.initial_members[2].addr"
+  std::string
+      setting_path;  // path of the setting to change, such as "cluster.initial_members[2].addr"
   // The other setting that the rule involves, if any. The rule is not reported if either setting
   // could not be parsed.
-  std::string related_key;
+  std::string related_setting_path;
   std::string value;        // the setting's value, for the message; empty: no value is shown
   std::string description;  // what is wrong, and what is valid
 };
 
 // The paths of settings that were set explicitly.
-using ExplicitlySetKeys = std::set<std::string, std::less<>>;
+using ExplicitSettingPaths = std::set<std::string, std::less<>>;
 
 // A rule between two integer settings: `limited_path` must be at most `percent` percent of
 // `bounding_path`. If `is_strict` is set, `limited_path` must stay below that bound.
@@ -115,8 +116,8 @@ namespace detail {
 // Collects violated rules. Each check_ function covers one subject.
 class ConfigValidator {
  public:
-  ConfigValidator(const Config& config, const ExplicitlySetKeys& explicitly_set_keys)
-      : config_(config), explicitly_set_keys_(explicitly_set_keys) {}
+  ConfigValidator(const Config& config, const ExplicitSettingPaths& explicit_setting_paths)
+      : config_(config), explicit_setting_paths_(explicit_setting_paths) {}
 
   [[nodiscard]] std::vector<RuleViolation> check_all_rules() {
     for (const RatioRule& rule : kRatioRules) check_ratio_rule(rule);
@@ -141,18 +142,20 @@ class ConfigValidator {
   }
 
  private:
-  void add_violation(Severity severity, std::string key, std::string related_key, std::string value,
-                     std::string description) {
-    violations_.push_back({severity, std::move(key), std::move(related_key), std::move(value),
-                           std::move(description)});
+  void add_violation(Severity severity, std::string setting_path, std::string related_setting_path,
+                     std::string value, std::string description) {
+    violations_.push_back({severity, std::move(setting_path), std::move(related_setting_path),
+                           std::move(value), std::move(description)});
   }
-  void add_error(std::string_view key, std::string_view related_key, std::string description) {
-    add_violation(Severity::kError, std::string(key), std::string(related_key),
-                  value_for_message(key), std::move(description));
+  void add_error(std::string_view setting_path, std::string_view related_setting_path,
+                 std::string description) {
+    add_violation(Severity::kError, std::string(setting_path), std::string(related_setting_path),
+                  value_for_message(setting_path), std::move(description));
   }
-  void add_warning(std::string_view key, std::string_view related_key, std::string description) {
-    add_violation(Severity::kWarning, std::string(key), std::string(related_key),
-                  value_for_message(key), std::move(description));
+  void add_warning(std::string_view setting_path, std::string_view related_setting_path,
+                   std::string description) {
+    add_violation(Severity::kWarning, std::string(setting_path), std::string(related_setting_path),
+                  value_for_message(setting_path), std::move(description));
   }
   // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
   // which are too long.
@@ -174,15 +177,15 @@ class ConfigValidator {
 
   [[nodiscard]] bool is_set_by_profile(std::string_view path) const {
     return config_.node.profile == Config::Profile::kApplications &&
-           !explicitly_set_keys_.contains(path) &&
+           !explicit_setting_paths_.contains(path) &&
            std::ranges::count(kApplicationsProfile, path, &ProfileSetting::path) != 0;
   }
 
   void check_ratio_rule(const RatioRule& rule) {
-    const std::int64_t left = integer_setting_value(rule.limited_path);
+    const std::int64_t limited_value = integer_setting_value(rule.limited_path);
     // This cannot overflow with the ranges of the settings in kRatioRules.
     const std::int64_t bound = integer_setting_value(rule.bounding_path) * rule.percent / 100;
-    if (left < bound || (left == bound && !rule.is_strict)) return;
+    if (limited_value < bound || (limited_value == bound && !rule.is_strict)) return;
     std::string description = rule.is_strict ? "must be less than " : "must be at most ";
     if (rule.percent != 100) description += "0." + std::to_string(rule.percent) + " of ";
     description += std::string(find_setting(rule.bounding_path)->name()) + " (" +
@@ -197,7 +200,7 @@ class ConfigValidator {
   void check_profile_overrides() {
     if (config_.node.profile != Config::Profile::kApplications) return;
     for (const ProfileSetting& setting : kApplicationsProfile) {
-      if (!explicitly_set_keys_.contains(setting.path)) continue;
+      if (!explicit_setting_paths_.contains(setting.path)) continue;
       const SettingDefinition& definition = *find_setting(setting.path);
       const bool cancels_profile =
           setting.choice.empty()
@@ -213,23 +216,24 @@ class ConfigValidator {
 
   void check_memory_budget() {
     const Config::Storage& storage = config_.storage;
-    const std::string memory_key = "storage.memory_mb";
+    const std::string memory_setting = "storage.memory_mb";
     const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
-    if (explicitly_set_keys_.contains(memory_key) && storage.memory_mb > machine_mb) {
-      add_warning(memory_key, "",
+    if (explicit_setting_paths_.contains(memory_setting) && storage.memory_mb > machine_mb) {
+      add_warning(memory_setting, "",
                   "is more than the memory of this machine or control group, " +
                       std::to_string(machine_mb) + " MB");
     }
     const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
     if (needed_mb <= storage.memory_mb) return;
     std::string sizes_text;
-    std::string related_key;
-    for (const char* key :
+    std::string related_setting_path;
+    for (const char* setting_path :
          {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
-      sizes_text += std::string(key) + " = " + format_value(find_setting(key)->get(config_)) + ", ";
-      if (explicitly_set_keys_.contains(key)) related_key = key;
+      sizes_text += std::string(setting_path) + " = " +
+                    format_value(find_setting(setting_path)->get(config_)) + ", ";
+      if (explicit_setting_paths_.contains(setting_path)) related_setting_path = setting_path;
     }
-    add_error(memory_key, related_key,
+    add_error(memory_setting, related_setting_path,
               "must be at least " + std::to_string(needed_mb) +
                   " for everything in it: " + sizes_text +
                   "and fixed parts of the node. Lower one of these, or raise this one");
@@ -251,39 +255,39 @@ class ConfigValidator {
   // Checks that the node is configured either to create a cluster or to join one, but not both.
   void check_join_settings() {
     const Config::Cluster& cluster = config_.cluster;
-    const std::string join_key = "cluster.join_addr";
+    const std::string join_setting = "cluster.join_addr";
     if (cluster.auto_join && (cluster.initial_members.empty() || !config_.listens_for_peers()))
       add_error("cluster.auto_join", "cluster.initial_members",
                 "needs cluster.initial_members and node.internal_addr, and no join_addr");
     if (!config_.has_join_address()) {
       if (cluster.bootstrap) return;
       return add_error(
-          "cluster.bootstrap", join_key,
+          "cluster.bootstrap", join_setting,
           "must be true for a node that starts a cluster; one that joins a cluster needs "
           "cluster.join_addr, the address of a member");
     }
-    if (cluster.bootstrap && explicitly_set_keys_.contains("cluster.bootstrap")) {
-      add_error("cluster.bootstrap", join_key,
+    if (cluster.bootstrap && explicit_setting_paths_.contains("cluster.bootstrap")) {
+      add_error("cluster.bootstrap", join_setting,
                 "must be false, or not set, for a node that joins a cluster (join_addr is set)");
     }
     if (!cluster.initial_members.empty()) {
-      add_error("cluster.initial_members", join_key,
+      add_error("cluster.initial_members", join_setting,
                 "must not be set for a node that joins a cluster (join_addr is set)");
     }
-    if (!explicitly_set_keys_.contains("node.id")) {
+    if (!explicit_setting_paths_.contains("node.id")) {
       add_warning(
-          "node.id", join_key,
+          "node.id", join_setting,
           "this is the default, which another member probably uses; a node that joins needs an "
           "unused id");
     }
     if (!config_.listens_for_peers()) {
       add_error(
-          "node.internal_addr", join_key,
+          "node.internal_addr", join_setting,
           "must be set for a node that joins a cluster, so that the members can connect to it");
     }
     if (cluster.join_addr == config_.node.internal_addr ||
         cluster.join_addr == config_.node.advertise_addr) {
-      add_error(join_key, "node.internal_addr", "must be the address of another node");
+      add_error(join_setting, "node.internal_addr", "must be the address of another node");
     }
   }
 
@@ -323,21 +327,22 @@ class ConfigValidator {
   }
 
   void check_http_address() {
-    const std::string key = "admin.http_addr";
+    const std::string setting_path = "admin.http_addr";
     const auto http_address = split_host_port(config_.admin.http_addr);
     if (!http_address) return;
     if (!kHasHttp) {
-      if (!explicitly_set_keys_.contains(key)) return;
+      if (!explicit_setting_paths_.contains(setting_path)) return;
       return add_error(
-          key, "",
+          setting_path, "",
           "has no effect, because this seshat was built without libmicrohttpd: install it "
           "(`make deps`) and build again, or set \"\"");
     }
-    for (const char* other_key : {"node.client_addr", "node.internal_addr"}) {
+    for (const char* other_setting : {"node.client_addr", "node.internal_addr"}) {
       const auto other_address =
-          split_host_port(std::get<std::string>(find_setting(other_key)->get(config_)));
+          split_host_port(std::get<std::string>(find_setting(other_setting)->get(config_)));
       if (!other_address || !addresses_conflict(*other_address, *http_address)) continue;
-      add_error(key, other_key, "must differ from the port of " + std::string(other_key));
+      add_error(setting_path, other_setting,
+                "must differ from the port of " + std::string(other_setting));
     }
     const bool requires_certificate =
         config_.admin.tls && config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
@@ -346,7 +351,7 @@ class ConfigValidator {
       return;
     }
     add_warning(
-        key, "client.requirepass",
+        setting_path, "client.requirepass",
         "the metrics are readable without a password: set client.requirepass, or keep the port in "
         "a private network");
   }
@@ -356,57 +361,58 @@ class ConfigValidator {
       add_error("sql.settings", "", parsed.error().text);
     }
     if (!config_.sql.enabled) {
-      if (explicitly_set_keys_.contains("sql.addr") &&
-          !explicitly_set_keys_.contains("sql.enabled")) {
+      if (explicit_setting_paths_.contains("sql.addr") &&
+          !explicit_setting_paths_.contains("sql.enabled")) {
         add_warning("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
       }
       return;
     }
-    const auto address_of = [&](std::string_view key) {
-      return split_host_port(std::get<std::string>(find_setting(key)->get(config_)));
+    const auto address_of = [&](std::string_view setting_path) {
+      return split_host_port(std::get<std::string>(find_setting(setting_path)->get(config_)));
     };
-    std::vector<std::string> other_keys = {"node.client_addr", "node.internal_addr",
-                                           "admin.http_addr"};
-    for (const char* key : {"sql.addr", "sql.replica_addr"}) {
-      const auto sql_address = address_of(key);
-      for (const std::string& other_key : other_keys) {
-        const auto other_address = address_of(other_key);
+    std::vector<std::string> other_settings = {"node.client_addr", "node.internal_addr",
+                                               "admin.http_addr"};
+    for (const char* setting_path : {"sql.addr", "sql.replica_addr"}) {
+      const auto sql_address = address_of(setting_path);
+      for (const std::string& other_setting : other_settings) {
+        const auto other_address = address_of(other_setting);
         if (sql_address && other_address && addresses_conflict(*sql_address, *other_address)) {
-          add_error(key, other_key, "must differ from the port of " + other_key);
+          add_error(setting_path, other_setting, "must differ from the port of " + other_setting);
         }
       }
-      other_keys.emplace_back(key);
+      other_settings.emplace_back(setting_path);
     }
   }
 
   void check_client_tls() {
     const Config::Client& client = config_.client;
-    const std::string port_key = "client.tls_port";
+    const std::string port_setting = "client.tls_port";
     if (client.tls_port == 0 && client.tls_only) {
-      add_error("client.tls_only", port_key, "needs a TLS port: set client.tls_port");
+      add_error("client.tls_only", port_setting, "needs a TLS port: set client.tls_port");
     }
     if (!config_.has_redis_or_http_tls() && !config_.has_sql_tls()) {
-      for (const char* key : {"client.tls_cert_file", "client.tls_key_file"}) {
-        if (!explicitly_set_keys_.contains(key)) continue;
-        add_warning(key, port_key, "has no effect without a TLS port: set client.tls_port");
+      for (const char* setting_path : {"client.tls_cert_file", "client.tls_key_file"}) {
+        if (!explicit_setting_paths_.contains(setting_path)) continue;
+        add_warning(setting_path, port_setting,
+                    "has no effect without a TLS port: set client.tls_port");
       }
       return;
     }
-    const std::string admin_or_sql_tls_key = config_.admin.tls ? "admin.tls" : "sql.tls";
-    const std::string enabling_key = client.tls_port != 0 ? port_key : admin_or_sql_tls_key;
+    const std::string admin_or_sql_setting = config_.admin.tls ? "admin.tls" : "sql.tls";
+    const std::string enabling_setting = client.tls_port != 0 ? port_setting : admin_or_sql_setting;
     if (client.tls_port != 0) check_tls_port();
-    const std::string reason_suffix = ", because " + enabling_key + " is set";
+    const std::string reason_suffix = ", because " + enabling_setting + " is set";
     if (client.tls_cert_file.empty()) {
-      add_error("client.tls_cert_file", enabling_key,
+      add_error("client.tls_cert_file", enabling_setting,
                 "must name the certificate of this node" + reason_suffix);
     }
     if (client.tls_key_file.empty()) {
-      add_error("client.tls_key_file", enabling_key,
+      add_error("client.tls_key_file", enabling_setting,
                 "must name the private key of this node's certificate" + reason_suffix);
     }
     if (!config_.has_redis_or_http_tls()) return;
     if (client.tls_auth_clients != Config::TlsClientAuthMode::kNo && client.tls_ca_file.empty()) {
-      add_error("client.tls_ca_file", enabling_key,
+      add_error("client.tls_ca_file", enabling_setting,
                 "must name the authority that signs client certificates. To serve clients without "
                 "certificates, set client.tls_auth_clients = \"no\"");
     }
@@ -416,9 +422,9 @@ class ConfigValidator {
     const std::uint64_t port = config_.client.tls_port;
     const auto client_address = split_host_port(config_.node.client_addr);
     const auto peer_address = split_host_port(config_.node.internal_addr);
-    const auto add_port_conflict = [&](const std::string& other_key, const std::string& addr) {
-      add_error("client.tls_port", other_key,
-                "must differ from the port of " + other_key + " (" + addr + ")");
+    const auto add_port_conflict = [&](const std::string& other_setting, const std::string& addr) {
+      add_error("client.tls_port", other_setting,
+                "must differ from the port of " + other_setting + " (" + addr + ")");
     };
     if (client_address && client_address->port == port && !config_.client.tls_only) {
       add_port_conflict("node.client_addr", config_.node.client_addr);
@@ -433,17 +439,17 @@ class ConfigValidator {
   void check_peer_tls() {
     constexpr std::array kTlsFileSettings = {"peer_tls.cert_file", "peer_tls.key_file",
                                              "peer_tls.ca_file"};
-    const auto is_set = [&](const std::string& key) {
-      return !std::get<std::string>(find_setting(key)->get(config_)).empty();
+    const auto is_set = [&](const std::string& setting_path) {
+      return !std::get<std::string>(find_setting(setting_path)->get(config_)).empty();
     };
-    std::string related_key = is_set("peer_tls.server_name") ? "peer_tls.server_name" : "";
-    for (const char* key : kTlsFileSettings) {
-      if (is_set(key)) related_key = key;
+    std::string given_tls_setting = is_set("peer_tls.server_name") ? "peer_tls.server_name" : "";
+    for (const char* setting_path : kTlsFileSettings) {
+      if (is_set(setting_path)) given_tls_setting = setting_path;
     }
-    if (related_key.empty()) return;
-    for (const char* key : kTlsFileSettings) {
-      if (is_set(key)) continue;
-      add_error(key, related_key,
+    if (given_tls_setting.empty()) return;
+    for (const char* setting_path : kTlsFileSettings) {
+      if (is_set(setting_path)) continue;
+      add_error(setting_path, given_tls_setting,
                 "must be set: TLS between nodes needs cert_file, key_file and ca_file");
     }
   }
@@ -460,39 +466,40 @@ class ConfigValidator {
   }
 
   void check_member_count() {
-    const std::string key = "cluster.initial_members";
+    const std::string setting_path = "cluster.initial_members";
     const std::size_t member_count = config_.cluster.initial_members.size();
     const std::string member_count_text =
         std::to_string(member_count) + (member_count == 1 ? " member" : " members");
     if (config_.has_join_address()) return;  // check_join_settings() rejects any initial_members
     if (member_count == 1) {
-      add_warning(key, "",
+      add_warning(setting_path, "",
                   member_count_text +
                       " is for development only, because a failure stops the cluster; use 3 or 5");
     } else if (member_count == 2) {
       add_error(
-          key, "",
+          setting_path, "",
           member_count_text + " cannot tolerate a failure; use 3 or more, or 1 for development");
     } else if (member_count > 0 && member_count % 2 == 0) {
-      add_warning(key, "",
+      add_warning(setting_path, "",
                   member_count_text + " tolerate no more failures than " +
                       std::to_string(member_count - 1) + "; an odd number is better");
     }
     if (member_count > 1 && !config_.has_join_address() && !config_.listens_for_peers()) {
-      add_error("node.internal_addr", key,
+      add_error("node.internal_addr", setting_path,
                 "must be set to the host:port that the other members connect to");
     }
   }
 
   void check_replication_factor() {
-    const std::string key = "cluster.replication_factor";
+    const std::string setting_path = "cluster.replication_factor";
     const std::uint64_t factor = config_.cluster.replication_factor;
     const std::size_t member_count = config_.cluster.initial_members.size();
     if (factor % 2 == 0) {
-      add_error(key, "",
+      add_error(setting_path, "",
                 "must be odd: " + std::to_string(factor - 1) + " or " + std::to_string(factor + 1));
-    } else if (member_count > 1 && factor > member_count && explicitly_set_keys_.contains(key)) {
-      add_warning(key, "cluster.initial_members",
+    } else if (member_count > 1 && factor > member_count &&
+               explicit_setting_paths_.contains(setting_path)) {
+      add_warning(setting_path, "cluster.initial_members",
                   "more than the number of initial_members (" + std::to_string(member_count) +
                       " here): there is only one copy per member");
     }
@@ -529,21 +536,21 @@ class ConfigValidator {
   void check_dial_override_ids() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     for (const auto& [id, address] : config_.cluster.dial) {
-      const std::string key = "cluster.dial[" + std::to_string(id) + "]";
+      const std::string setting_path = "cluster.dial[" + std::to_string(id) + "]";
       if (id == config_.node.id) {
-        add_violation(Severity::kError, key, "node.id", format_value(address),
+        add_violation(Severity::kError, setting_path, "node.id", format_value(address),
                       "must name another member, not this node");
       } else if (!config_.has_join_address() &&
                  std::ranges::count(members, id, &Config::Member::id) == 0) {
         add_violation(
-            Severity::kWarning, key, "cluster.initial_members", format_value(address),
+            Severity::kWarning, setting_path, "cluster.initial_members", format_value(address),
             "no member in initial_members has this id; it is used if such a node joins later");
       }
     }
   }
 
   const Config& config_;
-  const ExplicitlySetKeys& explicitly_set_keys_;
+  const ExplicitSettingPaths& explicit_setting_paths_;
   std::vector<RuleViolation> violations_;
 };
 
@@ -551,18 +558,18 @@ class ConfigValidator {
 
 // Applies the settings of node.profile, and returns their paths. Skips settings that the user has
 // set explicitly.
-inline std::vector<std::string_view> apply_profile(Config& config,
-                                                   const ExplicitlySetKeys& explicitly_set_keys) {
+inline std::vector<std::string_view> apply_profile(
+    Config& config, const ExplicitSettingPaths& explicit_setting_paths) {
   std::vector<std::string_view> changed_paths;
   if (config.node.profile != Config::Profile::kApplications) return changed_paths;
   for (const ProfileSetting& setting : kApplicationsProfile) {
-    if (explicitly_set_keys.contains(setting.path)) continue;
+    if (explicit_setting_paths.contains(setting.path)) continue;
     find_setting(setting.path)->set(config, detail::profile_setting_value(setting));
     changed_paths.push_back(setting.path);
   }
-  if (!explicitly_set_keys.contains("limits.max_request_size_bytes")) {
+  if (!explicit_setting_paths.contains("limits.max_request_size_bytes")) {
     config.limits.max_request_size_bytes = profile_request_limit_bytes(config.storage.memory_mb);
-    config.limits.has_automatic_request_size = true;
+    config.limits.is_request_limit_derived = true;
   }
   return changed_paths;
 }
@@ -571,12 +578,12 @@ inline std::vector<std::string_view> apply_profile(Config& config,
 // configured sizes are normally kept. They are lowered only if they do not fit and the user has not
 // set storage.memory_mb. Returns a warning for each lowered size.
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
-    Config& config, const ExplicitlySetKeys& explicitly_set_keys) {
+    Config& config, const ExplicitSettingPaths& explicit_setting_paths) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const MemoryBudget budget = memory_budget(memory_mb);
   // A memory setting that defaults to a share of storage.memory_mb.
   struct MemorySetting {
-    std::string_view key;
+    std::string_view setting_path;
     std::uint64_t& value_mb;
     std::uint64_t default_mb;
   };
@@ -587,18 +594,19 @@ inline std::vector<std::string_view> apply_profile(Config& config,
   const MemorySetting row_cache{"storage.row_cache_mb", config.storage.row_cache_mb,
                                 budget.row_cache_mb};
   for (const MemorySetting& setting : {block_cache, raft_log}) {
-    if (!explicitly_set_keys.contains(setting.key)) setting.value_mb = setting.default_mb;
+    if (!explicit_setting_paths.contains(setting.setting_path))
+      setting.value_mb = setting.default_mb;
   }
   // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
-  if (!explicitly_set_keys.contains(block_cache.key) &&
-      explicitly_set_keys.contains(row_cache.key)) {
+  if (!explicit_setting_paths.contains(block_cache.setting_path) &&
+      explicit_setting_paths.contains(row_cache.setting_path)) {
     const std::uint64_t excess_mb =
         row_cache.value_mb - std::min(row_cache.value_mb, row_cache.default_mb);
     const std::uint64_t spare_mb =
         block_cache.value_mb - std::min<std::uint64_t>(block_cache.value_mb, 256);
     block_cache.value_mb -= std::min(excess_mb, spare_mb);
   }
-  if (!explicitly_set_keys.contains(row_cache.key)) {
+  if (!explicit_setting_paths.contains(row_cache.setting_path)) {
     const std::uint64_t other_uses_mb = detail::memory_without_row_cache_mb(config);
     row_cache.value_mb =
         std::min(budget.row_cache_mb, memory_mb - std::min(memory_mb, other_uses_mb));
@@ -606,14 +614,14 @@ inline std::vector<std::string_view> apply_profile(Config& config,
   std::vector<RuleViolation> warnings;
   const bool fits_in_memory =
       detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
-  if (fits_in_memory || explicitly_set_keys.contains("storage.memory_mb")) return warnings;
+  if (fits_in_memory || explicit_setting_paths.contains("storage.memory_mb")) return warnings;
   for (const MemorySetting& setting : {row_cache, block_cache, raft_log}) {
     const std::uint64_t configured_mb = setting.value_mb;
-    setting.value_mb = explicitly_set_keys.contains(setting.key)
+    setting.value_mb = explicit_setting_paths.contains(setting.setting_path)
                            ? std::min(configured_mb, setting.default_mb)
                            : setting.default_mb;
     if (setting.value_mb >= configured_mb) continue;
-    warnings.push_back({RuleViolation::Severity::kWarning, std::string(setting.key), "",
+    warnings.push_back({RuleViolation::Severity::kWarning, std::string(setting.setting_path), "",
                         std::to_string(configured_mb),
                         "does not fit into the memory of this node, " + std::to_string(memory_mb) +
                             " MB: " + std::to_string(setting.value_mb) +
@@ -625,8 +633,8 @@ inline std::vector<std::string_view> apply_profile(Config& config,
 // Returns all rules that `config` violates. Each single value must have passed validation_error().
 // Call this function before fill_derived_settings().
 [[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(
-    const Config& config, const ExplicitlySetKeys& explicitly_set_keys) {
-  return detail::ConfigValidator(config, explicitly_set_keys).check_all_rules();
+    const Config& config, const ExplicitSettingPaths& explicit_setting_paths) {
+  return detail::ConfigValidator(config, explicit_setting_paths).check_all_rules();
 }
 
 namespace detail {

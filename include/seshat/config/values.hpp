@@ -174,8 +174,9 @@ struct Config {
     std::string postgres_dir;  // directory of PostgreSQL's programs; empty: found automatically
     // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".
     std::string user;
-    std::string settings;      // PostgreSQL settings, as "name = value; name = value"
-    bool is_restored = false;  // whether `seshat restore` supplies the SQL data; not a setting
+    std::string settings;  // PostgreSQL settings, as "name = value; name = value"
+    bool is_restored_from_backup =
+        false;  // whether `seshat restore` supplies the SQL data; not a setting
     friend bool operator==(const Sql&, const Sql&) = default;
   } sql;
 
@@ -202,7 +203,7 @@ struct Config {
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
     // Whether max_request_size_bytes was derived from this node's memory. This is not a setting.
-    bool has_automatic_request_size = false;
+    bool is_request_limit_derived = false;
     std::uint64_t max_steps_per_write = 30'000'000;
     std::uint64_t max_memory_per_write_mb = 0;  // 0: derived from storage.memory_mb
     std::uint64_t max_concurrent_client_connections = 10000;
@@ -230,7 +231,7 @@ struct Config {
   // Returns a request size limit that is safe for the whole cluster. A limit that was derived from
   // this node's memory may be too high for nodes with less memory or an older release.
   [[nodiscard]] std::uint64_t cluster_max_request_bytes() const {
-    if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
+    if (!limits.is_request_limit_derived) return limits.max_request_size_bytes;
     return std::max(config::kMinProfileRequestLimitBytes, limits.max_value_size_bytes);
   }
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }

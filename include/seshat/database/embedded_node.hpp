@@ -64,7 +64,7 @@ inline Settings to_server_settings(const Database::Options& options) {
   for (const auto& [key, value] : options.settings) arguments.push_back("--" + key + "=" + value);
   Settings settings = load_server_settings(arguments, {});
   for (std::vector<ConfigDiagnostic>* diagnostics :
-       {&settings.command_line.problems, &settings.command_line.warnings}) {
+       {&settings.config_result.problems, &settings.config_result.warnings}) {
     for (ConfigDiagnostic& diagnostic : *diagnostics) {
       // The options were converted to command-line flags internally. Keep those flags out of the
       // error message, because the caller has never seen them.
@@ -72,8 +72,8 @@ inline Settings to_server_settings(const Database::Options& options) {
     }
   }
   if (options.client_addr.empty()) {  // the node opens no client port
-    settings.command_line.config.node.client_addr.clear();
-    settings.command_line.config.node.advertise_client_addr.clear();
+    settings.config_result.config.node.client_addr.clear();
+    settings.config_result.config.node.advertise_client_addr.clear();
   }
   return settings;
 }
@@ -87,19 +87,19 @@ class EmbeddedNode final : public Database::Node {
     if (options.data_dir.empty()) return Error{"data_dir must name a directory for the data"};
     Settings settings = database_detail::to_server_settings(options);
     std::string error_text;
-    for (const ConfigDiagnostic& problem : settings.command_line.problems) {
+    for (const ConfigDiagnostic& problem : settings.config_result.problems) {
       error_text += (error_text.empty() ? "" : "\n") + problem.text();
     }
     if (!error_text.empty()) return Error{error_text};
-    settings.command_line.config.log.level = options.log_level;
-    const Logger logger(options.log_level, settings.command_line.config.log.format,
+    settings.config_result.config.log.level = options.log_level;
+    const Logger logger(options.log_level, settings.config_result.config.log.format,
                         std::move(options.log));
     logger.enable_rate_limit();
-    for (const ConfigDiagnostic& warning : settings.command_line.warnings)
+    for (const ConfigDiagnostic& warning : settings.config_result.warnings)
       logger.warn(warning.text());
     std::unique_ptr<EmbeddedNode> node(
         new EmbeddedNode(std::move(settings), std::move(options.on_failure)));
-    auto server = open_server(node->settings_.command_line.config, node->settings_.credentials,
+    auto server = open_server(node->settings_.config_result.config, node->settings_.credentials,
                               logger, nullptr);
     if (!server) return server.error();
     node->server_ = std::move(*server);

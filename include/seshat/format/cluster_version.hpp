@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/cluster_version.hpp - the release whose rules all nodes of a cluster follow.
 //
-//   each node's Hello ──> ClusterMembership ──> Operation ──> MachineState ──> Keyspace
+//   each node's Hello ──> ClusterMembership ──> Operation ──> AppliedState ──> Keyspace
 //   reports its newest    rises once all        stamped by    keeps highest    commands read
 //   supported version     members are upgraded  the leader    applied stamp    the version here
 //

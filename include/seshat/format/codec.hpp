@@ -82,7 +82,7 @@ void describe(auto& field, SameIgnoringConst<Operation> auto& operation) {
   return is_valid(metadata.membership);
 }
 [[nodiscard]] inline bool is_valid(const NodeIdentity& identity) {
-  return !identity.origin.founders.contains(NodeId{}) && identity.shard_count <= kMaxShards;
+  return !identity.origin.initial_members.contains(NodeId{}) && identity.shard_count <= kMaxShards;
 }
 
 namespace detail {
@@ -272,7 +272,7 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   return detail::damaged_record_error("StoredValue", "its type is unknown");
 }
 
-// The index and state of one Redis database in an encoded MachineState. The encoding omits a
+// The index and state of one Redis database in an encoded AppliedState. The encoding omits a
 // database that is still in its initial state (format/databases.hpp).
 struct DatabaseStateWithIndex {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
@@ -283,7 +283,7 @@ void describe(auto& field, SameIgnoringConst<DatabaseStateWithIndex> auto& index
   proto::DatabaseState::describe(field, indexed_state);
 }
 
-void describe(auto& field, const MachineState& state) {
+void describe(auto& field, const AppliedState& state) {
   const bool has_configuration = state.configuration_index != Index{};
   field.version(record_format_version(state.cluster_version));
   field(2, state.applied_index);
@@ -308,28 +308,28 @@ void describe(auto& field, const MachineState& state) {
   field(18, state.imported_database_plus_one);
 }
 
-// The stored form of a MachineState, in which the databases are a list.
-struct MachineStateFields : MachineState {
+// The stored form of an AppliedState, in which the databases are a list.
+struct AppliedStateFields : AppliedState {
   std::vector<DatabaseStateWithIndex> databases;
 };
 
-void describe(auto& field, MachineStateFields& fields) {
+void describe(auto& field, AppliedStateFields& fields) {
   field.version(1);
-  proto::MachineState::describe(field, fields);
+  proto::AppliedState::describe(field, fields);
 }
 
-inline std::string encode(const MachineState& state) { return detail::encode_to_string(state); }
+inline std::string encode(const AppliedState& state) { return detail::encode_to_string(state); }
 
-inline Result<MachineState> decode_machine_state(std::string_view bytes) {
+inline Result<AppliedState> decode_applied_state(std::string_view bytes) {
   std::uint32_t version = 0;
-  MachineStateFields fields;
+  AppliedStateFields fields;
   bool ok = read_record_and_version(bytes, fields, version);
-  MachineState& state = fields;
+  AppliedState& state = fields;
   for (const DatabaseStateWithIndex& indexed_state : fields.databases) {
     ok = ok && indexed_state.database < kMaxDatabases;
     if (ok) state.databases[indexed_state.database] = indexed_state.state;
   }
-  if (auto error = detail::check_decoded_record("MachineState", version, ok)) return *error;
+  if (auto error = detail::check_decoded_record("AppliedState", version, ok)) return *error;
   if (state.next_storage_number == 0) state.next_storage_number = kStandardDatabaseCount;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);

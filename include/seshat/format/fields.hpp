@@ -129,7 +129,7 @@ class FieldWriter {
     wire::SizeCounter size_counter;
     FieldWriter<wire::SizeCounter> counting_writer(size_counter);
     describe(counting_writer, value);
-    out_.bytes_header(field_number, size_counter.size_bytes());
+    out_.begin_bytes_field(field_number, size_counter.size_bytes());
     if constexpr (std::same_as<Out, wire::SizeCounter>) {
       out_.add_bytes(size_counter.size_bytes());
     } else {

@@ -96,7 +96,7 @@ struct StoredValue {
 };
 
 // Records how far a state machine has applied the log. It is stored atomically with the data.
-struct MachineState {
+struct AppliedState {
   Index applied_index;
   Term applied_term;
   std::uint64_t key_count = 0;  // number of keys in all databases
@@ -135,15 +135,15 @@ struct MachineState {
     return is_importing_all_databases() || imported_database_plus_one == database + 1;
   }
 
-  friend bool operator==(const MachineState&, const MachineState&) = default;
+  friend bool operator==(const AppliedState&, const AppliedState&) = default;
 };
 
-// The key of the row that stores the MachineState of a data group.
-inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
+// The key of the row that stores the AppliedState of a data group.
+inline constexpr std::string_view kAppliedStateRowKey{"\x00", 1};
 
 // Returns whether `state.databases` must be stored. This is the case if a database other than 0 has
 // keys, and after any flush or swap. The code avoids branches, because it runs for every write.
-[[nodiscard]] inline bool must_store_database_states(const MachineState& state) {
+[[nodiscard]] inline bool must_store_database_states(const AppliedState& state) {
   std::uint64_t changed_bits = state.next_storage_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     changed_bits |= database.key_count | (database.storage_number ^ i);
@@ -153,7 +153,7 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 
 // Returns the state of one database. The key counts of database 0 are not stored. They are the
 // totals minus the counts of all other databases.
-[[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
+[[nodiscard]] inline DatabaseState database_state_of(const AppliedState& state,
                                                      std::uint32_t database) {
   if (database != 0) return state.databases[database];
   DatabaseState database_0_state{state.databases[0].storage_number, state.key_count,
@@ -343,7 +343,7 @@ struct ClusterMembership {
   // (store/stopped_node.hpp). Empty if there was no recovery.
   std::string previous_cluster_id = {};
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
-  std::uint64_t sql_founder_incarnation = 0;
+  std::uint64_t sql_creator_incarnation = 0;
   // The next three fields were added in release 1.1.
   bool has_restored_sql = false;  // SQL data came from a backup; don't create a new database
   // A random id that `seshat recover` changes, to signal that SQL commits may have been lost. It is
@@ -371,7 +371,7 @@ struct GroupInfo {
   GroupKind kind = GroupKind::kData;
   // If true, only selected nodes have a replica (cluster/placement.hpp). If false, every member has
   // one.
-  bool is_on_selected_nodes = false;
+  bool is_partially_replicated = false;
   std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
   // ShardMap::epoch when an operator last chose the leader.
   std::uint64_t preferred_leader_epoch = 0;
@@ -379,7 +379,7 @@ struct GroupInfo {
   NodeId sole_voter_candidate = {};
   // The group's initial voters, each with the id of its data directory. Set only for a shard that
   // was added to a running cluster.
-  std::map<NodeId, std::uint64_t> founders = {};
+  std::map<NodeId, std::uint64_t> initial_members = {};
   // Since 1.1: ShardMap::epoch when the group last got or lost keys.
   std::uint64_t keys_changed_epoch = 0;
   // Whether the cluster has permanently stopped using the group. This happens to a group that has
@@ -447,7 +447,7 @@ struct ShardMap {
   std::optional<MovePlan> plan = {};
   // The current move of keys between shards, if any.
   std::optional<Move> move = {};
-  std::uint32_t founding_shard_count = 0;  // the initial number of shards; 0: same as shards.size()
+  std::uint32_t initial_shard_count = 0;  // the initial number of shards; 0: same as shards.size()
   std::vector<GroupId> retired_groups = {};  // group ids that must not be used again
   std::uint32_t version = 1;
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
@@ -468,16 +468,16 @@ struct SnapshotMetadata {
   friend bool operator==(const SnapshotMetadata&, const SnapshotMetadata&) = default;
 };
 
-// How a node began: it founded a cluster, or joined one.
+// How a node began: it created a cluster, or joined one.
 struct NodeOrigin {
-  std::map<NodeId, std::string> founders;  // the peer addresses of all initial members
+  std::map<NodeId, std::string> initial_members;  // the peer addresses of all initial members
   std::string join_addr;  // the address of the member that the node contacted to join
-  // The data directory ids of the initial members. Set only if the cluster was founded
+  // The data directory ids of the initial members. Set only if the cluster was created
   // automatically (cluster/auto_join.hpp). Added in release 1.1.
   std::map<NodeId, std::uint64_t> incarnations = {};
 
-  [[nodiscard]] bool has_founded_or_joined() const {
-    return !founders.empty() || !join_addr.empty();
+  [[nodiscard]] bool has_bootstrapped_or_joined() const {
+    return !initial_members.empty() || !join_addr.empty();
   }
   [[nodiscard]] bool has_join_address() const { return !join_addr.empty(); }
 
@@ -494,7 +494,7 @@ struct NodeIdentity {
   bool was_removed = false;  // whether the node was removed from its cluster
   // The newest version of Seshat that has opened the directory.
   std::string last_writer_version = {};
-  std::uint32_t shard_count = 0;  // the number of shards if this node founds the cluster; 0 means 1
+  std::uint32_t shard_count = 0;  // number of shards if this node creates the cluster; 0 means 1
   // Shards this node may take over (`seshat recover --shards`).
   std::vector<GroupId> shards_to_recover = {};
 
@@ -585,7 +585,8 @@ struct GroupStatus {
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
   bool has_forgotten_entries = false;  // the replica lost acknowledged entries and is catching up
   // The shard's Raft configuration and usage. Only the leader sends these two fields, and only if
-  // GroupInfo::is_on_selected_nodes is set. `configuration` is omitted during a membership change.
+  // GroupInfo::is_partially_replicated is set. `configuration` is omitted during a membership
+  // change.
   std::optional<raft::Configuration> configuration = {};
   std::optional<ShardUsage> usage = {};
   // Whether the node has no replica of the group. Such a node uses the next two fields to ask the
@@ -636,15 +637,15 @@ struct NodeStatus {
 
 // ---- Commands forwarded to the leader (cluster/forwarding.hpp) ----------------------------------
 
-// One timed phase (a span) in the trace of a request.
-struct TraceStep {
+// One named interval of time in the trace of a request.
+struct TraceSpan {
   std::string name;
-  NodeId node;                 // the node that measured the step
+  NodeId node;                 // the node that measured the span
   std::uint32_t depth = 0;     // nesting level; 0: the whole request
   std::uint64_t begin_us = 0;  // start time, relative to the arrival of the request
   std::uint64_t took_us = 0;
 
-  friend bool operator==(const TraceStep&, const TraceStep&) = default;
+  friend bool operator==(const TraceSpan&, const TraceSpan&) = default;
 };
 
 // A client's write or read that a node forwards to the group's leader.
@@ -672,7 +673,7 @@ struct ForwardedReply {
   std::uint32_t outcome = 0;  // for a write: its Outcome::Kind
   std::int64_t integer = 0;   // for a write: its result, if that is an integer
   std::string reply = {};
-  std::vector<TraceStep> steps = {};  // the trace, if requested; parent steps come first
+  std::vector<TraceSpan> spans = {};  // the trace, if requested; parent spans come first
   bool was_slow = false;              // this write delayed other log entries
   std::string called_commands = {};   // the commands that scripts called (ScriptCallRecorder)
 
@@ -817,16 +818,16 @@ struct JoinRequest {
 };
 
 // A node's bootstrap state, sent in reply to an automatic JoinRequest (cluster/auto_join.hpp).
-struct FounderReport {
+struct InitialMemberReport {
   NodeId id;
   std::uint64_t incarnation = 0;
   std::uint64_t settings_hash = 0;  // hash of the settings initial_members and shards
-  bool is_undecided = false;        // the node is empty, and has not founded or joined a cluster
+  bool is_undecided = false;        // the node is empty, and has not created or joined a cluster
   bool knows_cluster = false;       // the node is in a cluster, or knows that one exists
   // The data directory id of each initial member. Empty until the nodes agree to form a cluster.
   std::map<NodeId, std::uint64_t> incarnations = {};
 
-  friend bool operator==(const FounderReport&, const FounderReport&) = default;
+  friend bool operator==(const InitialMemberReport&, const InitialMemberReport&) = default;
 };
 
 // The result of a join or admin request.
@@ -859,7 +860,7 @@ struct CallReply {
   std::optional<ClusterMembership> membership = {};  // the member list, for a joining node
   std::optional<ShardMap> map = {};                  // the shard map, for a joining node
   // The node's bootstrap state; set in the reply to an automatic JoinRequest.
-  std::optional<FounderReport> founder_report = {};
+  std::optional<InitialMemberReport> initial_member_report = {};
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

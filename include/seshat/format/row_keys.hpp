@@ -6,7 +6,7 @@
 // counted and scanned together. A hash of the key follows; it gives SCAN a cursor that stays valid.
 //
 //   row key                                       row value
-//   00                                            MachineState
+//   00                                            AppliedState
 //   10  SS SS  HH HH HH HH HH HH  key             StoredValue; SS = slot, big-endian; HH = hash
 //   11  SS SS  CC CC CC CC  DD DD DD DD  HH.. key StoredValue; CC = reserved, always 0;
 //                                                 DD = storage number of the database, never 0
@@ -26,11 +26,11 @@
 //
 //   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
 //
-// Databases: MachineState maps each database to the storage number in its row keys. FLUSHDB,
-//          FLUSHALL and SWAPDB therefore change only MachineState. After a flush, the rows with
-//          the old number are unreachable, and compactions remove them (store/compaction.hpp).
-//          Database 0 has the number 0 until it is flushed or swapped. Rows with number 0 keep
-//          the shorter format of the releases that had only one database.
+// Databases: AppliedState maps each database to the storage number in its row keys. FLUSHDB,
+//            FLUSHALL and SWAPDB therefore change only AppliedState. After a flush, the rows with
+//            the old number are unreachable, and compactions remove them (store/compaction.hpp).
+//            Database 0 has the number 0 until it is flushed or swapped. Rows with number 0 keep
+//            the shorter format of the releases that had only one database.
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_ROW_KEYS_HPP
@@ -91,7 +91,7 @@ inline void build_value_row_key(std::uint32_t storage_number, Slot slot, std::st
 }
 
 struct ValueRowKeyParts {
-  std::uint32_t slot_copy = 0;       // reserved for several copies of a slot; always 0 today
+  std::uint32_t reserved_field = 0;  // reserved for several copies of a slot; always 0 today
   std::uint32_t storage_number = 0;  // identifies the database (format/databases.hpp)
   std::uint64_t slot_and_hash = 0;   // determines the order of a database's rows
   std::string_view key;
@@ -107,7 +107,7 @@ struct ValueRowKeyParts {
   }
   ValueRowKeyParts key_parts;
   if (has_storage_number) {
-    key_parts.slot_copy = static_cast<std::uint32_t>(read_big_endian(row_key.substr(3, 4)));
+    key_parts.reserved_field = static_cast<std::uint32_t>(read_big_endian(row_key.substr(3, 4)));
     key_parts.storage_number = static_cast<std::uint32_t>(read_big_endian(row_key.substr(7, 4)));
   }
   const std::uint64_t slot = read_big_endian(row_key.substr(1, 2));
@@ -127,48 +127,48 @@ struct ValueRowKeyParts {
   return row_key.append(slot_and_hash_bytes, 2);
 }
 
-// Builds the expiry index key for the value at `value_key`. The result is stored in `out`, and
+// Builds the expiry index key for the value at `value_row_key`. The result is stored in `out`, and
 // begins with kExpiryRowPrefix or kDatabaseExpiryRowPrefix.
-inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_key,
+inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_row_key,
                                  std::string& out) {
-  out.assign(1, value_key.starts_with(kDatabaseValueRowPrefix) ? kDatabaseExpiryRowPrefix
-                                                               : kExpiryRowPrefix);
+  out.assign(1, value_row_key.starts_with(kDatabaseValueRowPrefix) ? kDatabaseExpiryRowPrefix
+                                                                   : kExpiryRowPrefix);
   append_big_endian(out, expires_at_ms, 8);
-  out.append(value_key.substr(1));
+  out.append(value_row_key.substr(1));
 }
 
 // Returns the expiry time in a key of the expiry index. The key must be at least
 // kExpiryRowKeyHeaderBytes long.
-[[nodiscard]] inline std::uint64_t parse_expiry_time_ms(std::string_view expiry_key) {
-  return read_big_endian(expiry_key.substr(1, sizeof(std::uint64_t)));
+[[nodiscard]] inline std::uint64_t parse_expiry_time_ms(std::string_view expiry_row_key) {
+  return read_big_endian(expiry_row_key.substr(1, sizeof(std::uint64_t)));
 }
 
-[[nodiscard]] inline std::string expiry_to_value_row_key(std::string_view expiry_key) {
-  const bool has_storage_number = expiry_key.starts_with(kDatabaseExpiryRowPrefix);
+[[nodiscard]] inline std::string expiry_to_value_row_key(std::string_view expiry_row_key) {
+  const bool has_storage_number = expiry_row_key.starts_with(kDatabaseExpiryRowPrefix);
   std::string key(1, has_storage_number ? kDatabaseValueRowPrefix : kValueRowPrefix);
-  return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
+  return key.append(expiry_row_key.substr(1 + sizeof(std::uint64_t)));
 }
 
-// Returns the key of the row that records when `value_key` was last deleted. The row is chosen by a
-// 16-bit hash of the key and its database's `storage_number`, so many keys share one row.
+// Returns the key of the row that records when `value_row_key` was last deleted. The row is chosen
+// by a 16-bit hash of the key and its database's `storage_number`, so many keys share one row.
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t storage_number,
-                                                      std::string_view value_key) {
+                                                      std::string_view value_row_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
   const std::size_t hash_offset =
       (storage_number == 0 ? 0 : kDatabaseFieldsBytes) + kValueRowKeyHeaderBytes - 2;
-  const std::uint64_t hash = read_big_endian(value_key.substr(hash_offset, 2)) +
+  const std::uint64_t hash = read_big_endian(value_row_key.substr(hash_offset, 2)) +
                              std::uint64_t{storage_number} * kHashMultiplier;
   return {kLastRemovalRowPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
-// Reads the MachineState of a data group. If no state is stored, returns kAbsent and resets `state`
+// Reads the AppliedState of a data group. If no state is stored, returns kAbsent and resets `state`
 // to its default.
-[[nodiscard]] inline Lookup read_machine_state(const OrderedMap& map, std::string& row_buffer,
-                                               MachineState& state) {
+[[nodiscard]] inline Lookup read_applied_state(const OrderedMap& map, std::string& row_buffer,
+                                               AppliedState& state) {
   state = {};
-  const Lookup lookup = map.get(kMachineStateRowKey, row_buffer);
+  const Lookup lookup = map.get(kAppliedStateRowKey, row_buffer);
   if (lookup != Lookup::kFound) return lookup;
-  Result<MachineState> decoded = codec::decode_machine_state(row_buffer);
+  Result<AppliedState> decoded = codec::decode_applied_state(row_buffer);
   if (!decoded) return Lookup::kFailed;
   state = *std::move(decoded);
   return Lookup::kFound;

@@ -47,7 +47,7 @@ namespace seshat {
                           static_cast<Slot>(first_slot_of_shard(i + 1) - 1)};
     map.shards.push_back({.id = {map.other_groups.size() + i},
                           .slots = {slots},
-                          .is_on_selected_nodes = has_multiple_shards});
+                          .is_partially_replicated = has_multiple_shards});
   }
   for (std::uint32_t i = 1; i < (has_multiple_shards ? kMaxDatabases : kStandardDatabaseCount);
        ++i) {
@@ -89,8 +89,8 @@ namespace seshat {
 
 // Returns the number of shards with which the cluster was created.
 [[nodiscard]] inline std::uint32_t initial_shard_count(const ShardMap& map) {
-  return map.founding_shard_count != 0 ? map.founding_shard_count
-                                       : static_cast<std::uint32_t>(map.shards.size());
+  return map.initial_shard_count != 0 ? map.initial_shard_count
+                                      : static_cast<std::uint32_t>(map.shards.size());
 }
 
 // Returns whether keys are moving between shards, or a resharding plan still has keys to move.

@@ -70,11 +70,11 @@ class SizeCounter {
   }
   // Adds the size of one element of a repeated bytes field, even if `value` is empty.
   void bytes_element(std::uint32_t field_number, std::string_view value) {
-    bytes_header(field_number, value.size());
+    begin_bytes_field(field_number, value.size());
     size_bytes_ += value.size();
   }
   // Counts the tag and length prefix of a bytes field, without its contents.
-  void bytes_header(std::uint32_t field_number, std::size_t size_bytes) {
+  void begin_bytes_field(std::uint32_t field_number, std::size_t size_bytes) {
     size_bytes_ +=
         varint_size_bytes(make_tag(field_number, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
@@ -116,12 +116,12 @@ class Writer {
   }
   // Writes one element of a repeated bytes field. An empty value is written too.
   void bytes_element(std::uint32_t field_number, std::string_view value) {
-    bytes_header(field_number, value.size());
+    begin_bytes_field(field_number, value.size());
     flush();
     out_.append(value);
   }
   // Begins a field of `size_bytes` bytes, which the caller writes next.
-  void bytes_header(std::uint32_t field_number, std::size_t size_bytes) {
+  void begin_bytes_field(std::uint32_t field_number, std::size_t size_bytes) {
     write_tag_and_varint(make_tag(field_number, Type::kBytes), size_bytes);
   }
   void flush();

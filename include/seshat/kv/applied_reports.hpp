@@ -12,8 +12,8 @@
 // Every node reports the entries that it applies, no matter which node proposed them. So clients
 // also learn of writes that were sent to other nodes, and can wait on any node.
 //
-// Guarantees: once try_enable_reporting() has returned true, every change that becomes visible
-//             later is reported, until disable_reporting() is called.
+// Guarantees: once enable_and_confirm_reporting() has returned true, every change that becomes
+//             visible later is reported, until disable_reporting() is called.
 // Cost:       no reports are collected while reporting is disabled.
 // Threads:    the event loop enables, disables and takes reports. Any thread may read
 //             DatabaseStorageNumbers. Everything else runs on the thread that applies entries.
@@ -45,7 +45,7 @@ class ApplyReportQueue {
   // ---- The event loop
   // Turns reporting on. Returns false if the log entries that are being applied right now may go
   // unreported.
-  [[nodiscard]] bool try_enable_reporting() {
+  [[nodiscard]] bool enable_and_confirm_reporting() {
     is_reporting_enabled_ = true;
     return !has_unreported_batch_;
   }
@@ -62,8 +62,8 @@ class ApplyReportQueue {
     has_queued_reports_ = !queued_reports_.empty();
     return merged;
   }
-  // Turns reporting off until the next try_enable_reporting(), and discards pending reports. If log
-  // entries are being applied right now, one more report may still arrive.
+  // Turns reporting off until the next enable_and_confirm_reporting(), and discards pending
+  // reports. If log entries are being applied right now, one more report may still arrive.
   void disable_reporting() {
     if (is_reporting_enabled_) is_reporting_enabled_ = false;
     if (!has_queued_reports_) return;
@@ -74,8 +74,8 @@ class ApplyReportQueue {
 
   // ---- Applying
   // Starts the report for the next batch of log entries. Another thread may call
-  // try_enable_reporting() at the same time, and must get false if this batch goes unreported. That
-  // is why `has_unreported_batch_` is set before `is_reporting_enabled_` is read.
+  // enable_and_confirm_reporting() at the same time, and must get false if this batch goes
+  // unreported. That is why `has_unreported_batch_` is set before `is_reporting_enabled_` is read.
   void begin_batch() {
     has_unreported_batch_ = true;
     should_report_batch_ = is_reporting_enabled_;
@@ -190,7 +190,8 @@ struct ReadyKeys {
 
   [[nodiscard]] bool empty() const { return keys.empty() && !all_keys_changed; }
   // Returns the entries of `keys` in the order in which the keys gained elements.
-  [[nodiscard]] std::vector<const std::pair<const Key, KeyReadiness>*> in_ready_order() const {
+  [[nodiscard]] std::vector<const std::pair<const Key, KeyReadiness>*>
+  keys_sorted_by_ready_sequence() const {
     std::vector<const std::pair<const Key, KeyReadiness>*> sorted;
     sorted.reserve(keys.size());
     for (const auto& entry : keys) sorted.push_back(&entry);
@@ -213,7 +214,8 @@ struct ReadyKeys {
   }
   void add(ReadyKeys&& later_report) {
     all_keys_changed = all_keys_changed || later_report.all_keys_changed;
-    for (const auto* entry : later_report.in_ready_order()) add(entry->first, entry->second);
+    for (const auto* entry : later_report.keys_sorted_by_ready_sequence())
+      add(entry->first, entry->second);
   }
 };
 

@@ -166,7 +166,8 @@ struct ElementScanOptions {
 }
 
 [[nodiscard]] inline bool parse_scan_options(resp::Writer& reply, Args options,
-                                             ElementScanOptions& scan_options, bool is_hash) {
+                                             ElementScanOptions& scan_options,
+                                             bool allows_novalues) {
   for (std::size_t i = 0; i < options.size(); i += 2) {
     const bool has_next_argument = i + 1 < options.size();
     if (has_next_argument && equals_ignoring_case(options[i], "count")) {
@@ -179,7 +180,7 @@ struct ElementScanOptions {
       scan_options.count = static_cast<std::uint64_t>(*count);
     } else if (has_next_argument && equals_ignoring_case(options[i], "match")) {
       scan_options.pattern = options[i + 1];
-    } else if (is_hash && equals_ignoring_case(options[i], "novalues")) {
+    } else if (allows_novalues && equals_ignoring_case(options[i], "novalues")) {
       scan_options.with_values = false;
       --i;  // NOVALUES takes no argument
     } else {

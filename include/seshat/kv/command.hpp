@@ -115,7 +115,7 @@ struct ReadCall {
   // Looks up several keys atomically. Calls visit(value) for each, with nullptr for an absent key,
   // until `visit` returns false.
   template <class Visit>
-  [[nodiscard]] Lookup get_all(Args keys, Visit visit) const;
+  [[nodiscard]] Lookup get_many(Args keys, Visit visit) const;
   // Converts the result of a lookup to the result of a ReadFunction. kAbsent becomes kFound,
   // because an absent key also gets a reply.
   [[nodiscard]] static Lookup treat_absent_as_found(Lookup lookup) {
@@ -450,7 +450,7 @@ struct Command {
   CommandKind kind =
       derive_command_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // The type of log entry that the command uses when it is called without options in database 0.
-  OperationType compact_log_type = OperationType::kCommand;
+  OperationType compact_operation_type = OperationType::kCommand;
   std::span<const Command> subcommands = {};
   BlockTimeoutFunction block_timeout_of = nullptr;    // null if the command never blocks
   ConsumerGroupFunction consumer_group_of = nullptr;  // returns the consumer group of an XREADGROUP
@@ -749,10 +749,11 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
 
 inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
   const auto key_position = static_cast<std::size_t>(first_key_position);
-  const bool knows_slot = key_position < args.size() && key.data() == args[key_position].data() &&
-                          key.size() == args[key_position].size();
-  const Lookup lookup = read_value(rows, database_storage_number, knows_slot ? slot : slot_of(key),
-                                   key, scratch, value);
+  const bool has_precomputed_slot = key_position < args.size() &&
+                                    key.data() == args[key_position].data() &&
+                                    key.size() == args[key_position].size();
+  const Lookup lookup = read_value(rows, database_storage_number,
+                                   has_precomputed_slot ? slot : slot_of(key), key, scratch, value);
   const bool may_be_expired = lookup == Lookup::kFound && has_expiry(value);
   const Lookup final_lookup = may_be_expired ? check_expiry(value, expiry_check_times()) : lookup;
   scratch.hits += final_lookup == Lookup::kFound ? 1 : 0;
@@ -762,7 +763,7 @@ inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
 }
 
 template <class Visit>
-Lookup ReadCall::get_all(Args keys, Visit visit) const {
+Lookup ReadCall::get_many(Args keys, Visit visit) const {
   StoredValue value;
   if (keys.size() == 1) {
     const Lookup lookup = get(keys[0], value);

@@ -55,28 +55,28 @@ inline const Command* find(Args args) { return command_index().find(args); }
 
 template <class>
 const seshat::CommandIndex& seshat::kv::command_index() {
-  static const CommandIndex kCommandIndex({bit_commands::kTable,
-                                           hyperloglog_commands::kTable,
-                                           string_commands::kTable,
-                                           blocking_commands::kTable,
-                                           geo_commands::kTable,
-                                           hash_commands::kTable,
-                                           hash_commands::kExpiryTable,
-                                           import_commands::kTable,
+  static const CommandIndex kCommandIndex({bit_commands::kCommands,
+                                           hyperloglog_commands::kCommands,
+                                           string_commands::kCommands,
+                                           blocking_commands::kCommands,
+                                           geo_commands::kCommands,
+                                           hash_commands::kCommands,
+                                           hash_commands::kHashExpiryCommands,
+                                           import_commands::kCommands,
                                            stream_group_commands::kEntryDeletionCommands,
-                                           key_commands::kTable,
+                                           key_commands::kCommands,
                                            key_commands::kDumpRestoreCommands,
-                                           key_commands::kScanTable,
-                                           list_commands::kTable,
-                                           set_commands::kTable,
-                                           sort_commands::kTable,
+                                           key_commands::kScanCommands,
+                                           list_commands::kCommands,
+                                           set_commands::kCommands,
+                                           sort_commands::kCommands,
                                            sorted_set_commands::kSetOperationCommands,
-                                           sorted_set_commands::kTable,
-                                           stream_commands::kTable,
-                                           stream_group_commands::kTable,
+                                           sorted_set_commands::kCommands,
+                                           stream_commands::kCommands,
+                                           stream_group_commands::kCommands,
                                            stream_group_commands::kStreamInfoCommands,
-                                           function_commands::kTable,
-                                           script_commands::kTable});
+                                           function_commands::kCommands,
+                                           script_commands::kCommands});
   return kCommandIndex;
 }
 #endif

@@ -43,33 +43,33 @@
 #include "seshat/kv/commands/encodings.hpp"
 #include "seshat/resp.hpp"
 
-namespace seshat::stream_parts {
+namespace seshat::stream_items {
 
-using backup::serialize_stream_part;
+using backup::serialize_stream_item;
 using collections::ConsumerGroup;
 using collections::Stream;
 using collections::StreamId;
 
-// Restores one part of a backup into `stream`. A part is, for example, an entry or a consumer
-// group. Returns false if the part is damaged or inconsistent with the earlier parts.
-[[nodiscard]] bool restore_backup_part(Stream& stream, std::string_view encoded_part,
+// Restores one item of a backup into `stream`. An item is, for example, an entry or a consumer
+// group. Returns false if the item is damaged or inconsistent with the earlier items.
+[[nodiscard]] bool restore_backup_item(Stream& stream, std::string_view encoded_item,
                                        std::uint64_t now_ms);
 
-using backup::StreamPart;
+using backup::StreamItem;
 
 // Encodes one stream entry for a backup.
 inline std::string encode_entry(const StreamId& id, std::string_view encoded_fields) {
   const std::string id_text = format_stream_id(id);
-  StreamPart part = backup::make_stream_entry_part(id_text);
+  StreamItem item = backup::make_stream_entry_item(id_text);
   collections::StreamEntryFields fields(encoded_fields);
-  for (std::size_t i = 0; i < fields.field_and_value_count(); ++i) part.push_back(fields.next());
-  return serialize_stream_part(part);
+  for (std::size_t i = 0; i < fields.field_and_value_count(); ++i) item.push_back(fields.next());
+  return serialize_stream_item(item);
 }
 
 // Encodes the stream's metadata for a backup: its last id, entries added, and highest deleted id.
 inline std::string encode_metadata(Stream& stream) {
   const Stream::Metadata& metadata = stream.metadata();
-  return serialize_stream_part(backup::make_stream_metadata_part(
+  return serialize_stream_item(backup::make_stream_metadata_item(
       format_stream_id(metadata.last_id), std::to_string(metadata.entries_added),
       format_stream_id(metadata.max_deleted_id)));
 }
@@ -78,53 +78,52 @@ inline std::string encode_metadata(Stream& stream) {
 inline std::string encode_consumer_group(Stream& stream, std::string_view name) {
   const ConsumerGroup group(stream, name);
   const auto& entries_read = group.entries_read();
-  return serialize_stream_part(
-      backup::make_consumer_group_part(name, format_stream_id(group.last_delivered_id()),
+  return serialize_stream_item(
+      backup::make_consumer_group_item(name, format_stream_id(group.last_delivered_id()),
                                        entries_read ? std::to_string(*entries_read) : "-1"));
 }
 
 // Encodes a consumer or a pending entry of `group` for a backup. Returns an empty string if
 // `element` is neither.
-inline std::string encode_consumer_or_pel_entry(ConsumerGroup& group,
-                                                const collections::Element& element) {
-  std::optional<std::string> part;
+inline std::string encode_consumer_or_pending(ConsumerGroup& group,
+                                              const collections::Element& element) {
+  std::optional<std::string> item;
   ConsumerGroup::decode_consumer_or_pending(
       element,
       [&](std::string_view name, const collections::Consumer& consumer) {
-        part = serialize_stream_part(backup::make_stream_consumer_part(
+        item = serialize_stream_item(backup::make_stream_consumer_item(
             group.name(), name, std::to_string(consumer.seen_at_ms),
             std::to_string(consumer.active_at_ms)));
       },
       [&](const StreamId& id, const collections::PendingEntry& entry) {
-        part = serialize_stream_part(backup::make_pending_entry_part(
+        item = serialize_stream_item(backup::make_pending_entry_item(
             group.name(), group.consumer_name(entry.consumer_number), format_stream_id(id),
             std::to_string(entry.delivered_at_ms), std::to_string(entry.delivery_count)));
       });
-  return part.value_or(std::string());
+  return item.value_or(std::string());
 }
 
-// Encodes a stream for a backup as a sequence of parts, such as entries and consumer groups. Calls
-// visit(part) for each part from `part_index` on, until visit() returns false. Returns the index
-// at which to continue, or 0 after the last part.
+// Encodes a stream for a backup as a sequence of items, such as entries and consumer groups. Calls
+// visit(item) for each item from `item_index` on, until visit() returns false. Returns the index
+// at which to continue, or 0 after the last item.
 template <class Visit>
-[[nodiscard]] std::uint64_t visit_backup_parts(Stream& stream, std::uint64_t part_index,
+[[nodiscard]] std::uint64_t visit_backup_items(Stream& stream, std::uint64_t item_index,
                                                Visit visit) {
   bool wants_more = true;
   const std::uint64_t length = stream.length();
-  if (part_index < length) {
-    stream.visit({part_index, length - part_index}, collections::Direction::kForward,
+  if (item_index < length) {
+    stream.visit({item_index, length - item_index}, collections::Direction::kForward,
                  [&](const StreamId& id, std::string_view fields) {
-                   ++part_index;
+                   ++item_index;
                    return wants_more = visit(encode_entry(id, fields));
                  });
-    if (!wants_more || stream.failed()) return part_index;
+    if (!wants_more || stream.failed()) return item_index;
   }
-  if (part_index == length) {
-    ++part_index;
-    if (length == 0)
-      wants_more = visit(serialize_stream_part(backup::make_part_for_empty_stream()));
+  if (item_index == length) {
+    ++item_index;
+    if (length == 0) wants_more = visit(serialize_stream_item(backup::make_empty_stream_item()));
     wants_more = visit(encode_metadata(stream)) && wants_more;
-    if (!wants_more) return part_index;
+    if (!wants_more) return item_index;
   }
   std::map<std::uint32_t, ConsumerGroup> groups_by_number;
   visit_consumer_group_names(stream, [&](std::string_view name) {
@@ -132,20 +131,20 @@ template <class Visit>
     groups_by_number.emplace(group.group_number(), group);
     return true;
   });
-  const std::uint64_t first_record_index = part_index - length - 1;
+  const std::uint64_t first_record_index = item_index - length - 1;
   stream.visit_consumer_group_records(first_record_index, [&](const collections::Element& element) {
-    ++part_index;
-    std::string part;
+    ++item_index;
+    std::string item;
     if (element.key.starts_with(Stream::kConsumerGroupKeyPrefix)) {
-      part = encode_consumer_group(stream, element.key.substr(1));
+      item = encode_consumer_group(stream, element.key.substr(1));
     } else if (const auto group =
                    groups_by_number.find(ConsumerGroup::group_number_from_key(element.key));
                group != groups_by_number.end()) {
-      part = encode_consumer_or_pel_entry(group->second, element);
+      item = encode_consumer_or_pending(group->second, element);
     }
-    return wants_more = part.empty() || visit(part);
+    return wants_more = item.empty() || visit(item);
   });
-  return wants_more ? 0 : part_index;
+  return wants_more ? 0 : item_index;
 }
 
 inline std::optional<StreamId> parse_id(std::string_view text) {
@@ -153,21 +152,21 @@ inline std::optional<StreamId> parse_id(std::string_view text) {
   return id ? std::optional(StreamId{id->time_ms, id->sequence}) : std::nullopt;
 }
 
-// Appends the entry in the XADD command `part` to `stream`. Returns false if `part` is invalid. A
-// backup represents an empty stream as an XADD with MAXLEN; such a part adds nothing.
-inline bool restore_entry(Stream& stream, const StreamPart& part) {
-  if (part[1] == "MAXLEN") return true;
-  const auto id = parse_id(part[1]);
-  if (!id || *id <= stream.metadata().last_id || part.size() % 2 != 0) return false;
-  stream.append(*id, std::span(part).subspan(2));
+// Appends the entry in the XADD command `item` to `stream`. Returns false if `item` is invalid. A
+// backup represents an empty stream as an XADD with MAXLEN; such an item adds nothing.
+inline bool restore_entry(Stream& stream, const StreamItem& item) {
+  if (item[1] == "MAXLEN") return true;
+  const auto id = parse_id(item[1]);
+  if (!id || *id <= stream.metadata().last_id || item.size() % 2 != 0) return false;
+  stream.append(*id, std::span(item).subspan(2));
   return true;
 }
 
-inline bool restore_stream_metadata(Stream& stream, const StreamPart& part) {
-  if (part.size() != 6) return false;
-  const auto last_id = parse_id(part[1]);
-  const auto entries_added = parse_number<std::uint64_t>(part[3]);
-  const auto max_deleted_id = parse_id(part[5]);
+inline bool restore_stream_metadata(Stream& stream, const StreamItem& item) {
+  if (item.size() != 6) return false;
+  const auto last_id = parse_id(item[1]);
+  const auto entries_added = parse_number<std::uint64_t>(item[3]);
+  const auto max_deleted_id = parse_id(item[5]);
   if (!last_id || !entries_added || !max_deleted_id || *last_id < stream.metadata().last_id)
     return false;
   stream.metadata().last_id = *last_id;
@@ -176,45 +175,46 @@ inline bool restore_stream_metadata(Stream& stream, const StreamPart& part) {
   return true;
 }
 
-// Restores a consumer group's pending entry from `part`. Returns false if `part` is invalid.
-inline bool restore_pending_entry(Stream& stream, const StreamPart& part, std::uint64_t now_ms) {
-  if (part.size() != 11) return false;
-  ConsumerGroup group(stream, part[1]);
-  const auto id = parse_id(part[4]);
-  const auto delivered_at_ms = parse_number<std::uint64_t>(part[6]);
-  const auto delivery_count = parse_number<std::uint64_t>(part[8]);
+// Restores a consumer group's pending entry from `item`. Returns false if `item` is invalid.
+inline bool restore_pending_entry(Stream& stream, const StreamItem& item, std::uint64_t now_ms) {
+  if (item.size() != 11) return false;
+  ConsumerGroup group(stream, item[1]);
+  const auto id = parse_id(item[4]);
+  const auto delivered_at_ms = parse_number<std::uint64_t>(item[6]);
+  const auto delivery_count = parse_number<std::uint64_t>(item[8]);
   if (!group.exists() || !id || !delivered_at_ms || !delivery_count) return false;
-  const auto existing_consumer = group.find_consumer(part[2]);
+  const auto existing_consumer = group.find_consumer(item[2]);
   const std::uint32_t consumer_number =
-      existing_consumer ? existing_consumer->number : group.add_or_touch_consumer(part[2], now_ms);
+      existing_consumer ? existing_consumer->number : group.add_or_touch_consumer(item[2], now_ms);
   group.put_pending_entry(*id, {consumer_number, *delivered_at_ms, *delivery_count},
                           group.find_pending_entry(*id));
   return true;
 }
 
-inline bool restore_backup_part(Stream& stream, std::string_view encoded_part,
+inline bool restore_backup_item(Stream& stream, std::string_view encoded_item,
                                 std::uint64_t now_ms) {
-  const auto part = backup::parse_stream_part(encoded_part);
-  if (!part) return false;
-  if (part->front() == "XADD") return restore_entry(stream, *part);
-  if (part->front() == "XSETID") return restore_stream_metadata(stream, *part);
-  if (part->front() == "XCLAIM") return restore_pending_entry(stream, *part, now_ms);
-  ConsumerGroup group(stream, (*part)[2]);
-  if ((*part)[1] == "CREATECONSUMER") {
-    const auto time_ms_at = [&](std::size_t arg_index) {
-      return arg_index < part->size() ? parse_number<std::uint64_t>((*part)[arg_index]).value_or(0)
+  const auto item = backup::parse_stream_item(encoded_item);
+  if (!item) return false;
+  if (item->front() == "XADD") return restore_entry(stream, *item);
+  if (item->front() == "XSETID") return restore_stream_metadata(stream, *item);
+  if (item->front() == "XCLAIM") return restore_pending_entry(stream, *item, now_ms);
+  ConsumerGroup group(stream, (*item)[2]);
+  if ((*item)[1] == "CREATECONSUMER") {
+    const auto parse_time_argument = [&](std::size_t arg_index) {
+      return arg_index < item->size() ? parse_number<std::uint64_t>((*item)[arg_index]).value_or(0)
                                       : now_ms;
     };
-    if (group.exists()) group.add_or_touch_consumer((*part)[3], time_ms_at(4), time_ms_at(5));
+    if (group.exists())
+      group.add_or_touch_consumer((*item)[3], parse_time_argument(4), parse_time_argument(5));
     return group.exists();
   }
-  const auto last_id = parse_id((*part)[3]);
-  if (!last_id || part->size() != 6 || group.exists()) return false;
-  group.create_or_update(*last_id, parse_number<std::uint64_t>((*part)[5]));
+  const auto last_id = parse_id((*item)[3]);
+  if (!last_id || item->size() != 6 || group.exists()) return false;
+  group.create_or_update(*last_id, parse_number<std::uint64_t>((*item)[5]));
   return true;
 }
 
-}  // namespace seshat::stream_parts
+}  // namespace seshat::stream_items
 
 namespace seshat {
 
@@ -398,8 +398,8 @@ inline bool dump_stream(const ReadCall& call, CollectionReader& reader, std::str
   backup::RdbStreamWriter writer(backup::kRdbTypeStreamRedis7, stream->length(),
                                  call.expiry_check_times().latest_time_ms(), payload);
   bool is_valid = true;
-  (void)stream_parts::visit_backup_parts(*stream, 0, [&](std::string_view part) {
-    is_valid = writer.add(part, payload);
+  (void)stream_items::visit_backup_items(*stream, 0, [&](std::string_view item) {
+    is_valid = writer.add(item, payload);
     return is_valid && payload.size() <= call.budget.max_memory_bytes;
   });
   return payload.size() > call.budget.max_memory_bytes || (is_valid && writer.finish(payload));
@@ -501,8 +501,8 @@ inline bool restore_element_batch(Collection& collection, ValueType type,
     list_values.push_back(owned_strings.emplace_back(element.name));
     fields_or_members.push_back({list_values.back(), owned_strings.emplace_back(element.value)});
   }
-  type == ValueType::kList ? collection.insert_all_at(collection.size(), list_values)
-                           : (void)collection.put_all(fields_or_members);
+  type == ValueType::kList ? collection.insert_many_at(collection.size(), list_values)
+                           : (void)collection.put_many(fields_or_members);
   return has_more;
 }
 
@@ -545,34 +545,34 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
     if (value_and_expiry.second != 0)
       field_expiries.push_back({name, static_cast<double>(value_and_expiry.second)});
   }
-  hash->put_all(fields_with_values);
+  hash->put_many(fields_with_values);
   hash->add_field_expiries(field_expiries);
   hash.set_expiry_time_ms(expires_at_ms);
   hash.save();
 }
 
 // SESHAT.XRESTORE key part ...
-// Restores a stream from a backup. Each `part` is a piece of the stream, such as an entry or a
-// consumer group (backup/record.hpp). It is safe to send a part twice. This command exists because
+// Restores a stream from a backup. Each `part` is a serialized StreamItem, such as an entry or a
+// consumer group (backup/record.hpp). It is safe to send an item twice. This command exists because
 // standard Redis commands can't restore a pending entry that was deleted from its stream.
 inline void xrestore(WriteCall& call) {
-  // The cost of each argument in a stream part. It counts towards the log entry's work limit.
+  // The cost of each argument in a stream item. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;
-  for (const std::string_view part : call.args.subspan(2)) {
-    const auto part_args = backup::parse_stream_part(part);
-    if (!part_args) return call.reply.error("ERR Bad data format");
+  for (const std::string_view item : call.args.subspan(2)) {
+    const auto item_args = backup::parse_stream_item(item);
+    if (!item_args) return call.reply.error("ERR Bad data format");
     if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
-                                            kWorkPerArgument * part_args->size()))
+                                            kWorkPerArgument * item_args->size()))
       return;
     if (!arguments::check_value_size_or_reply(
-            call, backup::Element{.name = part, .is_stream_part = true}.longest_argument_bytes()))
+            call, backup::Element{.name = item, .is_stream_item = true}.longest_argument_bytes()))
       return;
   }
   if (call.is_validation_only()) return;
   WritableCollection<ValueType::kStream> stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
-  for (const std::string_view part : call.args.subspan(2))
-    (void)stream_parts::restore_backup_part(*stream, part, call.keyspace->now_ms());
+  for (const std::string_view item : call.args.subspan(2))
+    (void)stream_items::restore_backup_item(*stream, item, call.keyspace->now_ms());
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -583,7 +583,7 @@ inline void restore_stream(WriteCall& call, backup::RdbElementReader& element_re
       call, call.args[1], WritableCollection<ValueType::kStream>::DiscardOldValueTag{});
   for (backup::Element element; element_reader.next(element);) {
     // The result can be ignored, because restore() has already validated the payload.
-    (void)stream_parts::restore_backup_part(*stream, element.name, call.keyspace->now_ms());
+    (void)stream_items::restore_backup_item(*stream, element.name, call.keyspace->now_ms());
   }
   stream.set_expiry_time_ms(expires_at_ms);
   stream.save();

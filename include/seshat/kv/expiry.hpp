@@ -63,8 +63,8 @@ struct ExpiryScanResult {
   std::uint64_t next_expiry_at_ms = 0;
   // For each of `keys`, the storage number of its database (DatabaseState::storage_number).
   std::vector<std::uint32_t> storage_numbers = {};
-  ExpiryCursor begin_cursor = {};  // index position of the first key found
-  ExpiryCursor end_cursor = {};    // index position after the last key found
+  ExpiryCursor first_key_cursor = {};  // index position of the first key found
+  ExpiryCursor end_cursor = {};        // index position after the last key found
 
   // Returns how many log entries are needed to remove `keys`; see make_removal_operation().
   [[nodiscard]] std::size_t removal_entry_count() const {
@@ -127,7 +127,7 @@ class ExpiryScheduler final : public Waiter {
   void on_scan_result(const ExpiryScanResult& expired_keys) {
     state_ = State::kRemoving;
     next_expiry_at_ms_ = expired_keys.next_expiry_at_ms;
-    if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = expired_keys.begin_cursor;
+    if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = expired_keys.first_key_cursor;
     scan_end_cursor_ = expired_keys.end_cursor;
     removal_entries_in_flight_ = expired_keys.removal_entry_count();
     unremoved_key_count_ = expired_keys.keys.size();
@@ -198,10 +198,9 @@ inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 // Collects `expired_keys` from one part of the expiry index. Part 0 covers the database with the
 // storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
-inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedMap& map,
-                                         const ExpiryScanRequest& scan_request,
-                                         const MachineState& state, const KeySet& unowned_keys,
-                                         ExpiryScanResult& expired_keys) {
+inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
+                              const ExpiryScanRequest& scan_request, const AppliedState& state,
+                              const KeySet& unowned_keys, ExpiryScanResult& expired_keys) {
   const char prefix = part_number == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
   const std::size_t initial_key_count = expired_keys.keys.size();
   std::size_t obsolete_row_count = 0;
@@ -229,7 +228,7 @@ inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedM
         found_key_count == scan_request.max_keys_per_index_part ||
         key_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
       return stop_scan_at(row_key);
-    if (found_key_count == 0) expired_keys.begin_cursor[part_number] = row_key.substr(1);
+    if (found_key_count == 0) expired_keys.first_key_cursor[part_number] = row_key.substr(1);
     key_bytes += key_parts->key.size();
     expired_keys.keys.emplace_back(key_parts->key);
     expired_keys.storage_numbers.push_back(key_parts->storage_number);
@@ -239,7 +238,7 @@ inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedM
       prefix + scan_request.start_cursor[part_number],
       std::string(1, static_cast<char>(prefix + 1)), visit_index_row, stop_scan_at);
   if (expired_keys.keys.size() == initial_key_count)
-    expired_keys.begin_cursor[part_number] = expired_keys.end_cursor[part_number];
+    expired_keys.first_key_cursor[part_number] = expired_keys.end_cursor[part_number];
   return lookup;
 }
 
@@ -250,15 +249,15 @@ inline Lookup find_expired_in_index_part(std::size_t part_number, const OrderedM
   ExpiryScanResult expired_keys;
   expired_keys.next_expiry_at_ms = Keyspace::kNeverExpires;
   std::string row_buffer;
-  MachineState state;
-  Lookup lookup = read_machine_state(map, row_buffer, state);
+  AppliedState state;
+  Lookup lookup = read_applied_state(map, row_buffer, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
   for (std::size_t part_number = 0; part_number < scan_request.start_cursor.size(); ++part_number) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::find_expired_in_index_part(part_number, map, scan_request, state,
-                                                         ownership.unowned_keys, expired_keys);
+      lookup = expiry_detail::scan_index_part(part_number, map, scan_request, state,
+                                              ownership.unowned_keys, expired_keys);
     }
   }
   if (lookup != Lookup::kFound) expired_keys.next_expiry_at_ms = 0;

@@ -192,7 +192,7 @@ class KeyEventCollector {
   [[nodiscard]] KeyEventClasses enabled_event_classes() const { return enabled_event_classes_; }
 
   // Returns whether the table kEventNamesByCommand lists the keyspace events of this command.
-  [[nodiscard]] static bool is_in_event_name_table(std::string_view command) {
+  [[nodiscard]] static bool has_event_names(std::string_view command) {
     return !event_names_of(command).command.empty();
   }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/keyspace.hpp - keys, values and expiry times, stored as rows of an ordered map.
 //
-//   Batch, MachineState ──> Keyspace: get, put, erase; updates counts and expiry index
+//   Batch, AppliedState ──> Keyspace: get, put, erase; updates counts and expiry index
 //
 // Rows:    see format/row_keys.hpp.
 // Time:    the state machine's clock is the highest timestamp of all applied log entries. At a
@@ -111,15 +111,15 @@ class Keyspace {
 
   // Creates the view through which the log entry `entry_index` reads and changes keys.
   // `state.time_ms` must already include the entry's timestamp.
-  Keyspace(Batch& batch, MachineState& state, Index entry_index, ScratchBuffers& scratch,
+  Keyspace(Batch& batch, AppliedState& state, Index entry_index, ScratchBuffers& scratch,
            const Budget& budget = {Budget::kUnlimited})
       : unbudgeted_rows_(batch),
         budgeted_rows_(unbudgeted_rows_, budget),
-        machine_state_(state),
+        applied_state_(state),
         entry_index_(entry_index),
         loaded_key_(scratch.key),
         loaded_row_key_(scratch.row_key),
-        loaded_row_value_(scratch.encoded_row),
+        loaded_encoded_row_(scratch.encoded_row),
         expiry_key_buffer_(scratch.expiry_row_key),
         value_buffer_(scratch.value_buffer),
         database_storage_number_(state.databases[0].storage_number) {}
@@ -127,8 +127,8 @@ class Keyspace {
   Keyspace& operator=(const Keyspace&) = delete;
 
   [[nodiscard]] Index entry_index() const { return entry_index_; }
-  [[nodiscard]] std::uint64_t now_ms() const { return machine_state_.time_ms; }
-  [[nodiscard]] ClusterVersion cluster_version() const { return machine_state_.cluster_version; }
+  [[nodiscard]] std::uint64_t now_ms() const { return applied_state_.time_ms; }
+  [[nodiscard]] ClusterVersion cluster_version() const { return applied_state_.cluster_version; }
   // Charges `work_units` to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
@@ -137,29 +137,29 @@ class Keyspace {
   }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
-    return is_import_batch_ ? 0 : machine_state_.time_ms;
+    return is_import_batch_ ? 0 : applied_state_.time_ms;
   }
   // Marks this log entry as part of an import (kv/commands/import.hpp). No key expires while the
   // entry is applied. `database` is the only database that the import changes, or nullopt if it may
   // change any.
   void begin_import_batch(bool is_last_batch, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
-    machine_state_.is_importing = !is_last_batch;
-    machine_state_.imported_database_plus_one = database && !is_last_batch ? *database + 1 : 0;
+    applied_state_.is_importing = !is_last_batch;
+    applied_state_.imported_database_plus_one = database && !is_last_batch ? *database + 1 : 0;
     if (is_last_batch)
       schedule_expiry_scan(0);  // find expired keys that were skipped during the import
   }
   // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> database_being_imported() const {
-    return machine_state_.imported_database_plus_one != 0
-               ? std::optional(machine_state_.imported_database_plus_one - 1)
+    return applied_state_.imported_database_plus_one != 0
+               ? std::optional(applied_state_.imported_database_plus_one - 1)
                : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
   // Returns whether a running import blocks writes to the selected database. Always false for the
   // import's own log entries.
   [[nodiscard]] bool is_locked_by_import() const {
-    return machine_state_.is_importing_database(selected_database_) && !is_import_batch_;
+    return applied_state_.is_importing_database(selected_database_) && !is_import_batch_;
   }
   // Returns read-only access to the stored rows. Lookups fail once the current log entry has done
   // too much work.
@@ -168,7 +168,7 @@ class Keyspace {
   // work and memory limits.
   [[nodiscard]] BudgetedBatch& rows() { return budgeted_rows_; }
   // Returns whether the log entry has exceeded its work or memory limit. All its changes must then
-  // be undone (Outcome::Kind::kTooLarge).
+  // be undone (Outcome::Kind::kLimitExceeded).
   [[nodiscard]] bool is_over_budget() const { return budgeted_rows_.is_over_budget(); }
   // Records that a command has exceeded a limit. The enclosing transaction or script will be
   // undone.
@@ -192,7 +192,7 @@ class Keyspace {
   [[nodiscard]] std::uint32_t database_storage_number() const { return database_storage_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const {
-    return database_state_of(machine_state_, selected_database_).key_count;
+    return database_state_of(applied_state_, selected_database_).key_count;
   }
   // flush() empties the selected database, and flush_all() all databases. Both take constant time.
   void flush();
@@ -302,21 +302,21 @@ class Keyspace {
   // database's existing rows become unreachable. The caller must have subtracted the database's
   // keys from the total counts.
   void assign_new_storage_number() {
-    machine_state_.creation_index_before_flush = machine_state_.last_key_creation_index;
-    machine_state_.databases[selected_database_] = {machine_state_.next_storage_number++, 0, 0};
+    applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;
+    applied_state_.databases[selected_database_] = {applied_state_.next_storage_number++, 0, 0};
     select(selected_database_);
   }
   // Adds `delta` to the total key count and to the selected database's key count. Database 0
   // stores no count: its count is the total minus all other databases.
   void adjust_key_count(std::int64_t delta) {
-    machine_state_.key_count += static_cast<std::uint64_t>(delta);
+    applied_state_.key_count += static_cast<std::uint64_t>(delta);
     if (selected_database_ == 0) return;
-    machine_state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(delta);
+    applied_state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(delta);
   }
   void adjust_expiring_key_count(std::int64_t delta) {
-    machine_state_.expiring_count += static_cast<std::uint64_t>(delta);
+    applied_state_.expiring_count += static_cast<std::uint64_t>(delta);
     if (selected_database_ == 0) return;
-    machine_state_.databases[selected_database_].expiring_count +=
+    applied_state_.databases[selected_database_].expiring_count +=
         static_cast<std::uint64_t>(delta);
   }
 
@@ -406,13 +406,13 @@ class Keyspace {
   // Records that the current log entry has created a key. EXEC needs this to check watched keys
   // that are absent.
   void record_key_creation() {
-    if (machine_state_.removal_tracking_start_index != Index{})
-      machine_state_.last_key_creation_index = entry_index_;
+    if (applied_state_.removal_tracking_start_index != Index{})
+      applied_state_.last_key_creation_index = entry_index_;
   }
 
   HashingBatch unbudgeted_rows_;
   BudgetedBatch budgeted_rows_;
-  MachineState& machine_state_;
+  AppliedState& applied_state_;
   const Index entry_index_;
   KeyEventCollector* key_event_collector_ = nullptr;  // may be null
   std::uint64_t written_value_bytes_ = 0;
@@ -425,7 +425,7 @@ class Keyspace {
   std::string& loaded_key_;
   // The storage row key under which the value of `loaded_key_` is stored.
   std::string& loaded_row_key_;
-  std::string& loaded_row_value_;
+  std::string& loaded_encoded_row_;
   // A reusable buffer for row keys of the expiry index.
   std::string& expiry_key_buffer_;
   std::string& value_buffer_;
@@ -484,10 +484,10 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
   StoredValue value;
   token = {};
   token.storage_number = storage_number;
-  // Read the MachineState before the value. In the opposite order, a key created between the two
+  // Read the AppliedState before the value. In the opposite order, a key created between the two
   // reads would seem older than the WATCH, and EXEC could miss the change.
-  MachineState state;
-  Lookup lookup = read_machine_state(map, row_buffer, state);
+  AppliedState state;
+  Lookup lookup = read_applied_state(map, row_buffer, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
   lookup = read_value(map, key, row_buffer, value, storage_number);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -513,8 +513,8 @@ inline void Keyspace::load_key(std::string_view key) {
   build_value_row_key(database_storage_number_, slot_of(key), key, loaded_row_key_);
   const Lookup lookup =
       is_over_budget() ? Lookup::kNotInMemory
-                       : keyspace_detail::read_and_decode_row(unbudgeted_rows_, loaded_row_key_,
-                                                              loaded_row_value_, loaded_value_);
+                       : values_detail::read_and_decode_row(unbudgeted_rows_, loaded_row_key_,
+                                                            loaded_encoded_row_, loaded_value_);
   loaded_row_exists_ = lookup == Lookup::kFound;
   if (!loaded_row_exists_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
   const bool was_written_by_entry = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
@@ -586,7 +586,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   StoredValue new_value;
   new_value.type = type;
   new_value.data = data;
-  new_value.written_at_ms = machine_state_.time_ms;
+  new_value.written_at_ms = applied_state_.time_ms;
   new_value.expires_at_ms = expires_at_ms;
   new_value.mod_index = entry_index_;
   mark_old_pages_as_garbage(new_value);
@@ -724,7 +724,7 @@ inline collections::CollectionId Keyspace::new_collection_id(std::string_view ke
 
 // Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
-  std::uint64_t state = random_seed_ * kSplitmix64Step ^ machine_state_.time_ms;
+  std::uint64_t state = random_seed_ * kSplitmix64Step ^ applied_state_.time_ms;
   state += random_call_count_++ * kSplitmix64Step;
   return splitmix64(state);
 }
@@ -747,14 +747,14 @@ inline bool Keyspace::rename(std::string_view source_key, std::string_view desti
 
 inline void Keyspace::select(std::uint32_t database) {
   selected_database_ = database;
-  const std::uint32_t storage_number = machine_state_.databases.storage_number(database);
+  const std::uint32_t storage_number = applied_state_.databases.storage_number(database);
   if (std::exchange(database_storage_number_, storage_number) != storage_number)
     is_key_loaded_ = false;
 }
 
 inline bool Keyspace::select_by_storage_number(std::uint32_t storage_number) {
   const std::optional<std::uint32_t> database =
-      machine_state_.databases.find_by_storage_number(storage_number);
+      applied_state_.databases.find_by_storage_number(storage_number);
   if (database) select(*database);
   return database.has_value();
 }
@@ -764,17 +764,17 @@ inline bool Keyspace::select_by_storage_number(std::uint32_t storage_number) {
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
   if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
-  const DatabaseState database_state = database_state_of(machine_state_, selected_database_);
+  const DatabaseState database_state = database_state_of(applied_state_, selected_database_);
   if (database_state.key_count == 0) return;
-  machine_state_.key_count -= database_state.key_count;
-  machine_state_.expiring_count -= database_state.expiring_count;
+  applied_state_.key_count -= database_state.key_count;
+  applied_state_.expiring_count -= database_state.expiring_count;
   if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
   assign_new_storage_number();
 }
 
 inline void Keyspace::flush_all() {
   const std::uint32_t original_database = selected_database_;
-  DatabaseStates(machine_state_.databases)
+  DatabaseStates(applied_state_.databases)
       .for_each([this](std::uint32_t database, const DatabaseState&) {
         select(database);
         flush();
@@ -783,16 +783,16 @@ inline void Keyspace::flush_all() {
 }
 
 inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t second_database) {
-  DatabaseState first_state = database_state_of(machine_state_, first_database);
-  DatabaseState second_state = database_state_of(machine_state_, second_database);
+  DatabaseState first_state = database_state_of(applied_state_, first_database);
+  DatabaseState second_state = database_state_of(applied_state_, second_database);
   // Database 0 stores no key counts, because they are derived from the totals.
   if (first_database == 0) second_state.key_count = second_state.expiring_count = 0;
   if (second_database == 0) first_state.key_count = first_state.expiring_count = 0;
   report_all_keys_changed();
   record_key_creation();  // WATCH must treat the swapped keys as newly created
-  machine_state_.creation_index_before_flush = machine_state_.last_key_creation_index;
-  machine_state_.databases[first_database] = second_state;
-  machine_state_.databases[second_database] = first_state;
+  applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;
+  applied_state_.databases[first_database] = second_state;
+  applied_state_.databases[second_database] = first_state;
   select(selected_database_);
 }
 
@@ -810,7 +810,7 @@ inline Index Keyspace::last_removal_index() {
 // Records the removal of the currently loaded key, so that WATCH can detect it. `removal_index` is
 // a log entry at which the key still existed.
 inline void Keyspace::record_key_removal(Index removal_index) {
-  if (machine_state_.removal_tracking_start_index == Index{}) return;
+  if (applied_state_.removal_tracking_start_index == Index{}) return;
   if (removal_index != entry_index_ && last_removal_index() >= removal_index) return;
   value_buffer_.clear();
   append_big_endian(value_buffer_, removal_index.value, 8);
@@ -824,7 +824,7 @@ inline void Keyspace::record_key_removal(Index removal_index) {
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_flushed_or_swapped = database_storage_number_ != token.storage_number;
-  if (was_flushed_or_swapped && (token.key_existed || machine_state_.creation_index_before_flush >
+  if (was_flushed_or_swapped && (token.key_existed || applied_state_.creation_index_before_flush >
                                                           token.applied_index_at_watch))
     return false;
   const bool is_present = get(key) != nullptr;
@@ -835,7 +835,7 @@ inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const Watch
   if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
   const bool are_removals_tracked =
       token.applied_index_at_watch != Index{} &&
-      machine_state_.removal_tracking_start_index <= token.applied_index_at_watch;
+      applied_state_.removal_tracking_start_index <= token.applied_index_at_watch;
   return are_removals_tracked && mod_index <= token.applied_index_at_watch &&
          last_removal_index() <= token.applied_index_at_watch;
 }

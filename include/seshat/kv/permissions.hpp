@@ -76,7 +76,7 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   const std::string_view group = command.group;
   const bool is_sort = detail::is_one_of(command, detail::kSortCommands);
   const bool is_keyspace_command = group == "generic" && !has_flag(kConnectionCategory) && !is_sort;
-  const bool allows_read_write_categories =
+  const bool may_be_read_or_write =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
       detail::is_one_of(command, detail::kFunctionWriteCommands);
   const bool is_admin_command =
@@ -87,8 +87,8 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   };
   add_if(is_keyspace_command || detail::is_one_of(command, detail::kWholeDatabaseCommands),
          "@keyspace");
-  add_if(has_flag(kReadOnly) && allows_read_write_categories, "@read");
-  add_if(has_flag(kWrite) && allows_read_write_categories, "@write");
+  add_if(has_flag(kReadOnly) && may_be_read_or_write, "@read");
+  add_if(has_flag(kWrite) && may_be_read_or_write, "@write");
   add_if(group == "set" || is_sort, "@set");
   add_if(group == "sorted-set" || is_sort, "@sortedset");
   add_if(group == "list" || is_sort, "@list");
@@ -188,16 +188,16 @@ class Permissions {
   static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kMaxStepsOnEventLoop;
 
   [[nodiscard]] AclCheckResult check(const Command& command, Args args, GlobMatcher& glob) const {
-    AclCheckResult best_denial{DenialReason::kCommand, 0};
+    AclCheckResult most_specific_denial{DenialReason::kCommand, 0};
     for (const CompiledSelector& selector : selectors_) {
       const AclCheckResult verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
-      const bool is_more_specific = verdict.denial_reason > best_denial.denial_reason ||
-                                    (verdict.denial_reason == best_denial.denial_reason &&
-                                     verdict.argument_index > best_denial.argument_index);
-      if (is_more_specific) best_denial = verdict;
+      const bool is_more_specific = verdict.denial_reason > most_specific_denial.denial_reason ||
+                                    (verdict.denial_reason == most_specific_denial.denial_reason &&
+                                     verdict.argument_index > most_specific_denial.argument_index);
+      if (is_more_specific) most_specific_denial = verdict;
     }
-    return best_denial;
+    return most_specific_denial;
   }
 
   // One ACL selector (a set of command, key and channel rules), prepared for checking requests.

@@ -207,7 +207,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
   // Returns true while a newly created cluster is still upgrading from version 1.0 to the newest
   // cluster version. Requests that need the newer version must wait.
-  [[nodiscard]] virtual bool pause_if_version_bump_pending() = 0;
+  [[nodiscard]] virtual bool should_wait_for_upgrade() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.
   virtual void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) = 0;

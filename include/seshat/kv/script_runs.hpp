@@ -213,10 +213,10 @@ inline std::string validate_without_compiling(std::string_view body) {
 }
 
 // Returns the error text if a script may not call the command with these arguments, else "".
-[[nodiscard]] inline std::string validate_script_call(const Command* command, Args args,
-                                                      bool is_read_only,
-                                                      const ScriptPermissions* user_permissions,
-                                                      KeyScope scope) {
+[[nodiscard]] inline std::string validate_script_command(const Command* command, Args args,
+                                                         bool is_read_only,
+                                                         const ScriptPermissions* user_permissions,
+                                                         KeyScope scope) {
   if (command == nullptr) return std::string(unknown_command_error(args));
   if (!has_valid_arity(*command, args.size())) {
     return "ERR Wrong number of args calling Redis command from script";
@@ -389,8 +389,8 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       publish(args, writer);
       return is_within_memory_limit();
     }
-    std::string error_text = validate_script_call(command, args, is_read_only_, user_permissions_,
-                                                  script_invocation_.scope);
+    std::string error_text = validate_script_command(command, args, is_read_only_,
+                                                     user_permissions_, script_invocation_.scope);
     if (error_text.empty())
       error_text = kv::argument_size_error(*command, args, script_invocation_);
     if (!error_text.empty()) {
@@ -403,11 +403,11 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       return true;
     }
     if (command->is_write()) {
-      WriteCall argument_check_call{nullptr, command->name,
-                                    args,    script_invocation_.max_value_size_bytes,
-                                    writer,  script_invocation_.keyspace.selected_database()};
-      argument_check_call.command_to_apply = &script_invocation_;
-      command->write(argument_check_call);
+      WriteCall validation_call{nullptr, command->name,
+                                args,    script_invocation_.max_value_size_bytes,
+                                writer,  script_invocation_.keyspace.selected_database()};
+      validation_call.command_to_apply = &script_invocation_;
+      command->write(validation_call);
       if (!reply.empty()) return true;
     }
     if (command->has_flag(kDenyOom) &&
@@ -593,8 +593,8 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
     const std::string error_text =
         is_publish_call
             ? std::string(validate_script_publish(args, is_read_only_, user_permissions_))
-            : validate_script_call(command, args, is_read_only_, user_permissions_,
-                                   read_call_.scope);
+            : validate_script_command(command, args, is_read_only_, user_permissions_,
+                                      read_call_.scope);
     if (!error_text.empty()) {
       writer.error(error_text);
       return true;

@@ -37,7 +37,7 @@ class StateDigestTracker {
   static constexpr std::size_t kMaxRetainedDigests = 12;  // keeps the digests of the last minute
 
   // Restarts the digests at `state`. Called after the data is loaded from disk or from a snapshot.
-  void reset_to_state(const MachineState& state) {
+  void reset_to_state(const AppliedState& state) {
     const Index applied_index = state.applied_index;
     last_committed_interval_ = {{applied_index + 1, applied_index, 0},
                                 end_of_interval_ms(state.time_ms)};
@@ -57,7 +57,7 @@ class StateDigestTracker {
   void set_entry_changes_hash(std::uint64_t changes_hash) { entry_changes_hash_ = changes_hash; }
   // Adds the log entry that was just applied to the digest. Also hashes the key counts in `state`,
   // to detect a replica that has lost a key.
-  void add_entry_to_digest(const MachineState& state) {
+  void add_entry_to_digest(const AppliedState& state) {
     StateDigest& digest = current_interval_.digest;
     if (state.time_ms >= current_interval_.end_ms) {
       if (!is_empty(digest)) digests_finished_in_batch_.push_back(digest);

@@ -66,7 +66,7 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
-  [[nodiscard]] Result<MachineState> load_state(const OrderedMap& map) override;
+  [[nodiscard]] Result<AppliedState> load_state(const OrderedMap& map) override;
   // Makes the results of the applied batch visible to other threads, and reports its key events.
   void on_batch_visible() override {
     publish_applied_state();
@@ -215,7 +215,7 @@ class KeyValueStateMachine final : public StateMachine {
   }
   // Longest error reply, except from scripts.
   static constexpr std::size_t kMaxUncountedErrorBytes = 256;
-  MachineState state_;
+  AppliedState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation decoded_operation_;
   std::string discarded_reply_buffer_;
@@ -262,7 +262,7 @@ inline Error too_slow_for_event_loop_error() {
   return Error{"it would take too long on this thread"};
 }
 
-inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineState& state) {
+inline Result<Outcome> apply_config_change(const raft::Entry& entry, AppliedState& state) {
   if (entry.configuration == nullptr)
     return Error{"it is a configuration change without a configuration"};
   state.configuration_index = entry.index;
@@ -275,19 +275,19 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
 // callback also updates the BatchCost.
 template <class ApplyEntry>
 Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raft::Entry> entries,
-                                               MachineState& state,
+                                               AppliedState& state,
                                                StateDigestTracker& digest_tracker,
                                                std::string_view state_row_key,
                                                const ApplyOptions& options,
                                                ApplyEntry apply_entry) {
   digest_tracker.begin_batch();
-  MachineState state_before_batch = state;
+  AppliedState state_before_batch = state;
   BatchCost cost;
   std::vector<Outcome> outcomes;
   outcomes.reserve(entries.size());
   for (const raft::Entry& entry : entries) {
     if (entry.index != state.applied_index + 1) {
-      const MachineState state_at_error = std::exchange(state, std::move(state_before_batch));
+      const AppliedState state_at_error = std::exchange(state, std::move(state_before_batch));
       return Error{"log entry " + std::to_string(entry.index.value) + " came after entry " +
                    std::to_string(state_at_error.applied_index.value) +
                    " was applied: out of order"};
@@ -300,7 +300,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
       return Error{"log entry " + std::to_string(entry.index.value) +
                    " can't be applied: " + outcome.error().text};
     }
-    const bool is_too_large = outcome->kind == Outcome::Kind::kTooLarge;
+    const bool is_too_large = outcome->kind == Outcome::Kind::kLimitExceeded;
     if (is_too_large) {
       batch.roll_back();
       state = state_before_batch;
@@ -326,14 +326,14 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
 
 // ---- KeyValueStateMachine -----------------------------------------------------------------------
 
-inline Result<MachineState> KeyValueStateMachine::load_state(const OrderedMap& map) {
-  Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
+inline Result<AppliedState> KeyValueStateMachine::load_state(const OrderedMap& map) {
+  Result<AppliedState> state = detail::read_applied_state(map, kAppliedStateRowKey);
   if (!state) return state;
   if (Result<void> loaded = load_stored_users(map, user_change_queue_); !loaded)
     return loaded.error();
   if (Result<void> loaded = access_state_writer_.load_from_rows(map); !loaded)
     return loaded.error();
-  move_change_recorder_.set_move_to_record(0);
+  move_change_recorder_.set_recorded_move(0);
   user_change_queue_.publish();
   state_ = *state;
   digest_tracker_.reset_to_state(state_);
@@ -373,7 +373,7 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
   user_change_queue_.begin_batch();
   access_state_writer_.begin_batch();
   auto outcomes = detail::apply_entry_batch(batch, entries, state_, digest_tracker_,
-                                            kMachineStateRowKey, options, apply_and_count_work);
+                                            kAppliedStateRowKey, options, apply_and_count_work);
   outcomes ? database_storage_numbers_.begin_renumbering(state_.databases)
            : roll_back_lock_and_move_state();
   total_work_units_ += work_units;
@@ -435,9 +435,10 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
   const std::string_view payload = detail::entry_payload(entry);
-  const bool has_access_state = access_state_writer_->version != 0;
+  const bool has_stored_access_state = access_state_writer_->version != 0;
   const bool is_recording_move =
-      has_access_state && access_state_writer_->ownership->role == Ownership::Role::kSending &&
+      has_stored_access_state &&
+      access_state_writer_->ownership->role == Ownership::Role::kSending &&
       move_change_recorder_.is_recording(access_state_writer_->ownership->move_number);
   if (is_recording_move)
     move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
@@ -446,7 +447,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
                     budget_for_operation(decoded_operation_, payload.size(),
                                          options.must_finish_quickly, cost.is_first_entry));
   if (is_recording_move) keyspace.attach_observer(move_change_recorder_);
-  if (has_access_state)
+  if (has_stored_access_state)
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
   keyspace.attach_observer(ready_key_reports_);
   keyspace.attach_observer(changed_key_reports_);
@@ -455,8 +456,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   keyspace.attach_observer(key_event_collector_);
   const bool is_reply_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
-      !has_access_state || access_state_writer_.try_admit_entry(decoded_operation_, entry.index,
-                                                                keyspace.unbudgeted_rows())
+      !has_stored_access_state || access_state_writer_.try_admit_entry(
+                                      decoded_operation_, entry.index, keyspace.unbudgeted_rows())
           ? apply_operation(
                 {decoded_operation_, keyspace, options, is_reply_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
@@ -464,12 +465,12 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
                     .detail = entry.index};
   if (keyspace.is_over_budget()) {
     if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
-    outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
+    outcome = Outcome{Outcome::Kind::kLimitExceeded, 0, {}};
   } else if (keyspace.failed()) {
     return Error{"the disk failed"};
   }
   if (!outcome) return outcome;
-  if (outcome->kind == Outcome::Kind::kTooLarge) {
+  if (outcome->kind == Outcome::Kind::kLimitExceeded) {
     if (keyspace.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
     // Undo the side effects of the batch. apply_entry_batch() then applies the earlier entries
     // again.
@@ -638,7 +639,7 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext&
   if (!transaction) return Error{"a transaction is damaged"};
   for (const auto& [key, token] : transaction->watched_keys) {
     if (!context.keyspace.is_watched_key_unchanged(key, token))
-      return Outcome{Outcome::Kind::kNone, 0, {}};
+      return Outcome{Outcome::Kind::kAborted, 0, {}};
   }
   return run_transaction_commands(context, *transaction);
 }
@@ -681,7 +682,8 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     if (!is_over_limit && reply_bytes + context.keyspace.charged_memory_bytes() <= max_total_bytes)
       continue;
     if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
-    return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = context.keyspace.exceeded_limit()};
+    return Outcome{.kind = Outcome::Kind::kLimitExceeded,
+                   .detail = context.keyspace.exceeded_limit()};
   }
   if (key_event_collector_.has_published_message()) outcome.detail = context.keyspace.entry_index();
   return outcome;
@@ -738,7 +740,7 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
     if (!executed) return executed.error();
     if (context.keyspace.has_exceeded_limit()) {
       if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
-      return Outcome{Outcome::Kind::kTooLarge, 0, {}};
+      return Outcome{Outcome::Kind::kLimitExceeded, 0, {}};
     }
     if (has_scripts(context.operation.type))
       (void)context.keyspace.rows().try_charge_work(kWorkPerReplyValue *

@@ -24,7 +24,7 @@ class SystemStateMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
-  [[nodiscard]] Result<MachineState> load_state(const OrderedMap& map) override;
+  [[nodiscard]] Result<AppliedState> load_state(const OrderedMap& map) override;
   void on_batch_visible() override { digest_tracker_.publish_batch(); }
   [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
   // These two functions return the values that load_state() has read, without later changes.
@@ -40,14 +40,14 @@ class SystemStateMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> set_membership(Batch& batch, std::string_view encoded_membership);
   [[nodiscard]] Result<Outcome> set_shard_map(Batch& batch, std::string_view encoded_shard_map);
 
-  MachineState state_;
+  AppliedState state_;
   StateDigestTracker digest_tracker_;
   std::optional<ClusterMembership> restored_membership_;
   std::optional<ShardMap> restored_shard_map_;
 };
 
-inline Result<MachineState> SystemStateMachine::load_state(const OrderedMap& map) {
-  Result<MachineState> state = detail::read_machine_state(map, kSystemAppliedStateKey);
+inline Result<AppliedState> SystemStateMachine::load_state(const OrderedMap& map) {
+  Result<AppliedState> state = detail::read_applied_state(map, kSystemAppliedStateKey);
   if (!state) return state;
   Result<std::optional<ClusterMembership>> membership = read_membership(map);
   if (!membership) return membership.error();

@@ -111,7 +111,7 @@ inline Lookup decode_value_row(std::string_view encoded_value, StoredValue& valu
   return Lookup::kFound;
 }
 
-namespace keyspace_detail {
+namespace values_detail {
 
 inline Lookup read_and_decode_row(const OrderedMap& map, std::string_view row_key,
                                   std::string& row_buffer, StoredValue& value) {
@@ -119,19 +119,19 @@ inline Lookup read_and_decode_row(const OrderedMap& map, std::string_view row_ke
   return lookup == Lookup::kFound ? decode_value_row(row_buffer, value) : lookup;
 }
 
-}  // namespace keyspace_detail
+}  // namespace values_detail
 
 inline Lookup read_value(const OrderedMap& map, std::string_view key, std::string& row_buffer,
                          StoredValue& value, std::uint32_t storage_number) {
   std::string row_key;
   build_value_row_key(storage_number, slot_of(key), key, row_key);
-  return keyspace_detail::read_and_decode_row(map, row_key, row_buffer, value);
+  return values_detail::read_and_decode_row(map, row_key, row_buffer, value);
 }
 
 inline Lookup read_value(const OrderedMap& map, std::uint32_t storage_number, Slot slot,
                          std::string_view key, ReadScratch& scratch, StoredValue& value) {
   build_value_row_key(storage_number, slot, key, scratch.row_key);
-  return keyspace_detail::read_and_decode_row(map, scratch.row_key, scratch.encoded_row, value);
+  return values_detail::read_and_decode_row(map, scratch.row_key, scratch.encoded_row, value);
 }
 
 inline Lookup check_expiry(const StoredValue& value, const ExpiryCheckTimes& times) {

@@ -76,7 +76,7 @@ class BackupRecordReader {
 
   // Reads the snapshot's index, term, key count and time of the last write (0 if there was none).
   [[nodiscard]] Result<backup::BackupInfo> load_snapshot_info() {
-    const Result<MachineState> state = detail::read_machine_state(*snapshot_, kMachineStateRowKey);
+    const Result<AppliedState> state = detail::read_applied_state(*snapshot_, kAppliedStateRowKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
     if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
     last_write_time_ms_ = state->time_ms;
@@ -206,15 +206,15 @@ class BackupRecordReader {
     backup::append_record(record, records);
     return stored_string.read_status() == Lookup::kFound;
   }
-  // Appends one backup record with the next parts of a stream.
+  // Appends one backup record with the next items of a stream.
   // Returns whether the stream needs more records.
   [[nodiscard]] Result<bool> append_stream_record(backup::Record record, std::string& records) {
     collections::Stream stream(*snapshot_, record.value);
     std::string value;
     backup::append_elements_header(next_element_index_, stream.length(), value);
     next_element_index_ =
-        stream_parts::visit_backup_parts(stream, next_element_index_, [&](std::string_view part) {
-          backup::append_element(record.type, {part}, value);
+        stream_items::visit_backup_items(stream, next_element_index_, [&](std::string_view item) {
+          backup::append_element(record.type, {item}, value);
           return value.size() < backup::kTargetRecordSizeBytes;
         });
     if (stream.failed()) return Error{"a page can't be read"};
@@ -285,7 +285,7 @@ class BackupService final : public BackupSource {
  public:
   static constexpr std::size_t kMaxConcurrentBackups = 2;
   // The maximum number of backups on other nodes that may read this node's shards at the same time.
-  static constexpr std::size_t kMaxBackupsServedToPeers = 64;
+  static constexpr std::size_t kMaxPeerBackups = 64;
   // A backup ends if its client requests nothing for this long.
   static constexpr std::uint64_t kClientIdleTimeoutMs = 60'000;
   static constexpr std::size_t kChunkSizeBytes = 256 << 10;
@@ -318,7 +318,7 @@ class BackupService final : public BackupSource {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.has_shard_map())
       return done(Error{environment_.format_refusal_error(kFirstDataGroup, Refusal::kNotLeader)});
-    if (starting_backup_count_ + active_backups_.size() - count_backups_served_to_peers() >=
+    if (starting_backup_count_ + active_backups_.size() - count_peer_backups() >=
         kMaxConcurrentBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxConcurrentBackups) +
@@ -360,7 +360,7 @@ class BackupService final : public BackupSource {
       Result<std::string> chunk = read_local_chunk(job);
       environment_.post([this, &job, done, chunk = std::move(chunk)]() mutable {
         if (chunk && chunk->empty()) return read_remote_chunk(job, done);
-        mark_idle_and_delete_if_ended(job);
+        finish_operation(job);
         done(std::move(chunk));
       });
     });
@@ -377,7 +377,7 @@ class BackupService final : public BackupSource {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end()) return;
     found->second.has_ended = true;
-    if (!found->second.has_operation_in_flight) mark_idle_and_delete_if_ended(found->second);
+    if (!found->second.has_operation_in_flight) finish_operation(found->second);
   }
   // Runs pending retries, sends keepalives to other nodes that serve a backup, and ends idle
   // backups.
@@ -500,13 +500,13 @@ class BackupService final : public BackupSource {
               : on_snapshots_taken(Error{std::string(kInconsistentSnapshotError)});
         }));
   }
-  [[nodiscard]] bool is_group_on_subset_of_nodes(GroupId id) const {
+  [[nodiscard]] bool is_group_partially_replicated(GroupId id) const {
     const GroupInfo* group = environment_.routing.find_group(id);
-    return group != nullptr && group->is_on_selected_nodes;
+    return group != nullptr && group->is_partially_replicated;
   }
   // Returns how many running backups were requested by other nodes. Such a backup is recognized by
   // its groups: unlike a client's backup, it never includes the first data group.
-  [[nodiscard]] std::size_t count_backups_served_to_peers() const {
+  [[nodiscard]] std::size_t count_peer_backups() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
       return job.second.local_groups.front().id != kFirstDataGroup;
     }));
@@ -558,7 +558,7 @@ class BackupService final : public BackupSource {
     const std::string error_text = job.start_error;
     StartedBackup started_backup{job.id, combined_backup_info(job)};
     if (!error_text.empty()) job.has_ended = true;
-    mark_idle_and_delete_if_ended(job);
+    finish_operation(job);
     error_text.empty() ? on_started_callback(std::move(started_backup))
                        : on_started_callback(Error{error_text});
   }
@@ -593,7 +593,7 @@ class BackupService final : public BackupSource {
   }
   // Marks the backup as idle, and deletes it if it has ended. Call this only after all operations
   // on `job` have finished.
-  void mark_idle_and_delete_if_ended(ActiveBackup& job) {
+  void finish_operation(ActiveBackup& job) {
     job.has_operation_in_flight = false;
     job.last_used_at_ms = environment_.clock.now_ms();
     if (!job.has_ended) return;
@@ -652,7 +652,7 @@ inline void BackupService::begin_remote_backup(NodeId node, const std::vector<Gr
 // retry could skip a chunk whose reply was lost.
 inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallback& done) {
   if (job.backup_id_by_peer.empty()) {
-    mark_idle_and_delete_if_ended(job);
+    finish_operation(job);
     return done(std::string());
   }
   const NodeId node = job.backup_id_by_peer.begin()->first;
@@ -664,7 +664,7 @@ inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallba
           return read_remote_chunk(job, done);
         }
         job.has_ended = job.has_ended || !reply.error_text.empty();
-        mark_idle_and_delete_if_ended(job);
+        finish_operation(job);
         reply.error_text.empty() ? done(std::move(reply.chunk)) : done(Error{reply.error_text});
       });
 }
@@ -674,7 +674,7 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
     waiter.on_done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(response)});
   };
   const auto has_local_replica = [this](GroupId id) {
-    return is_group_on_subset_of_nodes(id) && !environment_.find_remote_leader(id);
+    return is_group_partially_replicated(id) && !environment_.find_remote_leader(id);
   };
   BackupStep step;
   if (!protobuf::decode<proto::BackupStep>(request, step) ||
@@ -682,7 +682,7 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
     return send_reply({.error_text = "ERR a replica was just moved away; try again"});
   }
   if (step.kind == StepKind::kBegin) {
-    if (step.shards.empty() || count_backups_served_to_peers() >= kMaxBackupsServedToPeers) {
+    if (step.shards.empty() || count_peer_backups() >= kMaxPeerBackups) {
       return send_reply(
           {.error_text = "ERR busy: too many backups are being read from this cluster"});
     }
@@ -759,7 +759,7 @@ class BackgroundSave {
         save_thread_.post(lower_thread_priority);
       }
       save_thread_.post([this, records = *chunk] {
-        environment_.post([this, write_result = write_chunk_or_finish_file(records),
+        environment_.post([this, write_result = write_chunk_or_commit(records),
                            is_end_of_backup = records.empty()] {
           write_result && !is_end_of_backup ? save_next_chunk() : finish_save(write_result);
         });
@@ -768,7 +768,7 @@ class BackgroundSave {
   }
   // Appends records to the RDB file, or commits the file if `records` is empty. Runs on
   // `save_thread_`. The event loop does not touch the file until this function returns.
-  [[nodiscard]] Result<void> write_chunk_or_finish_file(std::string_view records) {
+  [[nodiscard]] Result<void> write_chunk_or_commit(std::string_view records) {
     if (Result<void> checked = check_free_disk_space(); !checked) return checked;
     if (!rdb_file_) {
       Result<backup::AtomicFile> created = backup::AtomicFile::create(environment_.path);
@@ -819,7 +819,7 @@ class BackgroundSave {
   const Environment environment_;
   BgsaveStatus status_;
   StartedBackup backup_;
-  // The output file and its writer. `save_thread_` uses them during write_chunk_or_finish_file().
+  // The output file and its writer. `save_thread_` uses them during write_chunk_or_commit().
   std::optional<backup::AtomicFile> rdb_file_;
   std::unique_ptr<backup::RdbWriter> rdb_writer_;
   bool is_save_thread_started_ = false;

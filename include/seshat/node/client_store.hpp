@@ -127,9 +127,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     bool has_pause_ended = std::erase_if(write_paused_groups_, can_forward_more_writes) != 0;
     for (const auto& shard : environment_.groups.shards())
       has_pause_ended = shard->try_end_write_pause() || has_pause_ended;
-    if (version_wait_deadline_ms_ != 0 && !pause_if_version_bump_pending())
+    if (version_wait_deadline_ms_ != 0 && !should_wait_for_upgrade())
       has_pause_ended = std::exchange(is_version_upgrade_pending_, false) || has_pause_ended;
-    return pending_elections_.take_wait_ended_flag() || has_pause_ended;
+    return pending_elections_.take_leader_wait_ended_flag() || has_pause_ended;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
   // notify_when_readable(), this does not depend on client.follower_reads.
@@ -314,7 +314,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool has_sql() const override {
     const auto& membership_record = environment_.local_member.membership().record();
     return environment_.config.sql.enabled ||
-           (membership_record && (membership_record->sql_founder_incarnation != 0 ||
+           (membership_record && (membership_record->sql_creator_incarnation != 0 ||
                                   membership_record->has_restored_sql));
   }
   void read_from_disk(GroupId group, DiskReadKind read_kind,
@@ -348,7 +348,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Returns true while requests should wait for the cluster version to be raised. A new cluster
   // starts at version 1.0, and upgrades itself soon after. The wait has a timeout, because the
   // upgrade can't happen while a member is down or runs an older release.
-  [[nodiscard]] bool pause_if_version_bump_pending() override {
+  [[nodiscard]] bool should_wait_for_upgrade() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!is_version_upgrade_pending_ || cluster_version() == ClusterVersion::kNewest) return false;
     if (version_wait_deadline_ms_ == 0)
@@ -371,7 +371,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         },
         [this] { return environment_.local_member.membership().cluster_id(); },
         [this](GroupId group) {
-          return environment_.local_member.placement().leader_if_no_local_replica(group);
+          return environment_.local_member.placement().find_remote_leadership(group);
         },
         [this](NodeId node, const std::string& encoded_request, Waiter& waiter) {
           request_forwarder_.send_backup_request(node, encoded_request,
@@ -411,7 +411,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         !environment_.local_member.membership().peer_hello(to))
       return RequestForwarder::SendResult::kNotSent;
     return to_send_result(
-        environment_.local_member.network()->send_forwarded(to, std::move(message)));
+        environment_.local_member.network()->send_forwarded_message(to, std::move(message)));
   }
   // Decodes and proposes a write that another node has forwarded.
   Index propose_forwarded_write(GroupId group, const std::string& encoded_operation,
@@ -435,8 +435,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool accepts_forwarded_requests() const override {
     return environment_.lifecycle.is_serving();
   }
-  [[nodiscard]] std::optional<Leadership> leader_if_no_local_replica(GroupId group) const override {
-    return placement().leader_if_no_local_replica(group);
+  [[nodiscard]] std::optional<Leadership> find_remote_leadership(GroupId group) const override {
+    return placement().find_remote_leadership(group);
   }
   RequestForwarder::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
     return to_send_result(environment_.local_member.send(to, std::move(message)));
@@ -518,8 +518,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
   // Returns the reason for refusing a request to a group that has no replica on this node.
   [[nodiscard]] Refusal refusal_for_remote_group(GroupId group) const {
-    return placement().leader_if_no_local_replica(group)->lacks_quorum ? Refusal::kNoQuorum
-                                                                       : Refusal::kNotLeader;
+    return placement().find_remote_leadership(group)->lacks_quorum ? Refusal::kNoQuorum
+                                                                   : Refusal::kNotLeader;
   }
 
   const Environment environment_;
@@ -539,7 +539,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   RemoteReadHandler* remote_read_handler_ = nullptr;
   bool knows_all_acl_users_ = false;
   // Whether requests may have to wait for a new cluster to raise its version; see
-  // pause_if_version_bump_pending().
+  // should_wait_for_upgrade().
   bool is_version_upgrade_pending_ = false;
   std::uint64_t version_wait_deadline_ms_ = 0;  // 0 until the first request waits
   // The log index that this node must apply before it knows all ACL users.

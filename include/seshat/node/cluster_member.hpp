@@ -30,9 +30,9 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/cluster_changes.hpp"
-#include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/joining.hpp"
 #include "seshat/cluster/membership.hpp"
+#include "seshat/cluster/origin.hpp"
 #include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/cluster/replica.hpp"
@@ -193,7 +193,7 @@ class ClusterMember final : public Group,
     if (network_ != nullptr) network_->send_pubsub_message(to, std::move(message));
   }
   PeerLink::PushResult send(NodeId to, EncodedMessage message) {
-    return network_ != nullptr ? network_->send_encoded(to, std::move(message))
+    return network_ != nullptr ? network_->send_encoded_message(to, std::move(message))
                                : PeerLink::PushResult::kDropped;
   }
 
@@ -338,7 +338,7 @@ class ClusterMember final : public Group,
     joiner_->tick(environment_.clock.now_ms(), make_local_hello());
     if (joiner_->fatal_error())
       return environment_.stop_on_fatal_error(*joiner_->fatal_error(), kJoinFailedMessage);
-    if (const FoundingDecider* decider = joiner_->founding_decider();
+    if (const BootstrapDecider* decider = joiner_->bootstrap_decider();
         decider != nullptr && decider->node_origin())
       return bootstrap_cluster(*decider->node_origin());
     if (!joiner_->membership()) return;
@@ -450,24 +450,25 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  const StoredFoundingState stored_state{
+  const StoredBootstrapState stored_state{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new_node(),
       routing_.has_shard_map() ? initial_shard_count(routing_.shard_map()) : 0};
   const Result<ReconciledOrigin> reconciled_origin = seshat::reconcile_origin_with_settings(
-      stored_state, make_founding_settings(environment_.config));
+      stored_state, make_bootstrap_settings(environment_.config));
   if (!reconciled_origin) return reconciled_origin.error();
   if (!reconciled_origin->warning.empty()) logger_.warn(reconciled_origin->warning);
   if (Result<void> record_result = storage.record_origin(reconciled_origin->origin); !record_result)
     return record_result;
-  membership_.set_founders(reconciled_origin->origin.founders,
-                           reconciled_origin->origin.incarnations);
+  membership_.set_bootstrap_members(reconciled_origin->origin.initial_members,
+                                    reconciled_origin->origin.incarnations);
   // Corrupt data should stop this node only if other nodes have a copy. Without a membership
   // record, check whether the node began as a cluster of one. Use its recorded origin for that,
   // because its settings may have changed since the first start.
-  const bool was_alone = !reconciled_origin->origin.has_join_address() &&
-                         reconciled_origin->origin.founders.size() == 1;
-  storage.set_stops_on_corruption(
-      membership_.record() ? membership_.desired_configuration().voters.size() > 1 : !was_alone);
+  const bool began_as_single_node = !reconciled_origin->origin.has_join_address() &&
+                                    reconciled_origin->origin.initial_members.size() == 1;
+  storage.set_stops_on_corruption(membership_.record()
+                                      ? membership_.desired_configuration().voters.size() > 1
+                                      : !began_as_single_node);
   return {};
 }
 
@@ -545,30 +546,31 @@ inline void ClusterMember::join_cluster() {
                          });
                        });
   };
-  const FoundingSettings settings = make_founding_settings(environment_.config);
+  const BootstrapSettings settings = make_bootstrap_settings(environment_.config);
   if (!settings.auto_join) {
     joiner_ = std::make_unique<ClusterJoiner>(origin.join_addr, send_rpc);
     return logger_.info("joining the cluster", {{"at", origin.join_addr}});
   }
   joiner_ = std::make_unique<ClusterJoiner>(
-      FoundingDecider(settings, environment_.storage.identity()), send_rpc);
-  for (const auto& [founder, addr] : settings.initial_members) {
-    if (founder != id())
-      joiner_->add_member_address(dial_overrides_.contains(founder.value) ? dial_addr(founder)
-                                                                          : addr);
+      BootstrapDecider(settings, environment_.storage.identity()), send_rpc);
+  for (const auto& [initial_member, addr] : settings.initial_members) {
+    if (initial_member != id())
+      joiner_->add_member_address(
+          dial_overrides_.contains(initial_member.value) ? dial_addr(initial_member) : addr);
   }
 }
 
 inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
   const auto shard_count = static_cast<std::uint32_t>(environment_.config.cluster.shards);
-  environment_.storage.set_founding_config(origin, shard_count);
-  membership_.set_founders(origin.founders, origin.incarnations);
+  environment_.storage.set_bootstrap_config(origin, shard_count);
+  membership_.set_bootstrap_members(origin.initial_members, origin.incarnations);
   std::vector<NodeId> voters;
-  for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
+  for (const auto& [initial_member, addr] : origin.initial_members)
+    voters.push_back(initial_member);
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
   if (Result<void> open_result = adopt_shard_map(initial_shard_map(shard_count)); !open_result)
     return environment_.stop_on_fatal_error(open_result.error().text, kJoinFailedMessage);
-  logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
+  logger_.info("creates a new cluster, because all of cluster.initial_members were empty");
   end_joining();
 }
 
@@ -619,13 +621,13 @@ inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards_to_recover = environment_.storage.identity().shards_to_recover;
   const auto has_leader = [this](GroupId id) {
-    return placement_.is_on_selected_nodes(id) && placement_.leader(id) != NodeId{};
+    return placement_.is_partially_replicated(id) && placement_.leader(id) != NodeId{};
   };
   if (std::erase_if(shards_to_recover, has_leader) != 0)
     environment_.storage.set_shards_to_recover(shards_to_recover);
   for (const GroupId id : shards_to_recover) {
     const bool is_recovery_due = environment_.clock.now_ms() >= started_at_ms_ + kRecoveryDelayMs &&
-                                 placement_.is_on_selected_nodes(id);
+                                 placement_.is_partially_replicated(id);
     if (!is_recovery_due || !placement_.try_recover_as_sole_voter(id)) continue;
     logger_.warn("continues a shard alone; the lost nodes are fenced", {{"group", id}});
   }
@@ -646,7 +648,8 @@ inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     const bool may_vote_in_group =
         group == kSystemGroup ? may_vote_in_system_group_ : may_vote_in_data_groups;
-    const bool may_have_been_removed = replica->is_on_selected_nodes() && !has_contacted_majority_;
+    const bool may_have_been_removed =
+        replica->is_partially_replicated() && !has_contacted_majority_;
     replica->set_may_vote(may_vote_in_group && !may_have_been_removed &&
                           !placement_.is_self_removed_from(group));
   }
@@ -686,11 +689,11 @@ inline void ClusterMember::handle_rpc(const CallRequest& request,
       [this, is_auto_join, from = request.from,
        send_reply = std::move(send_reply)](CallReply reply) {
         if (reply.membership) reply.map = routing_.shard_map();
-        FoundingDecider* decider = joiner_ ? joiner_->founding_decider() : nullptr;
+        BootstrapDecider* decider = joiner_ ? joiner_->bootstrap_decider() : nullptr;
         if (is_auto_join)
-          reply.founder_report = decider != nullptr
-                                     ? decider->make_report_for(from)
-                                     : make_founder_report(environment_.storage.identity());
+          reply.initial_member_report =
+              decider != nullptr ? decider->make_report_for(from)
+                                 : make_initial_member_report(environment_.storage.identity());
         send_reply(std::move(reply));
       };
   const bool has_lost_disk =
@@ -733,8 +736,8 @@ inline void ClusterMember::answer_hello(const Hello& hello,
     // Remember this peer as another address to join through. This node may have to repeat its join
     // request, and the original address may no longer answer.
     if (hello.to == id()) joiner_->add_member_address(hello.addr);
-    if (hello.to == id() && !hello.cluster_id.empty() && joiner_->founding_decider() != nullptr)
-      joiner_->founding_decider()->note_cluster_exists();
+    if (hello.to == id() && !hello.cluster_id.empty() && joiner_->bootstrap_decider() != nullptr)
+      joiner_->bootstrap_decider()->note_cluster_exists();
     deferred_handshakes_[hello.node_id] = [this, hello, send_reply] {
       answer_hello(hello, send_reply);
     };
@@ -825,7 +828,8 @@ inline void ClusterMember::on_metadata_read(
   if (*shard_map && *shard_map != placement_.shard_map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
       const GroupInfo* previous_shard = routing_.find_group(shard.id);
-      if (!shard.is_on_selected_nodes || previous_shard == nullptr || !raft().is_leader()) continue;
+      if (!shard.is_partially_replicated || previous_shard == nullptr || !raft().is_leader())
+        continue;
       if (shard.is_abandoned && !previous_shard->is_abandoned)
         logger_.warn("abandons a shard that has neither keys nor a leader", {{"group", shard.id}});
       for (const NodeId node : previous_shard->replicas) {

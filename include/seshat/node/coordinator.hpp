@@ -143,7 +143,7 @@ class TransactionCoordinator {
     resolve_stalled_transactions(shards);
   }
   [[nodiscard]] bool is_idle() const {
-    return finished_ids_by_decision_shard_.empty() && timer_started_at_ms_.empty();
+    return finished_ids_by_decision_shard_.empty() && stall_timer_started_at_ms_.empty();
   }
 
  private:
@@ -238,7 +238,7 @@ class TransactionCoordinator {
     attempt->total_reply_bytes += outcome.reply.size();
     if (attempt->total_reply_bytes >
         attempt->operation_without_arguments.max_transaction_size_bytes)
-      return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
+      return abort(*attempt, Outcome{Outcome::Kind::kLimitExceeded});
     if (attempt->are_participants_prepared()) propose_commit(attempt);
   }
 
@@ -303,12 +303,12 @@ class TransactionCoordinator {
     std::vector<CommandInDatabase> commands;
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
-    std::vector<std::string> number_buffers;
+    std::vector<std::string> number_text_buffers;
     const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
     Operation operation = attempt.operation_without_arguments;
     operation.type =
         has_scripts(operation.type) ? OperationType::kCommitScripts : OperationType::kCommitStep;
-    operation.arguments = encode_transaction(part.watched_keys, commands, number_buffers);
+    operation.arguments = encode_transaction(part.watched_keys, commands, number_text_buffers);
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
     operation.awaits_locks = operation.awaits_locks || shard == attempt.decision_shard;
     return store_.propose(shard, std::move(operation), waiter);
@@ -335,9 +335,9 @@ class TransactionCoordinator {
   // outcome from the shard that did not execute its commands, and so caused the abort.
   [[nodiscard]] Outcome outcome_after_abort(const CommitAttempt& attempt,
                                             const Outcome& shard_outcome) {
-    if (shard_outcome.kind == Outcome::Kind::kNone)
+    if (shard_outcome.kind == Outcome::Kind::kAborted)
       return attempt.split_operation.make_abort_outcome(shard_outcome);
-    if (shard_outcome.kind == Outcome::Kind::kTooLarge) return shard_outcome;
+    if (shard_outcome.kind == Outcome::Kind::kLimitExceeded) return shard_outcome;
     last_transaction_timestamp_ = std::max(
         last_transaction_timestamp_,
         static_cast<std::uint64_t>(shard_outcome.detail_as<Outcome::AbortCutoffTimestamp>()));
@@ -442,7 +442,7 @@ class TransactionCoordinator {
   // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const auto previous_timers = std::exchange(timer_started_at_ms_, {});
+    const auto previous_timers = std::exchange(stall_timer_started_at_ms_, {});
     for (const ShardWithOpenTransactions& shard : shards) {
       const auto restart_timer_if_expired = [&](TransactionId id) {
         const auto found = previous_timers.find({shard.id, id});
@@ -452,7 +452,7 @@ class TransactionCoordinator {
             shard.is_leader ? now_ms >= timer_started_at_ms + kTransactionTimeoutMs
                             : shard.is_caught_up &&
                                   now_ms >= timer_started_at_ms + kTransactionTimeoutMs * 3 / 2;
-        timer_started_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : timer_started_at_ms;
+        stall_timer_started_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : timer_started_at_ms;
         return has_timed_out;
       };
       for (const auto& transaction : shard.access_state->prepared_transactions) {
@@ -479,7 +479,7 @@ class TransactionCoordinator {
   // decisions of these transactions.
   std::map<GroupId, std::vector<TransactionId>> finished_ids_by_decision_shard_;
   // When this node first saw each open transaction, or last tried to complete it.
-  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> timer_started_at_ms_;
+  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> stall_timer_started_at_ms_;
 };
 
 }  // namespace seshat

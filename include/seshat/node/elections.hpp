@@ -38,7 +38,7 @@ class PendingElections {
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote_leadership =
-          local_member_.placement().leader_if_no_local_replica(shard->id());
+          local_member_.placement().find_remote_leadership(shard->id());
       const bool may_forward =
           !local_member_.routing().is_unsharded_cluster() ||
           config_.client.on_follower != Config::FollowerRequestPolicy::kRedirect;
@@ -63,7 +63,9 @@ class PendingElections {
   }
   // Returns whether, since the last call, some group has stopped waiting for a leader while others
   // still wait. The caller should then resume the paused requests.
-  [[nodiscard]] bool take_wait_ended_flag() { return std::exchange(has_leader_wait_ended_, false); }
+  [[nodiscard]] bool take_leader_wait_ended_flag() {
+    return std::exchange(has_leader_wait_ended_, false);
+  }
 
  private:
   // How long requests wait for a leader, in multiples of the longest election timeout.

@@ -64,7 +64,7 @@ class LocalGroups final : public LogStore {
   // they could mistake the busy disk for a stalled one.
   void extend_disk_timeouts() {
     for (const auto& shard : shards_)
-      warn_groups_of_large_write(shard->take_largest_change_bytes(), {});
+      warn_groups_of_large_write(shard->take_largest_write_bytes(), {});
   }
   // Makes each idle leader do a test write if the node's pending disk work has made no progress for
   // a while. Without a write, an idle leader would not notice that its disk has stalled. Call this

@@ -75,7 +75,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.snapshot_exchange.on_log_compacted(group, first_index);
     });
   }
-  void on_snapshot_installed(GroupId group, const MachineState& /*state*/) override {
+  void on_snapshot_installed(GroupId group, const AppliedState& /*state*/) override {
     environment_.mailbox.push([this, group] {
       environment_.snapshot_exchange.on_snapshot_installed(group);
       environment_.groups.find(group)->on_state_machine_changed();

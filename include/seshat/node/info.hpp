@@ -51,7 +51,7 @@ struct NodeComponents {
   [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
     const GroupInfo* group_info = local_member.routing().find_group(group);
     const bool is_empty_shard =
-        group_info != nullptr && group_info->is_on_selected_nodes && !group_info->owns_keys();
+        group_info != nullptr && group_info->is_partially_replicated && !group_info->owns_keys();
     return groups.replica(group).group_kind() != GroupKind::kSql && has_local_replica(group) &&
            !is_empty_shard;
   }
@@ -148,8 +148,8 @@ inline void append_keyspace_section(std::string& out, const NodeComponents& node
   std::map<std::uint32_t, DatabaseState> totals_by_database;
   for (const GroupId shard : node.local_member.routing().shards()) {
     if (!node.has_local_replica(shard)) continue;
-    const Result<MachineState> state =
-        detail::read_machine_state(node.storage.nonblocking_view(shard), kMachineStateRowKey);
+    const Result<AppliedState> state =
+        detail::read_applied_state(node.storage.nonblocking_view(shard), kAppliedStateRowKey);
     if (!state) return;
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
       const DatabaseState database_state = database_state_of(*state, database);
@@ -262,8 +262,8 @@ inline void append_persistence_section(std::string& out, const NodeComponents& n
 inline ShardUsage shard_usage(const NodeComponents& node, GroupId shard) {
   if (!node.has_local_replica(shard)) return node.local_member.placement().reported_usage(shard);
   const auto state =
-      detail::read_machine_state(node.storage.nonblocking_view(shard), kMachineStateRowKey);
-  return {state ? state->key_count : 0, node.storage.size_bytes(shard),
+      detail::read_applied_state(node.storage.nonblocking_view(shard), kAppliedStateRowKey);
+  return {state ? state->key_count : 0, node.storage.data_size_bytes(shard),
           node.groups[shard].applied_entries_per_sec()};
 }
 
@@ -290,7 +290,7 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
     group_status.has_forgotten_entries = raft.has_forgotten();
     group_status.is_restoring_snapshot = node.snapshot_exchange.has_incoming_snapshot(id);
     node.groups.find(id)->fill_status(group_status);
-    if (replica->is_on_selected_nodes() && raft.is_leader())
+    if (replica->is_partially_replicated() && raft.is_leader())
       group_status.usage = shard_usage(node, id);
   }
   node.local_member.placement().add_shard_state_to(status);
@@ -402,7 +402,7 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
   // shards.
   if (replica.group_kind() == GroupKind::kData &&
       node.groups[replica.group()].is_commit_stalled() &&
-      (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
+      (!replica.is_partially_replicated() || replica.raft().is_leader()) &&
       node.local_member.can_reach_majority(replica)) {
     return group_name + " can't commit its writes: check the disks of its nodes";
   }
@@ -420,13 +420,14 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
 inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
   const ClusterMember& local_member = node.local_member;
-  const auto is_learner = [&](const auto& id_and_replica) {
-    return !id_and_replica.second->is_on_selected_nodes() &&
+  const auto lacks_vote_in_group = [&](const auto& id_and_replica) {
+    return !id_and_replica.second->is_partially_replicated() &&
            node.hosts_group_needed_by_clients(id_and_replica.first) &&
            !id_and_replica.second->raft().configuration().is_voter(local_member.id());
   };
-  if (node.config.cluster.auto_promote && (!local_member.may_vote_in_system_group() ||
-                                           std::ranges::any_of(node.groups.replicas(), is_learner)))
+  if (node.config.cluster.auto_promote &&
+      (!local_member.may_vote_in_system_group() ||
+       std::ranges::any_of(node.groups.replicas(), lacks_vote_in_group)))
     return "this node has no vote yet";
   const std::vector<NodeId> voters = local_member.membership().desired_configuration().voters;
   for (const NodeId voter : voters) {
@@ -437,7 +438,7 @@ inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const T
   const std::size_t wanted_replica_count =
       std::min<std::size_t>(voters.size(), local_member.routing().shard_map().replication_factor);
   for (const ClusterShard& shard : topology.shards) {
-    if (shard.is_on_selected_nodes && shard.has_leader &&
+    if (shard.is_partially_replicated && shard.has_leader &&
         shard.replicas.size() < wanted_replica_count)
       return "shard " + std::to_string(shard.id.value) + " is still being copied";
   }
@@ -558,7 +559,8 @@ class LiveNodeStatusView final : public NodeStatusView {
       // Ignore a leaderless shard while other shards have leaders. Otherwise a single shard could
       // make every node fail its readiness probe.
       const bool is_leaderless = replica->raft().leader() == NodeId{};
-      if (replica->is_on_selected_nodes() && is_leaderless && metrics.shard_with_leader_count > 0)
+      if (replica->is_partially_replicated() && is_leaderless &&
+          metrics.shard_with_leader_count > 0)
         continue;
       if (id != kSystemGroup) {
         const Shard& shard = components_.groups[id];

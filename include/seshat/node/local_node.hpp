@@ -124,7 +124,7 @@ class LocalNode {
   virtual void set_key_event_classes(KeyEventClasses classes) = 0;
 
   // ---- operators
-  // Returns the recorder that times the steps of log entries and traced requests.
+  // Returns the recorder that times the phases of log entries and traced requests.
   [[nodiscard]] virtual RaftRecorder& raft_recorder() = 0;
   // Replaces the credentials for peer connections; see Network::set_security.
   virtual void set_peer_security(PeerSecurity security) = 0;

@@ -133,8 +133,8 @@ class LockQueue {
       return ShardAccessState::AccessDecision::kReroute;
     if (access_decision != ShardAccessState::AccessDecision::kAllowed) return access_decision;
     bool must_give_up = false;
-    const auto check_conflict = [&](const ReadWriteSet& read_write_set,
-                                    const CommitStep* other_step) {
+    const auto record_if_conflicting = [&](const ReadWriteSet& read_write_set,
+                                           const CommitStep* other_step) {
       if (!read_write_set.conflicts_with(queued.read_write_set) ||
           (other_step != nullptr && has_pending_unlock(other_step->id)))
         return;
@@ -143,16 +143,17 @@ class LockQueue {
                                       has_higher_priority(*other_step, *queued.commit_step));
     };
     for (const OpenTransaction& transaction : unapplied_lock_entries_)
-      check_conflict(transaction.locks, &transaction.step);
+      record_if_conflicting(transaction.locks, &transaction.step);
     for (const auto& transaction : access_state.prepared_transactions)
-      check_conflict(transaction->locks, &transaction->step);
+      record_if_conflicting(transaction->locks, &transaction->step);
     const bool takes_locks =
         queued.commit_step && queued.commit_step->kind == CommitStep::Kind::kPrepare;
     for (auto earlier_operation = queue_.begin(); takes_locks && earlier_operation != position;
          ++earlier_operation) {
       if (earlier_operation->waits_for_lock)
-        check_conflict(earlier_operation->read_write_set,
-                       earlier_operation->commit_step ? &*earlier_operation->commit_step : nullptr);
+        record_if_conflicting(
+            earlier_operation->read_write_set,
+            earlier_operation->commit_step ? &*earlier_operation->commit_step : nullptr);
     }
     if (must_give_up) return ShardAccessState::AccessDecision::kReroute;
     return queued.waits_for_lock ? ShardAccessState::AccessDecision::kWait

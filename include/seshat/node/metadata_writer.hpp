@@ -47,14 +47,15 @@ class ClusterMetadataWriter {
     if (is_proposal_in_flight_ || raft.last_applied() != raft.log().last_index()) return;
     std::optional<ClusterMembership> next_record =
         membership_.next_record_to_propose(environment_.candidate_cluster_id, next_timestamp_ms());
-    if (next_record && environment_.config.sql.is_restored) next_record->has_restored_sql = true;
+    if (next_record && environment_.config.sql.is_restored_from_backup)
+      next_record->has_restored_sql = true;
     // The first shard map must exist before any node joins.
     if (!next_record && !environment_.placement.shard_map()) return propose_shard_map_if_changed();
     if (!next_record)
-      next_record = membership_.record_with_upgraded_version(environment_.can_reach);
+      next_record = membership_.membership_with_upgraded_version(environment_.can_reach);
     if (!next_record)
       next_record = environment_.change_coordinator.next_membership_record(next_timestamp_ms());
-    if (!next_record) next_record = sql_founder_proposal();
+    if (!next_record) next_record = record_with_sql_bootstrap_node();
     if (!next_record) return propose_shard_map_if_changed();
     propose_record(OperationType::kSetMembership, codec::encode(*next_record));
   }
@@ -63,7 +64,7 @@ class ClusterMetadataWriter {
   // copy of its disk could bootstrap the group a second time. Call this function every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
-        membership_.record()->sql_founder_incarnation == membership_.self().incarnation &&
+        membership_.record()->sql_creator_incarnation == membership_.self().incarnation &&
         all_peers_have_empty_sql_log())
       sql_replica_->bootstrap_as_sole_voter();
   }
@@ -72,7 +73,7 @@ class ClusterMetadataWriter {
   void propose_shard_map_if_changed() {
     Placement::OperatorOverrides overrides = environment_.change_coordinator.placement_overrides();
     overrides.wants_sql =
-        environment_.config.sql.enabled && membership_.have_all_founders_started();
+        environment_.config.sql.enabled && membership_.have_initial_members_started();
     const ShardMap desired_map = environment_.placement.desired_shard_map(overrides);
     if (environment_.placement.shard_map() != desired_map)
       propose_record(OperationType::kSetShardMap, codec::encode(desired_map));
@@ -94,17 +95,18 @@ class ClusterMetadataWriter {
     return sql_replica_ != nullptr && sql_replica_->raft().configuration().voters.empty() &&
            membership_.record();
   }
-  // Returns a membership record that names this node as the founder (first voter) of the SQL group.
-  // Returns nullopt if the current founder is still a member, or if the SQL log might not be empty.
-  [[nodiscard]] std::optional<ClusterMembership> sql_founder_proposal() const {
+  // Returns a membership record that names this node as the SQL group's bootstrap node (its first
+  // voter). Returns nullopt if the current one is still a member, or if the SQL log might not be
+  // empty.
+  [[nodiscard]] std::optional<ClusterMembership> record_with_sql_bootstrap_node() const {
     if (!sql_group_lacks_voters() || !all_peers_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next_record = *membership_.record();
     for (const auto& [member, member_info] : next_record.members) {
-      const bool is_founder = next_record.sql_founder_incarnation != 0 &&
-                              member_info.incarnation == next_record.sql_founder_incarnation;
-      if (is_founder && member_info.state != MemberState::kRemoved) return std::nullopt;
+      const bool is_bootstrap_node = next_record.sql_creator_incarnation != 0 &&
+                                     member_info.incarnation == next_record.sql_creator_incarnation;
+      if (is_bootstrap_node && member_info.state != MemberState::kRemoved) return std::nullopt;
     }
-    next_record.sql_founder_incarnation = membership_.self().incarnation;
+    next_record.sql_creator_incarnation = membership_.self().incarnation;
     ++next_record.membership_version;
     return next_record;
   }

@@ -207,12 +207,12 @@ class MoveSender final : public MoveTask {
         change_recorder_(host_.change_recorder(move.from)),
         is_target_shard_new_(move.to != kFirstDataGroup &&
                              !store_.routing_table().find_group(move.to)->owns_keys()) {
-    change_recorder_.set_move_to_record(move.number);
+    change_recorder_.set_recorded_move(move.number);
   }
 
   [[nodiscard]] const MoveReport& progress_report() const { return progress_report_; }
   // Stops recording the writes to the moving keys.
-  void stop_recording_changes() { change_recorder_.set_move_to_record(0); }
+  void stop_recording_changes() { change_recorder_.set_recorded_move(0); }
   // Fails the move if it is stuck or its sender has restarted. Call it every tick.
   void fail_if_stuck() {
     constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
@@ -268,14 +268,14 @@ class MoveSender final : public MoveTask {
     if (!are_keys_blocked && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
     const std::size_t backlog_chunk_count = change_recorder_.size_bytes() / chunk_size_bytes_;
     if (!are_keys_blocked && backlog_chunk_count >= kMaxBacklogChunks)
-      return set_keys_blocked(true);
+      return propose_block_or_unblock(true);
     if (unsent_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
     if (!unsent_rows_.empty())
       return propose_sequenced_step(move_.to,
                                     {.kind = Kind::kRows, .rows = take_encoded_rows(unsent_rows_)});
     if (!lua_code_scanner_.is_finished()) return read_scripts_and_functions();
     if (!row_scanner_.has_read_all_values() || !row_scanner_.has_read_all_pages()) {
-      if (are_keys_blocked) return set_keys_blocked(false);
+      if (are_keys_blocked) return propose_block_or_unblock(false);
       if (!is_rate_limited(host_.rate_limit_mb_per_sec())) return read_next_rows();
       has_queued_changed_rows_ = backlog_chunk_count == 0;
     } else if (are_keys_blocked) {
@@ -292,7 +292,7 @@ class MoveSender final : public MoveTask {
       has_queued_changed_rows_ = false;
       start_next_action();
     } else if (host_.has_system_group_leader()) {
-      set_keys_blocked(true);
+      propose_block_or_unblock(true);
     }
   }
   // Returns whether the source shard may give up the moving keys now. The shard must not lose its
@@ -361,7 +361,7 @@ class MoveSender final : public MoveTask {
     return true;
   }
   // Tells the source shard to block or unblock client requests for the moving keys.
-  void set_keys_blocked(bool is_blocked) {
+  void propose_block_or_unblock(bool is_blocked) {
     raft::require(moving_keys_state_ != MovingKeysState::kComplete,
                   "the keys of a complete move are reopened");
     moving_keys_state_ = is_blocked ? MovingKeysState::kBlocked : MovingKeysState::kOpen;
@@ -380,8 +380,8 @@ class MoveSender final : public MoveTask {
                        [this](const OrderedMap& shard_rows) {
                          return row_scanner_.read_next_chunk(
                                     shard_rows, kChunksPerScan * chunk_size_bytes_, unsent_rows_) &&
-                                row_scanner_.read_page_deletion_lists(shard_rows, unsent_rows_,
-                                                                      page_deletion_markers_);
+                                row_scanner_.read_garbage_markers(shard_rows, unsent_rows_,
+                                                                  page_deletion_markers_);
                        });
   }
   // Adds the changed rows to `unsent_rows_`, followed by the page deletion markers. A large

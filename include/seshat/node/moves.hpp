@@ -124,7 +124,7 @@ class MovedRowsRetentionTask final : public MoveTask {
   // Finishes a move of keys on its source shard, which the cluster no longer uses. The move counts
   // as successful, because the cluster abandons a shard only after all its keys have moved.
   void finish_abandoned_shard_move() {
-    const auto state = detail::read_machine_state(store_.cached_rows(shard_), kMachineStateRowKey);
+    const auto state = detail::read_applied_state(store_.cached_rows(shard_), kAppliedStateRowKey);
     if (!state) return;
     MoveStep step{.kind = Kind::kFinish,
                   .routing_epoch = store_.routing_table().shard_map().routing_epoch,
@@ -328,7 +328,7 @@ class MoveRunner final : private MoveHost {
   // over the slots.
   [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId shard,
                                                        const KeySet& keys) const override {
-    const auto state = detail::read_machine_state(store_.cached_rows(shard), kMachineStateRowKey);
+    const auto state = detail::read_applied_state(store_.cached_rows(shard), kAppliedStateRowKey);
     if (!state || state->key_count == 0) return 0;
     const std::size_t shard_slot_count =
         KeySet{store_.routing_table().find_group(shard)->slots}.to_bitset().count();
@@ -337,7 +337,7 @@ class MoveRunner final : private MoveHost {
                                         std::max<std::size_t>(shard_slot_count, 1);
     for (const std::uint32_t database : keys.databases)
       estimated_key_count += database_state_of(*state, database).key_count;
-    return environment_.storage.size_bytes(shard) / state->key_count * estimated_key_count;
+    return environment_.storage.data_size_bytes(shard) / state->key_count * estimated_key_count;
   }
   // Returns the object that records writes to the shard's keys while they are being moved.
   [[nodiscard]] MoveChangeRecorder& change_recorder(GroupId shard) override {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/raft_recorder.hpp - records the time of each step of a log entry or a client request,
-// on this node and on others.
+// seshat/node/raft_recorder.hpp - records the time of each phase of a log entry or a client
+// request, on this node and on others.
 //
 //   leader     Replica ──events──> [ ring of kMaxEvents ] ──> recorded_times(entry)
 //                 │ AppendEntries "asks for times"                ^
@@ -8,14 +8,14 @@
 //
 //   what a request waits for ── RequestEvent ──> recorded_times(request)
 //                                                     ^
-//   the leader, if the request was forwarded ── TraceSteps in the reply
+//   the leader, if the request was forwarded ── TraceSpans in the reply
 //
 // Other nodes report durations instead of timestamps, because the clocks of different machines
 // can't be compared.
 //
 // Cost:    one check per incoming message. Events are recorded only after start_recording(), or
 //          when another node asks for timings. A full ring drops its oldest events, so
-//          recorded_times() may miss the first steps of old entries.
+//          recorded_times() may miss the first phases of old entries.
 // Threads: the event loop only.
 #ifndef SESHAT_NODE_RAFT_RECORDER_HPP
 #define SESHAT_NODE_RAFT_RECORDER_HPP
@@ -41,9 +41,9 @@
 
 namespace seshat {
 
-// ---- The steps of a traced request --------------------------------------------------------------
+// ---- The spans of a traced request --------------------------------------------------------------
 
-//   SET k v            0    1420 us      Steps are nested. The steps directly below the request
+//   SET k v            0    1420 us      Spans are nested. The spans directly below the request
 //     execute          0      31         follow each other, so their times add up to the total.
 //     replicate       50    1200
 //       fsync         50     800         on this node
@@ -57,7 +57,7 @@ namespace seshat {
 //       to node 2     25     560
 //     read from memory ...
 //
-// The steps of a leader that served a forwarded request are nested in the same way.
+// The spans of a leader that served a forwarded request are nested in the same way.
 
 // A completed client request, from which a trace is built.
 struct AnsweredRequest {
@@ -95,22 +95,22 @@ struct EntryTimes {
   std::vector<PeerRoundTrip> peer_round_trips;
 };
 
-// One step of a traced request, such as forwarding the request or reading from disk.
-struct RequestStep {
+// One phase of a traced request, such as forwarding the request or reading from disk.
+struct RequestPhase {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
   std::uint64_t began_at_us = 0;
   GroupId group = {};
   std::uint64_t heartbeat_round = 0;  // the heartbeat round that confirms a ReadIndex read
   // Send and reply times of that heartbeat, for each peer.
   std::vector<PeerRoundTrip> peer_round_trips = {};
-  // The leader's trace, if this step sent a request to the leader.
-  std::vector<TraceStep> leader_steps = {};
+  // The leader's trace, if this phase sent a request to the leader.
+  std::vector<TraceSpan> leader_spans = {};
 };
 
 // The recorded timings of one traced client request.
 struct RequestTimes {
   EntryTimes entry_times;  // the log entry's times, for a write that this node proposed
-  std::vector<RequestStep> steps = {};
+  std::vector<RequestPhase> phases = {};
 
   [[nodiscard]] bool have_all_peers_replied() const {
     const auto have_all_answered = [](const std::vector<PeerRoundTrip>& round_trips) {
@@ -119,19 +119,19 @@ struct RequestTimes {
       });
     };
     return have_all_answered(entry_times.peer_round_trips) &&
-           std::ranges::all_of(steps, [&](const RequestStep& step) {
-             return have_all_answered(step.peer_round_trips);
+           std::ranges::all_of(phases, [&](const RequestPhase& phase) {
+             return have_all_answered(phase.peer_round_trips);
            });
   }
 };
 
-// Builds the trace steps of an answered request from the times recorded for it.
-[[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
+// Builds the spans of an answered request from the times recorded for it.
+[[nodiscard]] std::vector<TraceSpan> build_trace_spans(const AnsweredRequest& request, NodeId self,
                                                        const RequestTimes& request_times);
 
 namespace trace_detail {
 
-inline std::string_view step_name(RequestEvent::Kind kind) {
+inline std::string_view phase_name(RequestEvent::Kind kind) {
   switch (kind) {
     case RequestEvent::Kind::kForward:
       return "forward to the leader";
@@ -155,56 +155,55 @@ inline std::string_view step_name(RequestEvent::Kind kind) {
   return "reply";
 }
 
-// Builds the trace of a request as a list of nested steps (spans). Their times are relative to the
-// start of the request.
+// Builds the trace of a request as a list of nested spans. Their times are relative to the start of
+// the request.
 class TraceBuilder {
  public:
   TraceBuilder(const AnsweredRequest& request, NodeId self)
-      : request_(request), own_node_id_(self), last_step_ended_at_us_(request.began_at_us) {
-    add_step(request.command, self, 0, request.began_at_us, request.ended_at_us);
+      : request_(request), own_node_id_(self), last_span_ended_at_us_(request.began_at_us) {
+    add_span(request.command, self, 0, request.began_at_us, request.ended_at_us);
   }
 
-  // Adds a top-level step to the trace, from the end of the previous top-level step to `end_at_us`.
-  // If `end_at_us` is 0 (unknown), the step has length 0.
-  void add_top_level_step(std::string_view name, std::uint64_t end_at_us) {
+  // Adds a top-level span to the trace, from the end of the previous top-level span to `end_at_us`.
+  // If `end_at_us` is 0 (unknown), the span has length 0.
+  void add_top_level_span(std::string_view name, std::uint64_t end_at_us) {
     const std::uint64_t clamped_end_at_us =
-        std::clamp(end_at_us, last_step_ended_at_us_, request_.ended_at_us);
-    add_step(name, own_node_id_, 1, last_step_ended_at_us_, clamped_end_at_us);
-    last_step_ended_at_us_ = clamped_end_at_us;
+        std::clamp(end_at_us, last_span_ended_at_us_, request_.ended_at_us);
+    add_span(name, own_node_id_, 1, last_span_ended_at_us_, clamped_end_at_us);
+    last_span_ended_at_us_ = clamped_end_at_us;
   }
-  // Adds a step that ran on this node, as a child of the last top-level step.
-  void add_local_child_step(std::string_view name, std::uint64_t began_at_us,
+  // Adds a span that ran on this node, as a child of the last top-level span.
+  void add_local_child_span(std::string_view name, std::uint64_t began_at_us,
                             std::uint64_t ended_at_us) {
-    add_step(name, own_node_id_, 2, began_at_us, ended_at_us);
+    add_span(name, own_node_id_, 2, began_at_us, ended_at_us);
   }
   void add_peer_round_trip(const PeerRoundTrip& round_trip);
-  void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_at_us);
+  void add_leader_spans(const std::vector<TraceSpan>& spans, std::uint64_t sent_at_us);
 
-  [[nodiscard]] std::vector<TraceStep> take_steps() { return std::move(steps_); }
+  [[nodiscard]] std::vector<TraceSpan> take_spans() { return std::move(spans_); }
 
  private:
-  // Appends a step (a timed span) to the trace.
-  void add_step(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t began_at_us,
+  void add_span(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t began_at_us,
                 std::uint64_t ended_at_us) {
-    steps_.push_back({std::string(name), node, depth, began_at_us - request_.began_at_us,
+    spans_.push_back({std::string(name), node, depth, began_at_us - request_.began_at_us,
                       ended_at_us - began_at_us});
   }
 
   const AnsweredRequest& request_;
   NodeId own_node_id_;
-  std::uint64_t last_step_ended_at_us_;
-  std::vector<TraceStep> steps_;
+  std::uint64_t last_span_ended_at_us_;
+  std::vector<TraceSpan> spans_;
 };
 
-// Adds a trace step for the round trip to a peer, with the peer's fsync as its child. Assumes that
+// Adds a span for the round trip to a peer, with the peer's fsync as its child. Assumes that
 // the network delay is the same in both directions.
 inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& round_trip) {
   const std::string name = "to node " + std::to_string(round_trip.peer_id.value);
   if (round_trip.answered_at_us == 0) {
-    return add_local_child_step(name + " (no answer yet)", round_trip.sent_at_us,
+    return add_local_child_span(name + " (no answer yet)", round_trip.sent_at_us,
                                 std::max(round_trip.sent_at_us, request_.ended_at_us));
   }
-  add_local_child_step(name, round_trip.sent_at_us, round_trip.answered_at_us);
+  add_local_child_span(name, round_trip.sent_at_us, round_trip.answered_at_us);
   const std::uint64_t round_trip_us = round_trip.answered_at_us - round_trip.sent_at_us;
   const std::uint64_t time_on_follower_us =
       std::min<std::uint64_t>(round_trip.follower_times.held_us, round_trip_us);
@@ -214,78 +213,78 @@ inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& round_trip) {
   const std::uint64_t began_at_us = round_trip.sent_at_us +
                                     (round_trip_us - time_on_follower_us) / 2 +
                                     (time_on_follower_us - sync_us) / 2;
-  add_step("write and fsync", round_trip.peer_id, 3, began_at_us, began_at_us + sync_us);
+  add_span("write and fsync", round_trip.peer_id, 3, began_at_us, began_at_us + sync_us);
 }
 
-// Adds the leader's trace as children of the last top-level step. The children are clamped to fit
+// Adds the leader's trace as children of the last top-level span. The children are clamped to fit
 // inside their parent, because they were timed by another clock.
-inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
+inline void TraceBuilder::add_leader_spans(const std::vector<TraceSpan>& spans,
                                            std::uint64_t sent_at_us) {
   constexpr std::uint32_t kMaxDepth = 8;
-  if (steps.empty()) return;
-  const std::uint64_t round_trip_us = last_step_ended_at_us_ - sent_at_us;
-  const std::uint64_t time_on_leader_us = std::min(steps.front().took_us, round_trip_us);
+  if (spans.empty()) return;
+  const std::uint64_t round_trip_us = last_span_ended_at_us_ - sent_at_us;
+  const std::uint64_t time_on_leader_us = std::min(spans.front().took_us, round_trip_us);
   const std::uint64_t leader_began_at_us = sent_at_us + (round_trip_us - time_on_leader_us) / 2;
-  for (const TraceStep& step : steps) {
-    const std::uint64_t begin_us = std::min(step.begin_us, time_on_leader_us);
-    const std::uint64_t took_us = std::min(step.took_us, time_on_leader_us - begin_us);
-    add_step(step.name, step.node, 2 + std::min(step.depth, kMaxDepth),
+  for (const TraceSpan& span : spans) {
+    const std::uint64_t begin_us = std::min(span.begin_us, time_on_leader_us);
+    const std::uint64_t took_us = std::min(span.took_us, time_on_leader_us - begin_us);
+    add_span(span.name, span.node, 2 + std::min(span.depth, kMaxDepth),
              leader_began_at_us + begin_us, leader_began_at_us + begin_us + took_us);
   }
 }
 
-// Adds a write request's steps to its trace. The first step is "execute", and the last is "reply".
-inline void add_write_steps(TraceBuilder& builder, const EntryTimes& entry_times,
+// Adds a write request's spans to its trace. The first span is "execute", and the last is "reply".
+inline void add_write_spans(TraceBuilder& builder, const EntryTimes& entry_times,
                             std::uint64_t ended_at_us) {
-  builder.add_top_level_step("execute", entry_times.proposed_at_us);
+  builder.add_top_level_span("execute", entry_times.proposed_at_us);
   std::uint64_t first_sent_at_us = entry_times.write_started_at_us;
   for (const PeerRoundTrip& round_trip : entry_times.peer_round_trips) {
     first_sent_at_us = first_sent_at_us == 0 ? round_trip.sent_at_us
                                              : std::min(first_sent_at_us, round_trip.sent_at_us);
   }
-  builder.add_top_level_step("wait for other writes", first_sent_at_us);
-  builder.add_top_level_step("replicate", entry_times.committed_at_us);
+  builder.add_top_level_span("wait for other writes", first_sent_at_us);
+  builder.add_top_level_span("replicate", entry_times.committed_at_us);
   if (entry_times.synced_at_us != 0) {
-    builder.add_local_child_step("write and fsync", entry_times.write_started_at_us,
+    builder.add_local_child_span("write and fsync", entry_times.write_started_at_us,
                                  entry_times.synced_at_us);
   } else if (entry_times.write_started_at_us != 0) {
-    builder.add_local_child_step("write and fsync (not complete yet)",
+    builder.add_local_child_span("write and fsync (not complete yet)",
                                  entry_times.write_started_at_us,
                                  std::max(entry_times.write_started_at_us, ended_at_us));
   }
   for (const PeerRoundTrip& round_trip : entry_times.peer_round_trips)
     builder.add_peer_round_trip(round_trip);
-  builder.add_top_level_step("apply", entry_times.applied_at_us);
-  builder.add_top_level_step("reply", ended_at_us);
+  builder.add_top_level_span("apply", entry_times.applied_at_us);
+  builder.add_top_level_span("reply", ended_at_us);
 }
 
 }  // namespace trace_detail
 
-inline std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
+inline std::vector<TraceSpan> build_trace_spans(const AnsweredRequest& request, NodeId self,
                                                 const RequestTimes& request_times) {
   trace_detail::TraceBuilder builder(request, self);
   if (request_times.entry_times.proposed_at_us != 0) {
-    trace_detail::add_write_steps(builder, request_times.entry_times, request.ended_at_us);
-    return builder.take_steps();
+    trace_detail::add_write_spans(builder, request_times.entry_times, request.ended_at_us);
+    return builder.take_spans();
   }
-  if (request_times.steps.empty()) {
+  if (request_times.phases.empty()) {
     const bool is_successful_read = request.is_read && !request.has_failed;
-    builder.add_top_level_step(is_successful_read ? "read from memory" : "execute",
+    builder.add_top_level_span(is_successful_read ? "read from memory" : "execute",
                                request.ended_at_us);
-    return builder.take_steps();
+    return builder.take_spans();
   }
-  builder.add_top_level_step("execute", request_times.steps.front().began_at_us);
-  for (std::size_t i = 0; i < request_times.steps.size(); ++i) {
-    const RequestStep& step = request_times.steps[i];
-    const bool is_last_step = i + 1 == request_times.steps.size();
-    builder.add_top_level_step(
-        trace_detail::step_name(step.kind),
-        is_last_step ? request.ended_at_us : request_times.steps[i + 1].began_at_us);
-    for (const PeerRoundTrip& round_trip : step.peer_round_trips)
+  builder.add_top_level_span("execute", request_times.phases.front().began_at_us);
+  for (std::size_t i = 0; i < request_times.phases.size(); ++i) {
+    const RequestPhase& phase = request_times.phases[i];
+    const bool is_last_phase = i + 1 == request_times.phases.size();
+    builder.add_top_level_span(
+        trace_detail::phase_name(phase.kind),
+        is_last_phase ? request.ended_at_us : request_times.phases[i + 1].began_at_us);
+    for (const PeerRoundTrip& round_trip : phase.peer_round_trips)
       builder.add_peer_round_trip(round_trip);
-    builder.add_leader_steps(step.leader_steps, step.began_at_us);
+    builder.add_leader_spans(phase.leader_spans, phase.began_at_us);
   }
-  return builder.take_steps();
+  return builder.take_spans();
 }
 
 // Records the times of Raft events, from which request traces are built.
@@ -318,11 +317,11 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] std::uint64_t new_trace_id() { return next_trace_id_++; }
   [[nodiscard]] RequestTimes recorded_times(std::uint64_t trace_id,
                                             const AnsweredRequest& request) const;
-  [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request,
+  [[nodiscard]] std::vector<TraceSpan> build_trace_spans(const AnsweredRequest& request,
                                                          const RequestTimes& request_times) const {
-    return seshat::build_trace_steps(request, own_node_id_, request_times);
+    return seshat::build_trace_spans(request, own_node_id_, request_times);
   }
-  // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the
+  // Discards the recorded phases of a request. Call it for each id from new_trace_id(), after the
   // last event of the request.
   void discard_trace(std::uint64_t trace_id) { timelines_by_trace_id_.erase(trace_id); }
 
@@ -353,7 +352,7 @@ class RaftRecorder final : public RaftListener {
     timelines_by_trace_id_[trace.id].began_at_us = now_us();
     return trace;
   }
-  [[nodiscard]] std::vector<TraceStep> end_forwarded_trace(const TraceHandle& trace, GroupId group,
+  [[nodiscard]] std::vector<TraceSpan> end_forwarded_trace(const TraceHandle& trace, GroupId group,
                                                            Index index) override;
 
  private:
@@ -374,7 +373,7 @@ class RaftRecorder final : public RaftListener {
   // The timings recorded so far for one traced request.
   struct RequestTimeline {
     std::uint64_t began_at_us = 0;  // arrival time; set only for requests forwarded to this node
-    std::vector<RequestStep> steps;
+    std::vector<RequestPhase> phases;
   };
   // A received AppendEntries for which the leader wants this follower's timings.
   struct AppendEntriesTiming {
@@ -404,7 +403,7 @@ class RaftRecorder final : public RaftListener {
     event_ring_[oldest_event_position_] = event;
     oldest_event_position_ = (oldest_event_position_ + 1) % kMaxEvents;
   }
-  [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_times_of(const RequestStep& step) const;
+  [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_times_of(const RequestPhase& phase) const;
   // Stores the time of `event` in `entry_times` if the event concerns the log entry `index`.
   static void update_entry_times(const RecordedEvent& event, Index index, std::uint64_t& write_id,
                                  EntryTimes& entry_times);
@@ -537,15 +536,15 @@ inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index i
 
 inline void RaftRecorder::on_request_event(const RequestEvent& event) {
   if (event.trace_id == 0 || active_recording_count_ == 0) return;
-  std::vector<RequestStep>& steps = timelines_by_trace_id_[event.trace_id].steps;
-  const bool updates_last_step = event.kind == RequestEvent::Kind::kLeadershipConfirmed ||
-                                 event.kind == RequestEvent::Kind::kLeaderAnswered;
-  if (!updates_last_step) {
-    const bool is_same_step = !steps.empty() && steps.back().kind == event.kind;
-    if (!is_same_step) steps.push_back({event.kind, now_us(), event.group});
-  } else if (!steps.empty()) {
-    steps.back().heartbeat_round = event.heartbeat_round;
-    if (event.leader_steps != nullptr) steps.back().leader_steps = *event.leader_steps;
+  std::vector<RequestPhase>& phases = timelines_by_trace_id_[event.trace_id].phases;
+  const bool updates_last_phase = event.kind == RequestEvent::Kind::kLeadershipConfirmed ||
+                                  event.kind == RequestEvent::Kind::kLeaderAnswered;
+  if (!updates_last_phase) {
+    const bool is_same_phase = !phases.empty() && phases.back().kind == event.kind;
+    if (!is_same_phase) phases.push_back({event.kind, now_us(), event.group});
+  } else if (!phases.empty()) {
+    phases.back().heartbeat_round = event.heartbeat_round;
+    if (event.leader_spans != nullptr) phases.back().leader_spans = *event.leader_spans;
   }
 }
 
@@ -558,21 +557,22 @@ inline RequestTimes RaftRecorder::recorded_times(std::uint64_t trace_id,
   }
   const auto found = timelines_by_trace_id_.find(trace_id);
   if (found == timelines_by_trace_id_.end()) return request_times;
-  request_times.steps = found->second.steps;
-  for (RequestStep& step : request_times.steps) {
-    if (step.heartbeat_round != 0) step.peer_round_trips = heartbeat_times_of(step);
+  request_times.phases = found->second.phases;
+  for (RequestPhase& phase : request_times.phases) {
+    if (phase.heartbeat_round != 0) phase.peer_round_trips = heartbeat_times_of(phase);
   }
   return request_times;
 }
 
-// Returns each peer's send and reply times for the heartbeat round of `step`. A
-// reply to a later round also counts, because a reply names only the latest round received.
-inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const RequestStep& step) const {
+// Returns each peer's send and reply times for the heartbeat round of `phase`. A reply to a later
+// round also counts, because a reply names only the latest round received.
+inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(
+    const RequestPhase& phase) const {
   std::vector<PeerRoundTrip> round_trips;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
     const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
-    if (event.group != step.group || event.at_us < step.began_at_us ||
-        event.heartbeat_round < step.heartbeat_round) {
+    if (event.group != phase.group || event.at_us < phase.began_at_us ||
+        event.heartbeat_round < phase.heartbeat_round) {
       continue;
     }
     const auto round_trip = std::ranges::find(round_trips, event.peer, &PeerRoundTrip::peer_id);
@@ -587,9 +587,9 @@ inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const Request
   return round_trips;
 }
 
-// Ends the trace of a forwarded request and returns the trace's steps. If the request took less
+// Ends the trace of a forwarded request and returns the trace's spans. If the request took less
 // than `trace.min_duration_us`, returns only its total time.
-inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& trace,
+inline std::vector<TraceSpan> RaftRecorder::end_forwarded_trace(const TraceHandle& trace,
                                                                 GroupId group, Index index) {
   const AnsweredRequest request{.command = "on the leader",
                                 .began_at_us = timelines_by_trace_id_[trace.id].began_at_us,
@@ -597,17 +597,17 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandl
                                 .group = group,
                                 .log_index = index};
   const std::uint64_t took_us = request.ended_at_us - request.began_at_us;
-  const bool has_steps = index != Index{} || !timelines_by_trace_id_[trace.id].steps.empty();
-  std::vector<TraceStep> steps;
-  if (has_steps && took_us >= trace.min_duration_us &&
+  const bool has_child_spans = index != Index{} || !timelines_by_trace_id_[trace.id].phases.empty();
+  std::vector<TraceSpan> spans;
+  if (has_child_spans && took_us >= trace.min_duration_us &&
       trace_rate_limiter_.try_acquire(request.ended_at_us)) {
-    steps = build_trace_steps(request, recorded_times(trace.id, request));
+    spans = build_trace_spans(request, recorded_times(trace.id, request));
   } else {
-    steps.push_back({std::string(request.command), own_node_id_, 0, 0, took_us});
+    spans.push_back({std::string(request.command), own_node_id_, 0, 0, took_us});
   }
   discard_trace(trace.id);
   stop_recording();
-  return steps;
+  return spans;
 }
 
 // ---- A follower ---------------------------------------------------------------------------------

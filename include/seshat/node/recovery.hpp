@@ -2,7 +2,7 @@
 // seshat/node/recovery.hpp - plans a new cluster whose only member is the survivor of an old one.
 //
 //                  before                                   after
-//   identity       cluster A                                cluster B, with this node as founder
+//   identity       cluster A                                cluster B, created by this node
 //   system group   members 1 2 3, and a log                 member 1, as after a snapshot: no log
 //   data group     ... 57 58 59                             ... 57 58 59 60: only node 1 votes
 //
@@ -33,9 +33,9 @@ namespace recovery_detail {
                                                               const std::string& cluster_id,
                                                               std::uint64_t now_ms) {
   NodeInfo local_member = membership_record.members[identity.id];
-  const auto founder_entry = identity.origin.founders.find(identity.id);
-  if (local_member.addr.empty() && founder_entry != identity.origin.founders.end())
-    local_member.addr = founder_entry->second;
+  const auto initial_member_entry = identity.origin.initial_members.find(identity.id);
+  if (local_member.addr.empty() && initial_member_entry != identity.origin.initial_members.end())
+    local_member.addr = initial_member_entry->second;
   local_member.id = identity.id;
   local_member.incarnation = identity.incarnation;
   local_member.state = MemberState::kActive;
@@ -63,7 +63,7 @@ namespace recovery_detail {
     return id == kFirstDataGroup ||
            (survivor.groups.contains(id) && survivor.groups.at(id).has_replica());
   };
-  bool has_one_shard =
+  bool was_never_sharded =
       shard_map.shards.size() == 1 && routing.is_unsharded_cluster() && !shard_map.plan;
   for (const auto& [id, group] : survivor.groups) {
     if (routing.find_group(id) != nullptr || !group.has_replica() ||
@@ -78,13 +78,14 @@ namespace recovery_detail {
   // shard's rows and log for signs of moved keys.
   Ownership ownership;
   const SurvivingNode::Group& first_shard = survivor.groups.at(kFirstDataGroup);
-  has_one_shard =
-      has_one_shard && read_ownership(*first_shard.rows, ownership) && ownership.move_number == 0 &&
-      std::ranges::none_of(first_shard.log.entries, [](const raft::Entry& entry) {
-        const Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
-        return operation && operation->type == OperationType::kMoveStep;
-      });
-  if (has_one_shard) return {};
+  was_never_sharded = was_never_sharded && read_ownership(*first_shard.rows, ownership) &&
+                      ownership.move_number == 0 &&
+                      std::ranges::none_of(first_shard.log.entries, [](const raft::Entry& entry) {
+                        const Result<Operation> operation =
+                            codec::decode_operation(detail::entry_payload(entry));
+                        return operation && operation->type == OperationType::kMoveStep;
+                      });
+  if (was_never_sharded) return {};
 
   ShardReconciler reconciler(shard_map, plan);
   Result<void> result;
@@ -111,7 +112,7 @@ namespace recovery_detail {
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& membership_record,
                                                     RecoveryPlan& plan) {
-  const bool had_sql_database = std::exchange(membership_record.sql_founder_incarnation, 0) != 0 ||
+  const bool had_sql_database = std::exchange(membership_record.sql_creator_incarnation, 0) != 0 ||
                                 membership_record.has_restored_sql;
   const Result<sql::LocalCopyMetadata> local_copy =
       sql::decode<sql::LocalCopyMetadata>(survivor.sql_metadata);
@@ -171,7 +172,7 @@ inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group
       std::max(state.applied_index, group.last_index()) + 1;
   state.applied_term = term;
   state.configuration = sole_voter_configuration;
-  rows[std::string(id == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey)] =
+  rows[std::string(id == kSystemGroup ? kSystemAppliedStateKey : kAppliedStateRowKey)] =
       codec::encode(state);
 }
 

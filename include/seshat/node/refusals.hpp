@@ -78,11 +78,11 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
     case Refusal::kNoQuorum:
       if (placement.has_local_replica(group)
               ? !context.local_member.can_reach_majority(context.replica)
-              : placement.leader_if_no_local_replica(group)->lacks_quorum) {
+              : placement.find_remote_leadership(group)->lacks_quorum) {
         // Send NOQUORUM only if this node knows which peers are alive. The error must be certain,
         // because clients do not retry after it.
         if (!context.local_member.knows_peer_liveness()) break;
-        const std::string nodes_phrase = !placement.is_on_selected_nodes(group)
+        const std::string nodes_phrase = !placement.is_partially_replicated(group)
                                              ? "nodes"
                                              : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes_phrase + " can't be reached; nothing was done";

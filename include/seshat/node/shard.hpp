@@ -69,7 +69,7 @@ class Shard final : public Group {
                                options.restored_raft_state.entries.empty() && options.is_joining;
     options.restored_raft_state.is_empty =
         state_machine_.is_replica_dropped() ||
-        (is_new_member && options.dependencies.is_on_selected_nodes);
+        (is_new_member && options.dependencies.is_partially_replicated);
     Group::start(std::move(options));
     last_index_at_startup_ = raft().log().last_index();
     started_at_ms_ = client_caches_fresh_at_ms_ = apply_rate_sampled_at_ms_ =
@@ -177,7 +177,7 @@ class Shard final : public Group {
   // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
   // Returns false if some keys may be missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_ready_keys() {
-    return state_machine_.ready_key_reports().try_enable_reporting();
+    return state_machine_.ready_key_reports().enable_and_confirm_reporting();
   }
   // Returns and clears the collected ready keys.
   [[nodiscard]] ReadyKeys take_ready_keys() {
@@ -186,7 +186,7 @@ class Shard final : public Group {
   // Starts to collect changed keys, for client-side caching. Returns false if some changes may be
   // missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_changed_keys() {
-    return state_machine_.changed_key_reports().try_enable_reporting();
+    return state_machine_.changed_key_reports().enable_and_confirm_reporting();
   }
   [[nodiscard]] ChangedKeys take_changed_keys();
   void stop_tracking_changed_keys() { state_machine_.changed_key_reports().disable_reporting(); }
@@ -217,7 +217,7 @@ class Shard final : public Group {
     return !are_writes_paused_;
   }
   // Returns the size of the largest change by a single log entry since this function last ran.
-  [[nodiscard]] std::uint64_t take_largest_change_bytes() {
+  [[nodiscard]] std::uint64_t take_largest_write_bytes() {
     return state_machine_.take_peak_entry_written_bytes();
   }
   // Returns how many other voters have all committed entries, or nullopt if this node does not
@@ -292,10 +292,10 @@ class Shard final : public Group {
   }
   void propose_expired_key_removal(const ExpiryScanResult& expired_keys) {
     expiry_scheduler_.on_scan_result(expired_keys);
-    std::vector<std::string> number_buffers;
+    std::vector<std::string> number_text_buffers;
     for (std::size_t entry_number = 0; entry_number < expired_keys.removal_entry_count();
          ++entry_number)
-      (void)propose(make_removal_operation(expired_keys, number_buffers, entry_number),
+      (void)propose(make_removal_operation(expired_keys, number_text_buffers, entry_number),
                     expiry_scheduler_);
   }
 

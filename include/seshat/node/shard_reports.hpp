@@ -105,12 +105,12 @@ class ShardChangeNotifier final : public KeyChangeTracker {
       groups_[id].stop_tracking_changed_keys();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
-    if (!placement_.is_on_selected_nodes(id)) return groups_[id].take_ready_keys();
+    if (!placement_.is_partially_replicated(id)) return groups_[id].take_ready_keys();
     distribute_collected_keys(id);
     return std::exchange(state_of(id).ready_keys, {});
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
-    if (!placement_.is_on_selected_nodes(id)) return groups_[id].take_changed_keys();
+    if (!placement_.is_partially_replicated(id)) return groups_[id].take_changed_keys();
     distribute_collected_keys(id);
     return std::exchange(state_of(id).changed_keys, {});
   }
@@ -308,7 +308,7 @@ inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& ready_k
   std::size_t size_bytes = 0;
   if (wanted_reports.wants_ready_keys) {
     report.are_all_keys_ready = ready_keys.all_keys_changed;
-    for (const auto* entry : ready_keys.in_ready_order()) {
+    for (const auto* entry : ready_keys.keys_sorted_by_ready_sequence()) {
       report.ready_keys.push_back({entry->first.first, entry->first.second, entry->second});
       size_bytes += entry->first.second.size() + kKeyOverheadBytes;
     }
@@ -328,7 +328,7 @@ inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& ready_k
 inline void ShardChangeNotifier::receive_report(std::string_view encoded_report) {
   ShardReport report;
   if (!protobuf::decode<proto::ShardReport>(encoded_report, report) ||
-      !placement_.is_on_selected_nodes(report.group))
+      !placement_.is_partially_replicated(report.group))
     return;
   deliver_events_locally(report.group, report.events);
   ShardReportingState& state = state_of(report.group);
@@ -354,7 +354,7 @@ inline void ShardChangeNotifier::receive_report(std::string_view encoded_report)
 
 inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeStatus& status) {
   for (const GroupStatus& group_status : status.groups) {
-    if (!placement_.is_on_selected_nodes(group_status.group)) continue;
+    if (!placement_.is_partially_replicated(group_status.group)) continue;
     std::map<NodeId, ListeningNode>& listeners = state_of(group_status.group).listening_nodes;
     const WantedReports wanted_reports{group_status.wants_gained_keys,
                                        group_status.wants_changed_keys};
@@ -399,7 +399,7 @@ inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const K
   deliver_events_locally(id, events);
   const raft::Raft& raft = groups_[id].raft();
   const bool should_send = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
-  if (!placement_.is_on_selected_nodes(id) || !should_send) return;
+  if (!placement_.is_partially_replicated(id) || !should_send) return;
   std::vector<NodeId> receivers;
   for (const auto& [node, addr] : local_member_.other_nodes()) {
     if (!raft.configuration().is_voter(node)) receivers.push_back(node);

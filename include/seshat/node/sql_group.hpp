@@ -64,7 +64,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     id_ = options.id;
     seshat::Group::start(std::move(options));
     replica_->set_leader_transfer_hooks(
-        {[this](NodeId to) { request_transfer(to); },
+        {[this](NodeId to) { request_leadership_transfer(to); },
          [this] { return view().transfer_target.has_value(); },
          [this](NodeId node) { return can_receive_leadership(node); }});
     publish_leader_and_lease();
@@ -185,7 +185,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     const std::lock_guard lock(mutex_);
     transfer_candidates_ = std::move(candidates);
   }
-  void request_transfer(std::optional<NodeId> to) override {
+  void request_leadership_transfer(std::optional<NodeId> to) override {
     constexpr std::uint64_t kTransferTimeoutMs = 5'000;
     const std::lock_guard lock(mutex_);
     if (group_view_.leader == group_view_.self) group_view_.transfer_target = to;
@@ -196,7 +196,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
       if (replica_) replica_->transfer_leadership_now(to);
     });
   }
-  void set_has_copy(bool has_copy) override { has_postgres_copy_ = has_copy; }
+  void set_has_database_copy(bool has_copy) override { has_postgres_copy_ = has_copy; }
   // Makes an idle leader write to its disk, to detect a stalled disk.
   void probe_disk() override {
     environment_.post([this] {

@@ -2,7 +2,7 @@
 // seshat/node/sql_machine.hpp - the state machine of the SQL group: stores the WAL as rows.
 //
 //   row key (hex)                value
-//   00                           MachineState
+//   00                           AppliedState
 //   80                           WalMetadata
 //   81  NN NN NN NN NN NN NN NN  the sql::SqlLogEntry with WAL piece number NN (big-endian)
 //
@@ -54,15 +54,15 @@ class SqlStateMachine final : public StateMachine {
       return Outcome{Outcome::Kind::kInteger, *took_effect ? 1 : 0};
     };
     auto outcomes = detail::apply_entry_batch(batch, entries, state_, digest_tracker_,
-                                              kMachineStateRowKey, options, apply_and_hash_entry);
+                                              kAppliedStateRowKey, options, apply_and_hash_entry);
     if (!outcomes) return outcomes;
     batch.put(kWalMetadataRowKey, sql::encode(wal_metadata));
     wal_metadata_ = std::move(wal_metadata);
     return outcomes;
   }
-  // Loads the MachineState and the WAL metadata from `rows`.
-  [[nodiscard]] Result<MachineState> load_state(const OrderedMap& rows) override {
-    Result<MachineState> state = detail::read_machine_state(rows, kMachineStateRowKey);
+  // Loads the AppliedState and the WAL metadata from `rows`.
+  [[nodiscard]] Result<AppliedState> load_state(const OrderedMap& rows) override {
+    Result<AppliedState> state = detail::read_applied_state(rows, kAppliedStateRowKey);
     if (!state) return state;
     const auto wal_metadata = detail::read_record<sql::WalMetadata>(rows, kWalMetadataRowKey,
                                                                     sql::decode<sql::WalMetadata>);
@@ -154,7 +154,7 @@ class SqlStateMachine final : public StateMachine {
   }
 
   const EntriesVisibleCallback on_entries_visible_;
-  MachineState state_;
+  AppliedState state_;
   // Hashes of the recently applied changes, which replicas compare to detect differences.
   StateDigestTracker digest_tracker_;
   sql::WalMetadata wal_metadata_;

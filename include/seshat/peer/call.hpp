@@ -142,7 +142,7 @@ class IncomingCall final : public ServerStreamReactor,
       has_request = has_request_;
     }
     const std::uint64_t timeout_ms =
-        has_request ? kMaxCallDurationMs : core_->options.rpc_timeout_ms;
+        has_request ? kMaxCallDurationMs : core_->options.handshake_timeout_ms;
     if (core_->now_ms() - began_at_ms_ > timeout_ms) {
       end_with_error(has_request ? "this node has no answer yet" : "the request took too long",
                      grpc::StatusCode::DEADLINE_EXCEEDED);

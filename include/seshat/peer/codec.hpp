@@ -36,23 +36,23 @@ namespace seshat::codec {
 // The maximum number of forwarded, published or encoded messages in a frame. Without a limit, a
 // frame of empty requests would be small on the wire but huge in memory.
 inline constexpr std::size_t kMaxItemsPerFrame = 65'536;
-inline constexpr std::size_t kMaxTraceSteps = 256;  // ample: a typical trace has about 20 steps
+inline constexpr std::size_t kMaxTraceSpans = 256;  // ample: a typical trace has about 20 spans
 
 // Passes each field of `request` to the visitor `field`, for protobuf encoding or decoding.
 void describe(auto& field, SameIgnoringConst<ForwardedRequest> auto& request) {
   proto::ForwardedRequest::describe(field, request);
 }
 
-void describe(auto& field, SameIgnoringConst<TraceStep> auto& step) {
-  proto::TraceStep::describe(field, step);
+void describe(auto& field, SameIgnoringConst<TraceSpan> auto& span) {
+  proto::TraceSpan::describe(field, span);
 }
 
 void describe(auto& field, SameIgnoringConst<ForwardedReply> auto& reply) {
-  proto::ForwardedReply::describe(field, reply, kMaxTraceSteps);
+  proto::ForwardedReply::describe(field, reply, kMaxTraceSpans);
 }
 
-void describe(auto& field, SameIgnoringConst<PubSubMessage> auto& published) {
-  proto::PubSubMessage::describe(field, published);
+void describe(auto& field, SameIgnoringConst<PubSubMessage> auto& pubsub_message) {
+  proto::PubSubMessage::describe(field, pubsub_message);
 }
 
 // ---- Raft messages: one struct per type in memory, one flat layout for all types on the wire ----

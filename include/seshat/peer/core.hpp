@@ -213,7 +213,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::optional<std::uint64_t> fault_logged_at_ms;
   // How many faults were not logged since `fault_logged_at_ms`.
   std::uint64_t suppressed_fault_count = 0;
-  std::map<std::string, std::uint64_t> fault_log_times_ms;
+  std::map<std::string, std::uint64_t> repeated_fault_logged_at_ms;
 
   [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
     const std::lock_guard lock(mutex);
@@ -419,11 +419,12 @@ inline void NetworkCore::log_repeated_fault(std::string_view fault_text,
   {
     const std::lock_guard lock(mutex);
     const std::uint64_t time_ms = now_ms();
-    std::erase_if(fault_log_times_ms, [&](const auto& logged_fault) {
+    std::erase_if(repeated_fault_logged_at_ms, [&](const auto& logged_fault) {
       return time_ms >= logged_fault.second + kRepeatIntervalMs;
     });
-    if (fault_log_times_ms.size() >= kMaxRememberedFaults) return;
-    if (!fault_log_times_ms.emplace(host + " " + std::string(fault_text), time_ms).second) return;
+    if (repeated_fault_logged_at_ms.size() >= kMaxRememberedFaults) return;
+    if (!repeated_fault_logged_at_ms.emplace(host + " " + std::string(fault_text), time_ms).second)
+      return;
   }
   notify_event_handler([&](PeerEvents&, const Logger& log) {
     remote_addr.empty() ? log.warn(fault_text) : log.warn(fault_text, {{"from", remote_addr}});

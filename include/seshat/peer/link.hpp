@@ -187,9 +187,9 @@ struct PeerStats {
 
 struct PeerOptions {
   NodeId self;
-  std::string listen_addr;                   // host:port
-  std::map<NodeId, std::string> peer_addrs;  // the peers to dial at first, and their addresses
-  std::uint64_t rpc_timeout_ms = 5000;       // time limit of a handshake
+  std::string listen_addr;                    // host:port
+  std::map<NodeId, std::string> peer_addrs;   // the peers to dial at first, and their addresses
+  std::uint64_t handshake_timeout_ms = 5000;  // time limit of a handshake
   // A stream that is silent for this long counts as broken.
   std::uint64_t liveness_timeout_ms = 3000;
   PeerQueueLimits limits;  // limits of each peer's send queue
@@ -207,10 +207,11 @@ struct PeerOptions {
 // be concurrent. Implementations pass the event to their own thread and return.
 class PeerEvents {
  public:
-  // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
-  // refusal ends the stream. The implementation must verify the caller's identity in `hello`, and
-  // refuse a caller that claims this node's id. The reply may leave HelloReply::receiver_hello
-  // empty. It then defaults to this node's own identity, from set_hello().
+  // Called when a node opens a stream. Call `answer` once, on any thread, within
+  // handshake_timeout_ms. A refusal ends the stream. The implementation must verify the caller's
+  // identity in `hello`, and refuse a caller that claims this node's id. The reply may leave
+  // HelloReply::receiver_hello empty. It then defaults to this node's own identity, from
+  // set_hello().
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
   // Delivers a frame from a peer whose handshake was accepted. `incarnation` is the id of the
   // peer's data directory. There is no flow control, so the implementation must bound its queue and
@@ -235,9 +236,9 @@ class PeerEvents {
 
   // Called when a node offers a snapshot. The implementation must verify the offer's cluster,
   // sender (message.from) and term. Call `answer` once, on any thread, within
-  // rpc_timeout_ms. If the connection breaks, the sender makes a new offer. To resume the transfer,
-  // answer that offer with the same SnapshotWriter. Only one stream uses a writer at a time. The
-  // transfer ends with on_snapshot_received(), on_snapshot_interrupted() or
+  // handshake_timeout_ms. If the connection breaks, the sender makes a new offer. To resume the
+  // transfer, answer that offer with the same SnapshotWriter. Only one stream uses a writer at a
+  // time. The transfer ends with on_snapshot_received(), on_snapshot_interrupted() or
   // on_snapshot_write_failed(). None of these is called if a newer stream takes over the writer,
   // the network shuts down, or the stream ends before `answer`.
   virtual void on_snapshot_offer(SnapshotOffer offer,
@@ -275,14 +276,14 @@ class PeerLink {
   // Queues a Raft message. Drops it if it is too large, the queue is full or the stream is down.
   PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
-  PushResult push(ForwardedMessage forwarded) {
+  PushResult push(ForwardedMessage forwarded_message) {
     if (non_raft_queues_[0].messages.size() >= limits_.max_forwarded_messages)
       return PushResult::kDropped;
     return std::visit(
         [this](auto& message) {
           return push(non_raft_queues_[0], limits_.max_forwarded_size_bytes, std::move(message));
         },
-        forwarded);
+        forwarded_message);
   }
   PushResult push(EncodedMessage message) {
     const std::size_t queue_index = queue_index_of(message.kind);
@@ -293,10 +294,11 @@ class PeerLink {
     return non_raft_queues_.at(queue_index_of(kind)).size_bytes;
   }
   // Queues a published message. It is lost if the peer is down or too slow.
-  PushResult push(PubSubMessage published) {
+  PushResult push(PubSubMessage pubsub_message) {
     const bool is_full = non_raft_queues_.back().messages.size() >= limits_.max_pubsub_messages;
-    const PushResult push_result = push(
-        non_raft_queues_.back(), is_full ? 0 : limits_.max_pubsub_size_bytes, std::move(published));
+    const PushResult push_result =
+        push(non_raft_queues_.back(), is_full ? 0 : limits_.max_pubsub_size_bytes,
+             std::move(pubsub_message));
     if (stats_.is_up && push_result != PushResult::kQueued) ++stats_.dropped_pubsub_count;
     return push_result;
   }
@@ -439,7 +441,7 @@ class PeerLink {
   [[nodiscard]] static std::string& payload_of(NonRaftMessage& message) {
     if (auto* request = std::get_if<ForwardedRequest>(&message)) return request->operation;
     if (auto* reply = std::get_if<ForwardedReply>(&message)) return reply->reply;
-    if (auto* published = std::get_if<PubSubMessage>(&message)) return published->body;
+    if (auto* pubsub_message = std::get_if<PubSubMessage>(&message)) return pubsub_message->body;
     return std::get<EncodedMessage>(message).bytes;
   }
   PushResult push(SendQueue& queue, std::size_t max_size_bytes, NonRaftMessage message);
@@ -634,7 +636,7 @@ inline PeerLink::PushResult PeerLink::push(SendQueue& queue, std::size_t max_siz
                                            NonRaftMessage message) {
   const auto* reply = std::get_if<ForwardedReply>(&message);
   const std::size_t size_bytes =
-      payload_of(message).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
+      payload_of(message).size() + 64 * (1 + (reply != nullptr ? reply->spans.size() : 0));
   if (is_too_large_for_peer(size_bytes)) return PushResult::kTooLarge;
   if (!stats_.is_up || queue.size_bytes >= max_size_bytes) return PushResult::kDropped;
   queue.messages.emplace_back(std::move(message), size_bytes);

@@ -172,7 +172,7 @@ inline void IncomingPeerStream::tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     const bool is_accepted = handshake_state_ == HandshakeState::kAccepted;
-    if (!is_accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
+    if (!is_accepted && now_ms - began_at_ms_ > core_->options.handshake_timeout_ms) {
       failure_reason = "its handshake took too long";
     } else if (is_accepted && now_ms - last_received_at_ms_ > core_->stream_stall_timeout_ms()) {
       failure_reason = "its heartbeats arrive, but its data does not";
@@ -355,7 +355,7 @@ class IncomingHeartbeatStream final : public IncomingStream {
       : IncomingStream(std::move(core), std::move(server_call)) {}
 
   void tick() {
-    if (core_->now_ms() - began_at_ms_ > core_->options.rpc_timeout_ms &&
+    if (core_->now_ms() - began_at_ms_ > core_->options.handshake_timeout_ms &&
         !find_stream_by_token(stream_token_))
       cancel("its stream has ended");
   }

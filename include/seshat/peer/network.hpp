@@ -5,8 +5,8 @@
 //   Node ──> Network ──┬── GrpcNetwork (peer.hpp): gRPC
 //                      └── the simulator's network (tests/sim/streams.hpp)
 //
-// Threads: the event loop only, except for send_encoded_now(). Messages from peers are reported to
-//          PeerEvents (peer/link.hpp).
+// Threads: the event loop only, except for send_encoded_message_now(). Messages from peers are
+//          reported to PeerEvents (peer/link.hpp).
 // Needs:   cluster/replica.hpp, cluster/snapshot_io.hpp, peer/link.hpp. Not gRPC.
 #ifndef SESHAT_PEER_NETWORK_HPP
 #define SESHAT_PEER_NETWORK_HPP
@@ -50,19 +50,20 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down
   // or its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may
   // be lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
-  virtual PeerLink::PushResult send_forwarded(NodeId to, ForwardedMessage forwarded) = 0;
-  // Queues an encoded message, with the same results as send_forwarded(). Messages of one kind keep
-  // their order.
-  virtual PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) = 0;
+  virtual PeerLink::PushResult send_forwarded_message(NodeId to,
+                                                      ForwardedMessage forwarded_message) = 0;
+  // Queues an encoded message, with the same results as send_forwarded_message(). Messages of one
+  // kind keep their order.
+  virtual PeerLink::PushResult send_encoded_message(NodeId to, EncodedMessage message) = 0;
   // Sends an encoded message without waiting for flush(). Thread-safe.
-  virtual void send_encoded_now(NodeId to, EncodedMessage message) {
-    send_encoded(to, std::move(message));
+  virtual void send_encoded_message_now(NodeId to, EncodedMessage message) {
+    send_encoded_message(to, std::move(message));
     flush();
   }
   [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, EncodedMessageKind kind) const = 0;
   // Queues a Pub/Sub message for flush() to send. The message is lost if the stream breaks or the
   // queue is full.
-  virtual void send_pubsub_message(NodeId /*to*/, PubSubMessage&& /*published*/) {}
+  virtual void send_pubsub_message(NodeId /*to*/, PubSubMessage&& /*pubsub_message*/) {}
   // Sets this node's status. It is sent to all peers with the next flush(), with every keepalive,
   // and on every new stream.
   virtual void send_status(NodeStatus status) = 0;

@@ -111,9 +111,9 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (!decision.writer) return send_refusal("it can't store the snapshot");
     decision.writer = nullptr;
     release_writer_if_ending();  // in case the stream has ended in the meantime
-    try_begin_receiving();
+    maybe_begin_receiving();
   }
-  void try_begin_receiving();
+  void maybe_begin_receiving();
   // Decodes the chunk in read_buffer_, and passes the chunk to a disk thread for storing. Returns
   // an error text if the chunk violates the protocol.
   [[nodiscard]] std::optional<std::string> receive_chunk();
@@ -271,7 +271,7 @@ inline void IncomingSnapshotStream::tick() {
     const bool is_awaiting_chunk = state_ == State::kReceiving && !is_writer_busy_;
     is_awaiting_writer = state_ == State::kAwaitingWriter;
     if (!has_begun_receiving && !has_sent_final_reply_ &&
-        now_ms - began_at_ms_ > options.rpc_timeout_ms) {
+        now_ms - began_at_ms_ > options.handshake_timeout_ms) {
       failure_reason = "its offer took too long";
     } else if (is_awaiting_chunk &&
                now_ms - last_received_at_ms_ > core_->snapshot_chunk_timeout_ms()) {
@@ -285,7 +285,7 @@ inline void IncomingSnapshotStream::tick() {
     }
   }
   if (failure_reason != nullptr) return cancel(failure_reason);
-  is_awaiting_writer ? try_begin_receiving() : write_next_reply();
+  is_awaiting_writer ? maybe_begin_receiving() : write_next_reply();
 }
 
 // ---- Replies ------------------------------------------------------------------------------------
@@ -331,7 +331,7 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
 
 // Acquires the writer, and asks the sender for the rows that follow the writer's last key. Returns
 // early if another stream still uses the writer.
-inline void IncomingSnapshotStream::try_begin_receiving() {
+inline void IncomingSnapshotStream::maybe_begin_receiving() {
   std::shared_ptr<SnapshotWriter> writer;
   {
     const std::lock_guard lock(mutex_);

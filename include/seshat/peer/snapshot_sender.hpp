@@ -163,7 +163,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   void abort_call(std::string reason) override;
 
   // Returns the key after which the next rows must be read, or nullopt if none are needed now.
-  [[nodiscard]] std::optional<std::string> key_to_read_after() const {
+  [[nodiscard]] std::optional<std::string> next_read_cursor() const {
     const std::lock_guard lock(mutex_);
     const bool needs_rows =
         is_offer_accepted_ && !ended_at_ms_ && !are_all_rows_queued_ &&
@@ -314,7 +314,7 @@ inline void OutgoingSnapshotTransfer::schedule_disk_read() {
     const std::lock_guard lock(mutex_);
     if (is_end_reported_ || is_reading_rows_ || !stream_) return;
     if (options_.max_bytes_per_second != 0 && token_bucket_bytes_ <= 0) return;
-    after_key = stream_->key_to_read_after();
+    after_key = stream_->next_read_cursor();
     if (!after_key) return;
     is_reading_rows_ = true;
     stream = stream_;
@@ -412,7 +412,7 @@ inline void OutgoingSnapshotStream::tick() {
     if (ended_at_ms_) {
       is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (!is_offer_accepted_) {
-      const bool is_overdue = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
+      const bool is_overdue = now_ms - began_at_ms_ > core_->options.handshake_timeout_ms;
       if (is_overdue) failure_reason = "no answer to the offer";
     } else if (now_ms - last_received_at_ms_ > core_->options.liveness_timeout_ms) {
       failure_reason = "it sent nothing within the liveness timeout";

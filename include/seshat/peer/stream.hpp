@@ -75,8 +75,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   // delay that confirmation.
   [[nodiscard]] bool has_recently_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_carrying_bulk_data() && confirmation_sent_at_ms_ &&
-           core_->now_ms() - *confirmation_sent_at_ms_ < core_->keepalive_interval_ms;
+    return !peer_.link.is_carrying_bulk_data() && receipt_confirmed_at_ms_ &&
+           core_->now_ms() - *receipt_confirmed_at_ms_ < core_->keepalive_interval_ms;
   }
   [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
@@ -148,7 +148,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
   // When this stream last told the peer that the peer's frames arrive (Frame::confirms_receipt).
-  std::optional<std::uint64_t> confirmation_sent_at_ms_;
+  std::optional<std::uint64_t> receipt_confirmed_at_ms_;
   // The id by which the heartbeat connection refers to this stream. The id is 0 if the peer accepts
   // no heartbeat connection.
   std::uint64_t stream_token_ = 0;
@@ -197,7 +197,7 @@ inline void OutgoingPeerStream::write_queued_frames() {
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
-    if (frame->confirms_receipt) confirmation_sent_at_ms_ = last_write_at_ms_;
+    if (frame->confirms_receipt) receipt_confirmed_at_ms_ = last_write_at_ms_;
     lock.unlock();
     write_buffer_ = to_grpc_buffer(encode_message(*frame, size_bytes));
     if (!try_write_inline(write_buffer_)) return;
@@ -234,7 +234,7 @@ inline void OutgoingPeerStream::tick() {
     if (ended_at_ms_) {
       is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (state_ != State::kUp) {
-      const bool is_overdue = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
+      const bool is_overdue = now_ms - began_at_ms_ > core_->options.handshake_timeout_ms;
       if (is_overdue) failure_reason = "no answer to the handshake";
     } else if (now_ms - last_received_at_ms_ > liveness_timeout_ms) {
       failure_reason = "it sent nothing within the liveness timeout";

@@ -255,7 +255,7 @@ class Arena {
 
   // Returns the offset at which the used memory ends. The free part of the last chunk does not
   // count as used. save() copies the memory up to this offset.
-  [[nodiscard]] Offset script_region_end() const {
+  [[nodiscard]] Offset live_memory_end() const {
     return allocator_state().chunk_end == allocator_state().used_end
                ? allocator_state().chunk_free_begin
                : allocator_state().used_end;
@@ -369,7 +369,7 @@ inline bool Arena::try_begin_script_region() {
 
 inline Arena::Image Arena::save() const {
   return {std::string(base_, allocator_state().interpreter_end),
-          std::string(base_ + kScriptRegionOffset, script_region_end() - kScriptRegionOffset)};
+          std::string(base_ + kScriptRegionOffset, live_memory_end() - kScriptRegionOffset)};
 }
 
 inline void Arena::restore(const Image& image) {

@@ -171,7 +171,8 @@ inline const char* read_source_piece(lua_State* lua, void* user_data,
 //
 // The garbage collector is paused during compilation. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
-[[nodiscard]] inline int compile(lua_State* lua, std::string_view text, const char* chunk_name) {
+[[nodiscard]] inline int compile_chunk(lua_State* lua, std::string_view text,
+                                       const char* chunk_name) {
   if (text.starts_with(LUA_SIGNATURE[0])) {
     push_string(lua, "attempt to load a binary chunk");
     return LUA_ERRSYNTAX;
@@ -196,8 +197,8 @@ inline int push_load_result(lua_State* lua, int status) {
 
 inline int load_string(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
-  charge_for_scan(lua, text.size());
-  return push_load_result(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
+  charge_scan_since_v1_1(lua, text.size());
+  return push_load_result(lua, compile_chunk(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
 // Implements load(): collects the source from a reader function until the reader returns nil or "".
@@ -215,8 +216,8 @@ inline int load_from_function(lua_State* lua) {
     source.append(piece);
     lua_pop(lua, 1);
   }
-  charge_for_scan(lua, source.bytes().size());
-  return push_load_result(lua, compile(lua, source.bytes(), chunk_name));
+  charge_scan_since_v1_1(lua, source.bytes().size());
+  return push_load_result(lua, compile_chunk(lua, source.bytes(), chunk_name));
 }
 
 // ---- Tables and lists ---------------------------------------------------------------------------
@@ -244,7 +245,7 @@ inline int next(lua_State* lua) {
   lua_settop(lua, 2);
   const void* const table = lua_topointer(lua, 1);
   const bool is_small_table =
-      vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
+      vm::table_slot_count(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
   TraversalCursors& traversal_cursors = Runtime::from_lua_state(lua).traversal_cursors;
   if (!is_small_table &&
       (lua_isnil(lua, 2) || !traversal_cursors.is_last_returned_key(table, table_key_id(lua, 2)))) {
@@ -273,7 +274,7 @@ inline int raw_set(lua_State* lua) {
   luaL_checkany(lua, 2);
   luaL_checkany(lua, 3);
   lua_settop(lua, 3);
-  raw_set_field(lua, 1);
+  metered_raw_set(lua, 1);
   return 1;
 }
 

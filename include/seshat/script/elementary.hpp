@@ -32,7 +32,7 @@ struct DoubleDouble {
 };
 
 // Returns a + b as the rounded sum and its rounding error (Knuth's TwoSum).
-inline DoubleDouble exact_sum(double a, double b) {
+inline DoubleDouble two_sum(double a, double b) {
   const double sum = a + b;
   const double rounded_b = sum - a;
   return {sum, (a - (sum - rounded_b)) + (b - rounded_b)};
@@ -44,8 +44,8 @@ inline DoubleDouble fast_two_sum(double high, double low) {
 }
 inline DoubleDouble operator-(DoubleDouble a) { return {-a.high, -a.low}; }
 inline DoubleDouble operator+(DoubleDouble a, DoubleDouble b) {
-  const DoubleDouble sum = exact_sum(a.high, b.high);
-  const DoubleDouble low_sum = exact_sum(a.low, b.low);
+  const DoubleDouble sum = two_sum(a.high, b.high);
+  const DoubleDouble low_sum = two_sum(a.low, b.low);
   const DoubleDouble partial_sum = fast_two_sum(sum.high, sum.low + low_sum.high);
   return fast_two_sum(partial_sum.high, partial_sum.low + low_sum.low);
 }
@@ -125,7 +125,7 @@ inline DoubleDouble double_double_log(double x) {
     --exponent;
   }
   const DoubleDouble artanh_argument =
-      (DoubleDouble{mantissa, 0} - DoubleDouble{1, 0}) / exact_sum(mantissa, 1);
+      (DoubleDouble{mantissa, 0} - DoubleDouble{1, 0}) / two_sum(mantissa, 1);
   const DoubleDouble sum =
       sum_odd_power_series(artanh_argument, artanh_argument * artanh_argument, 45);
   return sum + sum + DoubleDouble{static_cast<double>(exponent), 0} * kLn2;
@@ -351,7 +351,7 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
         asin_near_0(precise_magnitude, precise_magnitude * precise_magnitude).to_double(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
-  const DoubleDouble reduced_square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
+  const DoubleDouble reduced_square = two_sum(1, -magnitude) * DoubleDouble{0.5, 0};
   const DoubleDouble half_acos = asin_near_0(double_double_sqrt(reduced_square), reduced_square);
   return std::copysign((kHalfPi - half_acos - half_acos).to_double(), x);
 }

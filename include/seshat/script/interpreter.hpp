@@ -104,7 +104,7 @@ class Interpreter {
   [[nodiscard]] std::uint64_t last_run_steps() const { return last_run_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
-    const bool is_compiled = compile_or_load_cached(script, false, reply) != nullptr;
+    const bool is_compiled = compile_or_restore(script, false, reply) != nullptr;
     runtime_.arena.release_excess_pages();
     return is_compiled;
   }
@@ -143,13 +143,13 @@ class Interpreter {
   void mark_as_known_to_write(const ScriptCall& script) {
     const auto cached = script_cache_.find(cache_key(script));
     if (cached != script_cache_.end())
-      cached->second.writing_function_names.emplace(script.function_name.value_or(""));
+      cached->second.functions_known_to_write.emplace(script.function_name.value_or(""));
   }
   // Returns whether mark_as_known_to_write() has recorded a write by this script or function.
   [[nodiscard]] bool is_known_to_write(const ScriptCall& script) const {
     const auto cached = script_cache_.find(cache_key(script));
     return cached != script_cache_.end() &&
-           cached->second.writing_function_names.contains(script.function_name.value_or(""));
+           cached->second.functions_known_to_write.contains(script.function_name.value_or(""));
   }
 
  private:
@@ -160,7 +160,7 @@ class Interpreter {
     std::uint64_t last_use_tick = 0;
     LoadedLibrary library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
-    std::set<std::string, std::less<>> writing_function_names = {};
+    std::set<std::string, std::less<>> functions_known_to_write = {};
   };
 
   // Returns the key of `script` in the cache of compiled scripts. A script and a library get
@@ -170,20 +170,20 @@ class Interpreter {
                        script.function_name ? 'l' : 's'}
         .append(script.sha1);
   }
-  // Returns how many steps have been used. `initial_steps` is the initial step budget.
-  [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t initial_steps) const {
-    return static_cast<std::uint64_t>(initial_steps -
+  // Returns how many steps of the initial `step_budget` have been used.
+  [[nodiscard]] std::uint64_t steps_used(std::int64_t step_budget) const {
+    return static_cast<std::uint64_t>(step_budget -
                                       std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
   // Creates a Lua state for the selected cluster version, and returns an image of its memory.
   [[nodiscard]] Arena::Image create_initial_image();
   void collect_garbage();
   // Puts the compiled code of a script or library into Lua's registry. Compiles only if the code is
-  // not cached. The returned pointer is valid until compile_or_load_cached() is called again. On
+  // not cached. The returned pointer is valid until compile_or_restore() is called again. On
   // failure, appends an error to `reply` and returns null.
-  [[nodiscard]] const LoadedLibrary* compile_or_load_cached(const ScriptCall& script,
-                                                            bool must_finish_quickly,
-                                                            resp::Writer& reply);
+  [[nodiscard]] const LoadedLibrary* compile_or_restore(const ScriptCall& script,
+                                                        bool must_finish_quickly,
+                                                        resp::Writer& reply);
   [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t max_steps,
                                   resp::Writer& reply);
   // Runs the compiled library, so that it registers its functions. Returns false after an error.
@@ -447,8 +447,9 @@ inline void Interpreter::collect_garbage() {
 
 // ---- Compiling ----------------------------------------------------------------------------------
 
-inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
-    const ScriptCall& script, bool must_finish_quickly, resp::Writer& reply) {
+inline const Interpreter::LoadedLibrary* Interpreter::compile_or_restore(const ScriptCall& script,
+                                                                         bool must_finish_quickly,
+                                                                         resp::Writer& reply) {
   const std::string key = cache_key(script);
   const auto cached = script_cache_.find(key);
   if (cached != script_cache_.end()) {
@@ -495,7 +496,7 @@ inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t max
     const std::size_t min_compile_steps = job.body.size() * base_library::kStepsPerSourceByte;
     if (std::cmp_greater(min_compile_steps, Runtime::from_lua_state(lua).steps_left()))
       stop_script(lua, StopReason::kStepLimit);
-    job.compile_status = base_library::compile(lua, job.body, job.chunk_name);
+    job.compile_status = base_library::compile_chunk(lua, job.body, job.chunk_name);
     rethrow_if_stopped(lua);
     lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
     return 0;
@@ -503,7 +504,7 @@ inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t max
   const bool was_stopped = lua_cpcall(lua_, compile_source, &compile_job) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
-  last_loaded_library_.steps = kStepsToSaveImage + steps_used_of_budget(max_steps);
+  last_loaded_library_.steps = kStepsToSaveImage + steps_used(max_steps);
   if (!was_stopped && compile_job.compile_status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
   const std::string_view failure_reason = was_stopped ? "it is too large" : string_at(lua_, -1);
@@ -535,7 +536,7 @@ inline const Interpreter::LoadedLibrary* Interpreter::load_library(std::string_v
                                                                    std::string_view body,
                                                                    resp::Writer& reply) {
   const ScriptCall script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function_name = ""};
-  return compile_or_load_cached(script, false, reply);
+  return compile_or_restore(script, false, reply);
 }
 
 // Runs the body of the compiled library. The body puts the library's functions into Lua's registry.
@@ -550,7 +551,7 @@ inline bool Interpreter::run_library_body(resp::Writer& reply) {
   lua_settop(lua_, 0);
   runtime_.end_script();
   runtime_.registered_functions = nullptr;
-  last_loaded_library_.steps += steps_used_of_budget(kMaxLibraryLoadSteps);
+  last_loaded_library_.steps += steps_used(kMaxLibraryLoadSteps);
   if (was_stopped) {
     const bool hit_step_limit = runtime_.stop_reason() == StopReason::kStepLimit;
     error_message =
@@ -569,7 +570,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   last_run_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
   const LoadedLibrary* const compiled =
-      compile_or_load_cached(script, limits.must_finish_quickly, reply);
+      compile_or_restore(script, limits.must_finish_quickly, reply);
   if (compiled == nullptr) {
     if (!limits.must_finish_quickly || runtime_.stop_reason() == StopReason::kNone)
       return StopReason::kNone;
@@ -587,7 +588,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   const int status = lua_cpcall(lua_, &interpreter_detail::run_script_in_pcall, &run_arguments);
   runtime_.end_script();
   if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(StopReason::kStepLimit);
-  last_run_steps_ = steps_used_of_budget(limits.max_steps);
+  last_run_steps_ = steps_used(limits.max_steps);
   if (runtime_.stop_reason() != StopReason::kNone) {
     reply.cut_back(reply_start_offset);
   } else if (status != 0) {

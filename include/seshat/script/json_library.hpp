@@ -139,7 +139,7 @@ class Encoder {
     }
     const bool is_sparse = settings_.sparse_array_ratio > 0 &&
                            max_index > key_count * settings_.sparse_array_ratio &&
-                           max_index > settings_.max_never_sparse_length;
+                           max_index > settings_.sparse_array_safe_length;
     if (is_sparse && !settings_.encodes_sparse_array_as_object)
       raise_encode_error("excessively sparse array");
     if (is_sparse || max_index == 0) return std::nullopt;
@@ -260,7 +260,7 @@ class Decoder {
     charge_steps(lua_, 2);
     constexpr std::string_view kPunctuation = "{}[]:,";
     token_offset_ = std::min(input_.find_first_not_of(" \t\n\r", read_offset_), input_.size());
-    charge_for_scan(lua_, token_offset_ - read_offset_);
+    charge_scan_since_v1_1(lua_, token_offset_ - read_offset_);
     read_offset_ = token_offset_;
     const char c = char_at(read_offset_);
     if (c == '\0') {
@@ -404,7 +404,7 @@ class Decoder {
     if (unread_text.starts_with('-')) return set_error_token("invalid number");
     // After "nan(", the parser may scan the rest of the text for ")".
     if (equals_ignoring_case(unread_text.substr(0, 4), "nan("))
-      charge_for_scan(lua_, unread_text.size());
+      charge_scan_since_v1_1(lua_, unread_text.size());
     double number = 0;
     const auto [parsed_end, error] = read_double(unread_text, number, is_hex);
     if (error == std::errc::invalid_argument) return set_error_token("invalid number");
@@ -446,7 +446,7 @@ class Decoder {
 
   // Raises a Lua error if `depth` exceeds the nesting limit, or if the Lua stack has no room for
   // `stack_slot_count` more values.
-  void check_nesting_depth(int depth, int stack_slot_count) {
+  void check_depth_and_stack(int depth, int stack_slot_count) {
     if (depth <= std::min(settings_.max_decode_depth, kMaxNestingDepth) &&
         lua_checkstack(lua_, stack_slot_count) != 0)
       return;
@@ -455,7 +455,7 @@ class Decoder {
   }
 
   void parse_and_push_object(int depth) {
-    check_nesting_depth(depth, 4);
+    check_depth_and_stack(depth, 4);
     lua_newtable(lua_);
     read_next_token();
     if (token_type_ == '}') return;
@@ -465,7 +465,7 @@ class Decoder {
       if (token_type_ != ':') raise_unexpected_token("colon");
       read_next_token();
       parse_and_push_value(depth);
-      raw_set_field(lua_, -3);
+      metered_raw_set(lua_, -3);
       read_next_token();
       if (token_type_ == '}') return;
       if (token_type_ != ',') raise_unexpected_token("comma or object end");
@@ -473,7 +473,7 @@ class Decoder {
   }
 
   void parse_and_push_array(int depth) {
-    check_nesting_depth(depth, 3);
+    check_depth_and_stack(depth, 3);
     lua_newtable(lua_);
     read_next_token();
     if (token_type_ == ']') return;
@@ -549,7 +549,7 @@ inline int encode_sparse_array(lua_State* lua) {
   lua_settop(lua, 3);
   return update_and_push_setting(lua, 1, settings.encodes_sparse_array_as_object) +
          update_and_push_setting(lua, 2, settings.sparse_array_ratio, 0) +
-         update_and_push_setting(lua, 3, settings.max_never_sparse_length, 0);
+         update_and_push_setting(lua, 3, settings.sparse_array_safe_length, 0);
 }
 // Implements cjson.encode_invalid_numbers(), the setting for how NaN and infinity are encoded.
 inline int encode_invalid_numbers(lua_State* lua) {

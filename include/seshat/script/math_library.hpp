@@ -80,7 +80,7 @@ inline int randomseed(lua_State* lua) {
 
 inline void open_math_library(lua_State* lua) {
   namespace lib = math_library;
-  open_lua_library(lua, &luaopen_math, "math");
+  open_standard_library(lua, &luaopen_math, "math");
   add_functions_to_table(
       lua, {{"exp", &lib::call_unary_function<&elementary::exp>},
             {"log", &lib::call_unary_function<&elementary::log>},

@@ -76,14 +76,14 @@ inline void append_string(StringBuilder& out, std::string_view text) {
 }
 
 // Appends the header of an array or a map. `short_form_type_byte` is used for up to 15 elements,
-// and `type_byte_for_16_bit_count` for up to 65535.
+// and `long_form_type_byte` for up to 65535.
 inline void append_container_header(StringBuilder& out, std::size_t count,
                                     std::uint8_t short_form_type_byte,
-                                    std::uint8_t type_byte_for_16_bit_count) {
+                                    std::uint8_t long_form_type_byte) {
   if (count <= 15)
     return append_tagged_number(out, static_cast<std::uint8_t>(short_form_type_byte | count), 0, 0);
-  if (count <= 0xffff) return append_tagged_number(out, type_byte_for_16_bit_count, count, 2);
-  append_tagged_number(out, static_cast<std::uint8_t>(type_byte_for_16_bit_count + 1), count, 4);
+  if (count <= 0xffff) return append_tagged_number(out, long_form_type_byte, count, 2);
+  append_tagged_number(out, static_cast<std::uint8_t>(long_form_type_byte + 1), count, 4);
 }
 
 // The number of keys in a Lua table, and whether the table is an array.
@@ -172,8 +172,8 @@ class Decoder {
 
   // Decodes the next MessagePack value, and pushes it onto the Lua stack.
   void read_next_value() {
-    constexpr int kMaxDepth = 2000;  // the recursion must fit on the stack of a thread
-    if (++nesting_depth_ > kMaxDepth)
+    constexpr int kMaxUnpackNestingDepth = 2000;  // the recursion must fit on the stack of a thread
+    if (++nesting_depth_ > kMaxUnpackNestingDepth)
       raise_error(lua_, "stack overflow (in function cmsgpack.unpack)");
     luaL_checkstack(lua_, 3, "in function cmsgpack.unpack");
     read_tagged_value();
@@ -257,7 +257,7 @@ class Decoder {
     for (std::uint64_t i = 0; i < count; ++i) {
       read_next_value();
       read_next_value();
-      raw_set_field(lua_, -3);
+      metered_raw_set(lua_, -3);
     }
   }
 

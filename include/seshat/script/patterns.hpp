@@ -176,9 +176,9 @@ class PatternMatcher {
 
   [[nodiscard]] std::size_t open_capture_and_match_rest(std::size_t subject_offset,
                                                         std::size_t pattern_offset,
-                                                        std::size_t size_marker) {
+                                                        std::size_t capture_kind) {
     if (capture_count_ == kMaxCaptures) raise_error(lua_, "too many captures");
-    captures_[capture_count_] = {subject_offset, size_marker};
+    captures_[capture_count_] = {subject_offset, capture_kind};
     ++capture_count_;
     const std::size_t match_end = match_remaining_pattern(subject_offset, pattern_offset);
     if (match_end == kNoMatch) --capture_count_;

@@ -150,7 +150,7 @@ inline int acl_check_cmd(lua_State* lua) {
 
 // Calls push(text) if the only argument is a string. Otherwise pushes an error.
 template <class Push>
-int apply_to_string_argument(lua_State* lua, Push push) {
+int with_string_argument(lua_State* lua, Push push) {
   const bool is_single_string = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
   is_single_string ? push(string_at(lua, 1))
                    : push_error_table(lua, "ERR wrong number or type of arguments");
@@ -158,7 +158,7 @@ int apply_to_string_argument(lua_State* lua, Push push) {
 }
 
 inline int error_reply(lua_State* lua) {
-  return apply_to_string_argument(lua, [&](std::string_view text) {
+  return with_string_argument(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
     // A message of a single word has no error code, so prefix it with "ERR".
     const bool has_error_code = text.find(' ') != text.npos;
@@ -167,7 +167,7 @@ inline int error_reply(lua_State* lua) {
 }
 
 inline int status_reply(lua_State* lua) {
-  return apply_to_string_argument(lua, [&](std::string_view) {
+  return with_string_argument(lua, [&](std::string_view) {
     lua_createtable(lua, 0, 1);
     lua_pushvalue(lua, 1);
     lua_setfield(lua, -2, "ok");

@@ -133,7 +133,7 @@ class RespToLuaConverter {
       } else {
         lua_pushboolean(lua_, 1);
       }
-      raw_set_field(lua_, -3);
+      metered_raw_set(lua_, -3);
     }
     wrap_in_table(field_name);
   }

@@ -118,9 +118,9 @@ struct JsonSettings {
   int significant_digits = 14;
   bool encodes_sparse_array_as_object = false;
   // An array is too sparse if its greatest index exceeds `sparse_array_ratio` times its element
-  // count. Indexes up to `max_never_sparse_length` are always accepted.
+  // count. Indexes up to `sparse_array_safe_length` are always accepted.
   int sparse_array_ratio = 2;
-  int max_never_sparse_length = 10;
+  int sparse_array_safe_length = 10;
   bool keeps_encode_buffer = true;  // set by cjson.encode_keep_buffer(); has no effect
   InvalidNumberEncoding invalid_number_encoding = InvalidNumberEncoding::kRefused;
   bool decodes_invalid_numbers = true;
@@ -360,7 +360,7 @@ inline void charge_steps(lua_State* lua, std::uint64_t steps) {
 
 // Charges for a scan over `char_count` characters that release 1.0 did not charge for. Does nothing
 // until the cluster's version is 1.1.
-inline void charge_for_scan(lua_State* lua, std::size_t char_count) {
+inline void charge_scan_since_v1_1(lua_State* lua, std::size_t char_count) {
   if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
     charge_steps(lua, char_count / kCharsScannedPerStep);
 }
@@ -553,7 +553,7 @@ class StringBuilder {
 inline void begin_table_traversal(lua_State* lua, int table_index) {
   constexpr std::size_t kSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
-  charge_steps(lua, vm::capacity_of(table) / kSlotsPerStep);
+  charge_steps(lua, vm::table_slot_count(table) / kSlotsPerStep);
   lua_pushnil(lua);
 }
 
@@ -577,7 +577,7 @@ inline void charge_table_lookup(lua_State* lua, int table_index, int key_index) 
 }
 
 // Calls lua_rawset(), and charges for the lookup.
-inline void raw_set_field(lua_State* lua, int table_index) {
+inline void metered_raw_set(lua_State* lua, int table_index) {
   charge_table_lookup(lua, table_index, -2);
   lua_rawset(lua, table_index);
 }
@@ -618,7 +618,7 @@ inline void add_functions_to_table(lua_State* lua, std::initializer_list<NamedFu
   }
 }
 // Opens one of Lua's standard libraries, and pushes the library's table.
-inline void open_lua_library(lua_State* lua, lua_CFunction open_function, const char* name) {
+inline void open_standard_library(lua_State* lua, lua_CFunction open_function, const char* name) {
   lua_pushcfunction(lua, open_function);
   lua_call(lua, 0, 0);
   lua_getglobal(lua, name);

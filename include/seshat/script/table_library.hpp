@@ -166,7 +166,7 @@ inline int default_comparator(lua_State* lua) {
 // Calls the sort comparator that is stored in the upvalue. Charges each call to the work limit.
 // Otherwise, a comparator written in C would cost nothing, because only Lua instructions are
 // counted.
-inline int call_comparator(lua_State* lua) {
+inline int metered_comparator(lua_State* lua) {
   constexpr std::uint64_t kStepsPerComparatorCall = 30;
   charge_steps(lua, kStepsPerComparatorCall + Runtime::from_lua_state(lua).cache_miss_steps());
   lua_pushvalue(lua, lua_upvalueindex(1));
@@ -187,7 +187,7 @@ inline int sort(lua_State* lua) {
     lua_pushcfunction(lua, &default_comparator);
     lua_replace(lua, 2);
   }
-  lua_pushcclosure(lua, &call_comparator, 1);
+  lua_pushcclosure(lua, &metered_comparator, 1);
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 0);
@@ -198,7 +198,7 @@ inline int sort(lua_State* lua) {
 
 inline void open_table_library(lua_State* lua) {
   namespace lib = table_library;
-  open_lua_library(lua, &luaopen_table, "table");
+  open_standard_library(lua, &luaopen_table, "table");
   add_functions_to_table(lua, {{"concat", &lib::concat},
                                {"foreach", &lib::for_each},
                                {"foreachi", &lib::for_each_array_element},

@@ -100,7 +100,7 @@ struct GlobalState {
   // The garbage collector's current "white" color: the mark of objects not yet reached.
   std::uint8_t current_white_mark;
   std::uint8_t collector_state;
-  std::uint64_t unused_fields[17];
+  std::uint64_t skipped_fields[17];
   GcHeader* main_thread;
   std::uint64_t open_upvalue_list_head[5];
   const Table* metatables[9];            // indexed by Lua type
@@ -219,7 +219,7 @@ class Frame {
 }
 
 // Returns the number of slots in the table's array and hash parts. A traversal visits them all.
-[[nodiscard]] inline std::size_t capacity_of(const Table& table) {
+[[nodiscard]] inline std::size_t table_slot_count(const Table& table) {
   return static_cast<std::size_t>(table.array_size) +
          (std::size_t{1} << table.header.log2_hash_node_count);
 }

@@ -33,7 +33,7 @@ namespace seshat::script {
 
 // Returns how many characters Lua may read to parse `text` as a number that is written with
 // letters, such as " -0xff", "inf" or "nan(abc)". Returns 0 if `text` does not begin like that.
-[[nodiscard]] inline std::size_t length_of_number_with_letters(const char* text) {
+[[nodiscard]] inline std::size_t special_number_length(const char* text) {
   const char* const after_sign = text + std::strspn(text, "+- \t\n\v\f\r");
   const auto begins_with = [&](const char* prefix) {
     return strncasecmp(after_sign, prefix, std::strlen(prefix)) == 0;
@@ -50,7 +50,7 @@ namespace seshat::script {
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
   if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) {
-    if (const std::size_t parsed_length = length_of_number_with_letters(text); parsed_length != 0)
+    if (const std::size_t parsed_length = special_number_length(text); parsed_length != 0)
       return kBaseParseSteps + parsed_length;
   }
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');

@@ -86,7 +86,7 @@ class LookupCostCounter {
   }
   // Adds the cost of looking up `key` along the __index chain of `value`. If `is_assignment` is
   // set, follows __newindex instead.
-  void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_assignment) {
+  void add_index_chain_cost(const Value& value, const Value& key, bool is_assignment) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int visited_table_count = 0;
     for_each_table_in_index_chain(value, is_assignment, [&](const Table& table) {
@@ -138,15 +138,13 @@ class LookupCostCounter {
     if (value.type == LUA_TTABLE) cost_counter.add_metamethod_lookup_cost(value);
   };
   if (opcode == kGetTable || opcode == kLoadMethod) {
-    cost_counter.add_inherited_lookup_cost(frame.register_value(instruction.operand_b()),
-                                           frame.register_or_constant(instruction.operand_c()),
-                                           false);
+    cost_counter.add_index_chain_cost(frame.register_value(instruction.operand_b()),
+                                      frame.register_or_constant(instruction.operand_c()), false);
   } else if (opcode == kSetTable) {
-    cost_counter.add_inherited_lookup_cost(frame.register_value(instruction.operand_a()),
-                                           frame.register_or_constant(instruction.operand_b()),
-                                           true);
+    cost_counter.add_index_chain_cost(frame.register_value(instruction.operand_a()),
+                                      frame.register_or_constant(instruction.operand_b()), true);
   } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
-    cost_counter.add_inherited_lookup_cost(
+    cost_counter.add_index_chain_cost(
         frame.globals_as_value(), frame.constant(instruction.operand_bx()), opcode == kSetGlobal);
   } else if (opcode == kLength) {
     if (const Table* table = as_table(frame.register_value(instruction.operand_b())))

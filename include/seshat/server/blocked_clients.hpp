@@ -63,7 +63,7 @@ class BlockedRequest {
   ~BlockedRequest() = default;
 };
 
-struct AwaitedKeys {
+struct WaitSpec {
   GroupId group;
   std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
@@ -83,7 +83,7 @@ class BlockedClients {
   // ---- Requests
   // Registers a blocking request, such as BLPOP, when it first runs. `request` must stay alive
   // until remove() is called.
-  [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited_keys);
+  [[nodiscard]] Id add(BlockedRequest& request, WaitSpec wait_spec);
   // Blocks a request after its command has found no element. If unblock_request() or stop() was
   // called while the command ran, ends the request instead. Set `may_have_missed_key_change` if the
   // command may not have seen elements that arrived while it ran. That can happen to reads and
@@ -93,8 +93,8 @@ class BlockedClients {
   // without changing any data.
   void retry_at(Id id, std::uint64_t due_at_ms);
   // Records that the request's keys have moved to `group`.
-  void set_request_raft_group(Id id, GroupId group) {
-    requests_.at(id).awaited_keys.group = group;
+  void set_raft_group(Id id, GroupId group) {
+    requests_.at(id).wait_spec.group = group;
     was_redirecting_by_group_.try_emplace(group);
   }
   // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the
@@ -112,7 +112,7 @@ class BlockedClients {
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
-    wake_blmove_target_waiters();
+    wake_blmove_destination_waiters();
   }
   // Ends the blocked request of a client. Returns false if the client has no blocked request.
   bool unblock_client(std::uint64_t client_id, UnblockReason reason);
@@ -127,8 +127,7 @@ class BlockedClients {
   // Returns the time by which run_wakeups_and_timeouts() must be called, or nullopt if no timeout
   // or retry is pending.
   [[nodiscard]] std::optional<std::uint64_t> next_deadline_ms() const {
-    return due_times_and_ids_.empty() ? std::nullopt
-                                      : std::optional(due_times_and_ids_.begin()->first);
+    return timer_queue_.empty() ? std::nullopt : std::optional(timer_queue_.begin()->first);
   }
   // Returns the number of blocked requests, including those that are being retried right now.
   [[nodiscard]] std::size_t blocked_request_count() const { return requests_.size(); }
@@ -137,40 +136,37 @@ class BlockedClients {
   using DatabaseAndKey = std::pair<std::uint32_t, std::string>;
   struct RequestState {
     BlockedRequest* request;
-    AwaitedKeys awaited_keys;
+    WaitSpec wait_spec;
     bool has_attempt_in_flight = true;
     // The key whose new element woke this request, if any. No other request is woken to take that
     // element.
-    std::optional<DatabaseAndKey> woken_for_key = {};
+    std::optional<DatabaseAndKey> wake_key = {};
     // Whether one of the awaited keys changed while the request's command was running.
     bool has_key_changed_in_flight = false;
     // Set if the request was unblocked while its command was running. If the command then finds no
     // element, the request ends for this reason instead of waiting again.
     std::optional<UnblockReason> unblock_reason = {};
     // Time of the next timeout or retry; 0 if there is none.
-    std::uint64_t timeout_or_retry_at_ms = 0;
+    std::uint64_t timer_due_ms = 0;
   };
   // The requests that wait for one key, grouped by the fields `takes_elements` and
-  // `wait_queue_name` of AwaitedKeys. A request is not listed while its command is running.
+  // `wait_queue_name` of WaitSpec. A request is not listed while its command is running.
   using WaitingRequestQueues = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
-  // Replaces the request's entry in due_times_and_ids_ with `timeout_or_retry_at_ms`. If that time
-  // is 0, removes the entry.
-  void set_timeout_or_retry_time(Id id, RequestState& request_state,
-                                 std::uint64_t timeout_or_retry_at_ms) {
-    if (request_state.timeout_or_retry_at_ms != 0)
-      due_times_and_ids_.erase({request_state.timeout_or_retry_at_ms, id});
-    request_state.timeout_or_retry_at_ms = timeout_or_retry_at_ms;
-    if (timeout_or_retry_at_ms != 0) due_times_and_ids_.emplace(timeout_or_retry_at_ms, id);
+  // Sets the request's timer to `timer_due_ms`. A time of 0 cancels the timer.
+  void set_timer(Id id, RequestState& request_state, std::uint64_t timer_due_ms) {
+    if (request_state.timer_due_ms != 0) timer_queue_.erase({request_state.timer_due_ms, id});
+    request_state.timer_due_ms = timer_due_ms;
+    if (timer_due_ms != 0) timer_queue_.emplace(timer_due_ms, id);
   }
   void set_attempt_in_flight(Id id, RequestState& request_state, bool has_attempt_in_flight);
-  // Retries a blocked request, unless a retry is already in flight. `woken_for_key` is the key
-  // whose change caused the retry, if any.
-  void start_attempt(Id id, const std::optional<DatabaseAndKey>& woken_for_key);
-  // Retries a blocked request, and keeps the request's `woken_for_key` unchanged.
-  void retry_with_same_wake_key(Id id) {
+  // Retries a blocked request, unless a retry is already in flight. `wake_key` is the key whose
+  // change caused the retry, if any.
+  void start_attempt(Id id, const std::optional<DatabaseAndKey>& wake_key);
+  // Retries a blocked request, and keeps the request's `wake_key` unchanged.
+  void retry_request(Id id) {
     const auto found = requests_.find(id);
-    if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
+    if (found != requests_.end()) start_attempt(id, std::optional(found->second.wake_key));
   }
   void wake_waiters(const DatabaseAndKey& key, std::uint64_t element_count);
   // Wakes the longest-waiting request for `key`, separately for each consumer group.
@@ -180,9 +176,9 @@ class BlockedClients {
   // Wakes the requests that wait for a list to which a BLMOVE is about to add an element. A woken
   // request may be another BLMOVE, so the function repeats. It can't loop forever, because a
   // running request is not woken again.
-  void wake_blmove_target_waiters() {
-    while (!blmove_target_keys_.empty()) {
-      for (const DatabaseAndKey& key : std::exchange(blmove_target_keys_, {}))
+  void wake_blmove_destination_waiters() {
+    while (!blmove_destination_keys_.empty()) {
+      for (const DatabaseAndKey& key : std::exchange(blmove_destination_keys_, {}))
         wake_oldest_waiter(key);
     }
   }
@@ -196,7 +192,7 @@ class BlockedClients {
   std::map<DatabaseAndKey, WaitingRequestQueues> waiting_requests_by_key_;
   // The blocking requests whose command is being executed right now.
   std::set<Id> in_flight_request_ids_;
-  std::set<std::pair<std::uint64_t, Id>> due_times_and_ids_;
+  std::set<std::pair<std::uint64_t, Id>> timer_queue_;
   // For each Raft group, whether this node redirected its writes at the last check. A change to
   // true means that waiting clients may have to be redirected. Index 1 is for clients that can
   // follow redirects, and index 0 for those that can't.
@@ -205,7 +201,7 @@ class BlockedClients {
   // The work is deferred to avoid recursion, because one wake-up can cause another.
   std::vector<Id> request_ids_to_retry_;
   std::vector<DatabaseAndKey> keys_with_pending_wakeup_;
-  std::vector<DatabaseAndKey> blmove_target_keys_;  // see wake_blmove_target_waiters()
+  std::vector<DatabaseAndKey> blmove_destination_keys_;  // see wake_blmove_destination_waiters()
   Id last_request_id_ = 0;
   // Whether a blocked request was woken since run_wakeups_and_timeouts() last returned.
   bool has_woken_any_request_ = false;
@@ -236,14 +232,14 @@ inline bool reply_has_element_from_key(std::string_view reply, std::string_view 
 
 // ---- Requests -----------------------------------------------------------------------------------
 
-inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKeys awaited_keys) {
+inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, WaitSpec wait_spec) {
   const Id id = ++last_request_id_;
-  was_redirecting_by_group_.try_emplace(awaited_keys.group);
+  was_redirecting_by_group_.try_emplace(wait_spec.group);
   in_flight_request_ids_.insert(id);
   RequestState& request_state =
-      requests_.emplace(id, RequestState{&request, std::move(awaited_keys)}).first->second;
-  if (request_state.awaited_keys.deadline_ms)
-    set_timeout_or_retry_time(id, request_state, *request_state.awaited_keys.deadline_ms);
+      requests_.emplace(id, RequestState{&request, std::move(wait_spec)}).first->second;
+  if (request_state.wait_spec.deadline_ms)
+    set_timer(id, request_state, *request_state.wait_spec.deadline_ms);
   return id;
 }
 
@@ -253,17 +249,17 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& request_s
                                                   bool has_attempt_in_flight) {
   if (request_state.has_attempt_in_flight == has_attempt_in_flight) return;
   request_state.has_attempt_in_flight = has_attempt_in_flight;
-  const AwaitedKeys& awaited_keys = request_state.awaited_keys;
-  const std::pair queue_key(awaited_keys.takes_elements, awaited_keys.wait_queue_name);
+  const WaitSpec& wait_spec = request_state.wait_spec;
+  const std::pair queue_key(wait_spec.takes_elements, wait_spec.wait_queue_name);
   if (!has_attempt_in_flight) {
     in_flight_request_ids_.erase(id);
-    for (const std::string& key : awaited_keys.keys)
-      waiting_requests_by_key_[{awaited_keys.database, key}][queue_key].insert(id);
+    for (const std::string& key : wait_spec.keys)
+      waiting_requests_by_key_[{wait_spec.database, key}][queue_key].insert(id);
     return;
   }
   in_flight_request_ids_.insert(id);
-  for (const std::string& key : awaited_keys.keys) {
-    const auto found = waiting_requests_by_key_.find({awaited_keys.database, key});
+  for (const std::string& key : wait_spec.keys) {
+    const auto found = waiting_requests_by_key_.find({wait_spec.database, key});
     if (found == waiting_requests_by_key_.end()) continue;
     std::set<Id>& ids = found->second[queue_key];
     ids.erase(id);
@@ -282,33 +278,33 @@ inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed
   if (std::exchange(request_state.has_key_changed_in_flight, false) && may_have_missed_key_change) {
     request_ids_to_retry_.push_back(id);
   } else {
-    request_state.woken_for_key.reset();
+    request_state.wake_key.reset();
   }
 }
 
 inline void BlockedClients::retry_at(Id id, std::uint64_t due_at_ms) {
-  std::optional<DatabaseAndKey> woken_for_key = requests_.at(id).woken_for_key;
+  std::optional<DatabaseAndKey> wake_key = requests_.at(id).wake_key;
   on_attempt_found_nothing(id, false);
   const auto found = requests_.find(id);
   if (found == requests_.end()) return;
-  found->second.woken_for_key = std::move(woken_for_key);
-  const std::uint64_t timeout_at_ms = found->second.awaited_keys.deadline_ms.value_or(due_at_ms);
-  set_timeout_or_retry_time(id, found->second, std::min(due_at_ms, timeout_at_ms));
+  found->second.wake_key = std::move(wake_key);
+  const std::uint64_t timeout_at_ms = found->second.wait_spec.deadline_ms.value_or(due_at_ms);
+  set_timer(id, found->second, std::min(due_at_ms, timeout_at_ms));
 }
 
 inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_missed_key_change) {
   const auto found = requests_.find(id);
   RequestState request_state = std::move(found->second);
   requests_.erase(found);
-  set_timeout_or_retry_time(id, request_state, 0);
+  set_timer(id, request_state, 0);
   set_attempt_in_flight(id, request_state, true);
   in_flight_request_ids_.erase(id);
-  if (!request_state.woken_for_key || !request_state.awaited_keys.takes_elements) return;
-  const bool has_taken_element = blocked_clients_detail::reply_has_element_from_key(
-      reply, request_state.woken_for_key->second);
+  if (!request_state.wake_key || !request_state.wait_spec.takes_elements) return;
+  const bool has_taken_element =
+      blocked_clients_detail::reply_has_element_from_key(reply, request_state.wake_key->second);
   if (has_taken_element && !(may_have_missed_key_change && request_state.has_key_changed_in_flight))
     return;
-  keys_with_pending_wakeup_.push_back(*std::move(request_state.woken_for_key));
+  keys_with_pending_wakeup_.push_back(*std::move(request_state.wake_key));
 }
 
 inline void BlockedClients::unblock_request(Id id, UnblockReason reason) {
@@ -320,38 +316,36 @@ inline void BlockedClients::unblock_request(Id id, UnblockReason reason) {
 
 // ---- Waking requests ----------------------------------------------------------------------------
 
-inline void BlockedClients::start_attempt(Id id,
-                                          const std::optional<DatabaseAndKey>& woken_for_key) {
+inline void BlockedClients::start_attempt(Id id, const std::optional<DatabaseAndKey>& wake_key) {
   const auto found = requests_.find(id);
   if (found == requests_.end() || found->second.has_attempt_in_flight) return;
   set_attempt_in_flight(id, found->second, true);
-  std::optional<DatabaseAndKey>& previous_wake_key = found->second.woken_for_key;
-  if (previous_wake_key && previous_wake_key != woken_for_key)
+  std::optional<DatabaseAndKey>& previous_wake_key = found->second.wake_key;
+  if (previous_wake_key && previous_wake_key != wake_key)
     keys_with_pending_wakeup_.push_back(*previous_wake_key);
-  previous_wake_key = woken_for_key;
+  previous_wake_key = wake_key;
   found->second.has_key_changed_in_flight = false;
   has_woken_any_request_ = true;
   found->second.request->wake();
   const auto found_after_wake = requests_.find(id);
   if (found_after_wake == requests_.end() || !found_after_wake->second.has_attempt_in_flight)
     return;
-  const AwaitedKeys& awaited_keys = found_after_wake->second.awaited_keys;
-  if (awaited_keys.destination_key)
-    blmove_target_keys_.emplace_back(awaited_keys.database, *awaited_keys.destination_key);
+  const WaitSpec& wait_spec = found_after_wake->second.wait_spec;
+  if (wait_spec.destination_key)
+    blmove_destination_keys_.emplace_back(wait_spec.database, *wait_spec.destination_key);
 }
 
 inline void BlockedClients::wake_waiters(const DatabaseAndKey& key, std::uint64_t element_count) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
-  // elements (equal AwaitedKeys::wait_queue_name) share one counter.
+  // elements (equal WaitSpec::wait_queue_name) share one counter.
   std::map<std::string, std::uint64_t> woken_count_by_queue;
   for (const Id id : in_flight_request_ids_) {
     RequestState& request_state = requests_.at(id);
-    const AwaitedKeys& awaited_keys = request_state.awaited_keys;
-    const bool awaits_key =
-        awaited_keys.database == key.first &&
-        std::ranges::find(awaited_keys.keys, key.second) != awaited_keys.keys.end();
+    const WaitSpec& wait_spec = request_state.wait_spec;
+    const bool awaits_key = wait_spec.database == key.first &&
+                            std::ranges::find(wait_spec.keys, key.second) != wait_spec.keys.end();
     request_state.has_key_changed_in_flight = request_state.has_key_changed_in_flight || awaits_key;
-    if (request_state.woken_for_key == key) ++woken_count_by_queue[awaited_keys.wait_queue_name];
+    if (request_state.wake_key == key) ++woken_count_by_queue[wait_spec.wait_queue_name];
   }
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
@@ -382,7 +376,7 @@ inline void BlockedClients::wake_oldest_waiter(const DatabaseAndKey& key) {
 inline void BlockedClients::wake_all_in_raft_group(GroupId group) {
   std::vector<Id> ids;
   for (auto& [id, request_state] : requests_) {
-    if (request_state.awaited_keys.group != group) continue;
+    if (request_state.wait_spec.group != group) continue;
     request_state.has_key_changed_in_flight = request_state.has_attempt_in_flight;
     ids.push_back(id);
   }
@@ -411,20 +405,20 @@ inline void BlockedClients::redirect_waiters(GroupId group) {
   std::vector<Id> ids;
   for (const auto& [id, request_state] : requests_) {
     const bool is_waiting_in_group =
-        request_state.awaited_keys.group == group && !request_state.has_attempt_in_flight;
+        request_state.wait_spec.group == group && !request_state.has_attempt_in_flight;
     if (is_waiting_in_group && request_state.request->must_redirect()) ids.push_back(id);
   }
   for (const Id id : ids) unblock_request(id, UnblockReason::kRedirected);
 }
 
 inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
-  while (!due_times_and_ids_.empty() && due_times_and_ids_.begin()->first <= now_ms) {
-    const Id id = due_times_and_ids_.begin()->second;
+  while (!timer_queue_.empty() && timer_queue_.begin()->first <= now_ms) {
+    const Id id = timer_queue_.begin()->second;
     RequestState& request_state = requests_.at(id);
-    const std::optional<std::uint64_t> deadline_ms = request_state.awaited_keys.deadline_ms;
+    const std::optional<std::uint64_t> deadline_ms = request_state.wait_spec.deadline_ms;
     const bool has_timed_out = deadline_ms && *deadline_ms <= now_ms;
-    set_timeout_or_retry_time(id, request_state, has_timed_out ? 0 : deadline_ms.value_or(0));
-    has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : retry_with_same_wake_key(id);
+    set_timer(id, request_state, has_timed_out ? 0 : deadline_ms.value_or(0));
+    has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : retry_request(id);
   }
 }
 
@@ -438,14 +432,14 @@ inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std
     if (has_begun_redirecting) redirect_waiters(group);
     const ReadyKeys ready_keys = store.key_change_tracker().take_ready_keys(group);
     if (ready_keys.all_keys_changed) wake_all_in_raft_group(group);
-    for (const auto* entry : ready_keys.in_ready_order())
+    for (const auto* entry : ready_keys.keys_sorted_by_ready_sequence())
       wake_waiters(entry->first, entry->second.element_count);
   }
-  for (const Id id : std::exchange(request_ids_to_retry_, {})) retry_with_same_wake_key(id);
+  for (const Id id : std::exchange(request_ids_to_retry_, {})) retry_request(id);
   for (const DatabaseAndKey& key : std::exchange(keys_with_pending_wakeup_, {}))
     wake_oldest_waiter(key);
   handle_deadlines(now_ms);
-  wake_blmove_target_waiters();
+  wake_blmove_destination_waiters();
   return std::exchange(has_woken_any_request_, false);
 }
 

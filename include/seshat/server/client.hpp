@@ -217,8 +217,7 @@ struct Client final : ClientSocket {
 };
 using ClientPtr = std::shared_ptr<Client>;
 
-[[nodiscard]] inline kv::Limits make_request_limits(const Config& config,
-                                                    const RoutingTable& routing) {
+[[nodiscard]] inline kv::Limits make_kv_limits(const Config& config, const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
   // A value must fit in a request, so cap the value limit at the request limit. The value limit can

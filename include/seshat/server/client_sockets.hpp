@@ -128,7 +128,7 @@ struct ClientSocket : WatchedSocket {
   // A message that many clients share. If set, it is sent instead of `send_buffer`. It is never set
   // for a TLS client, because TLS encrypts the output in place.
   std::shared_ptr<const std::string> shared_message;
-  std::size_t sent_bytes = 0;  // bytes of `send_buffer` or `shared_message` that were sent so far
+  std::size_t write_offset = 0;  // bytes of `send_buffer` or `shared_message` that were sent so far
   // Bytes sent since the client connected. Any thread may read this.
   std::atomic<std::uint64_t> total_sent_bytes{0};
   std::unique_ptr<tls::Session> tls;  // null if the client does not use TLS
@@ -274,7 +274,7 @@ inline std::shared_ptr<ClientSocket> shared_ptr_to(ClientSocket& client) {
 
 // Ends the TLS session. Sends its close_notify or alert only if that is possible without blocking.
 inline void close_tls_session(ClientSocket& client) {
-  if (client.sent_bytes < client.send_buffer.size()) return;  // a TLS record is only partly sent
+  if (client.write_offset < client.send_buffer.size()) return;  // a TLS record is only partly sent
   client.tls->close();
   if (client.tls->pending_output().empty()) return;
   asio::error_code ignored;
@@ -286,14 +286,15 @@ inline void close_tls_session(ClientSocket& client) {
 inline bool try_send_all_output(ClientSocket& client, asio::error_code& error) {
   const std::string& output = client.shared_message ? *client.shared_message : client.send_buffer;
   const std::size_t bytes_written = client.socket.write_some(
-      asio::buffer(output.data() + client.sent_bytes, output.size() - client.sent_bytes), error);
+      asio::buffer(output.data() + client.write_offset, output.size() - client.write_offset),
+      error);
   if (error == asio::error::would_block) error.clear();
-  client.sent_bytes += bytes_written;
+  client.write_offset += bytes_written;
   client.total_sent_bytes.fetch_add(bytes_written, std::memory_order_relaxed);
-  if (client.sent_bytes < output.size()) return false;
+  if (client.write_offset < output.size()) return false;
   if (client.send_buffer.capacity() > kMaxRetainedBufferBytes) {
     std::string().swap(client.send_buffer);
-    client.sent_bytes = 0;
+    client.write_offset = 0;
   }
   return true;
 }
@@ -310,10 +311,10 @@ inline void ClientSockets::read(ClientSocket& client) {
 }
 
 inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) {
-  client.sent_bytes = 0;
+  client.write_offset = 0;
   if (client.tls && !client.tls->encrypt(client.send_buffer)) {
     error = asio::error::invalid_argument;
-    client.sent_bytes = client.send_buffer.size();  // discard the output
+    client.write_offset = client.send_buffer.size();  // discard the output
     return true;
   }
   const bool is_all_sent = client_sockets_detail::try_send_all_output(client, error);
@@ -402,7 +403,7 @@ inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size
 inline void ClientSockets::continue_handshake(ClientSocket& client) {
   if (client.tls->pending_output().empty()) return read(client);
   std::swap(client.send_buffer, client.tls->pending_output());
-  client.sent_bytes = 0;
+  client.write_offset = 0;
   client.is_write_pending = client.is_writing_handshake = true;
   continue_write(client);
 }

@@ -86,7 +86,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // clients. Without a map, the node may have given them wrong information about databases and
   // slots.
   void apply_shard_map(const Config& config, bool is_first_map) {
-    limits_ = make_request_limits(config, store().routing_table());
+    kv_limits_ = make_kv_limits(config, store().routing_table());
     if (!is_first_map || store().routing_table().is_unsharded_cluster())
       return unsubscribe_moved_shard_channels();
     for (const ClientPtr& client : connected_clients()) close(client);
@@ -106,7 +106,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void execute_in_process(std::string requests, InProcessClients::ReplyCallback on_replies) {
     in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(on_replies));
   }
-  [[nodiscard]] RemoteReadHandler& remote_reader() { return remote_read_executor_; }
+  [[nodiscard]] RemoteReadHandler& remote_read_handler() { return remote_read_executor_; }
   void process_socket_events() { io_threads_.serve_loop_sockets(); }
   // Executes the buffered requests of the queued clients, and sends their replies.
   void serve();
@@ -163,7 +163,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Starts the shutdown. Requests are still served, but those that would wait are refused.
   void begin_shutdown() {
     is_stopping_ = true;
-    idle_check_timer_.stop();
+    client_check_timer_.stop();
     blocked_clients_.stop();
     resume_paused_clients();
   }
@@ -205,13 +205,13 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // ---- ConnectionHost
   [[nodiscard]] ReplicatedStore& store() override { return dependencies_.store; }
   [[nodiscard]] ServerControl& control() override { return dependencies_.control; }
-  [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
+  [[nodiscard]] const kv::Limits& limits() const override { return kv_limits_; }
   void schedule_connection(std::uint64_t connection_id) override {
     const auto found = clients_.find(connection_id);
     if (found != clients_.end()) add_to_serve_queue(found->second);
   }
   [[nodiscard]] bool is_under_client_memory_limit() const override {
-    return max_memory_bytes_ == 0 || memory_bytes() <= max_memory_bytes_;
+    return max_total_memory_bytes_ == 0 || memory_bytes() <= max_total_memory_bytes_;
   }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
   // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
@@ -262,7 +262,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void handle_socket_event(SocketEvent& event);
   void start_next_read(const ClientPtr& client) {
     // If memory is scarce, shrink an empty input buffer to leave room for other clients' requests.
-    if (client->try_begin_read(max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4))
+    if (client->try_begin_read(max_total_memory_bytes_ != 0 &&
+                               memory_bytes() > max_total_memory_bytes_ / 4))
       io_threads_.read(client);
   }
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t bytes_read);
@@ -329,7 +330,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
                                                  client->memory_counter.size_bytes(), limit_name);
     close(client);
   }
-  void schedule_idle_check();
+  void schedule_client_check();
   [[nodiscard]] bool retry_blocked_requests();
 
   [[nodiscard]] std::uint64_t now_ms() const { return dependencies_.loop.now_ms(); }
@@ -343,7 +344,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   const Dependencies dependencies_;
   AccessControl& access_control_;
-  kv::Limits limits_;
+  kv::Limits kv_limits_;
   resp::Limits resp_limits_;
   // What to do if a write may or may not have committed. True: disconnect the client. False: reply
   // with an error.
@@ -355,7 +356,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
-  std::uint64_t max_memory_bytes_ = 0;  // 0: no limit
+  std::uint64_t max_total_memory_bytes_ = 0;  // 0: no limit
   std::size_t max_reply_bytes_ = 0;
   std::uint64_t idle_timeout_ms_ = 0;  // 0: no timeout
   OutputBufferLimits output_limits_;
@@ -379,7 +380,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   LoopTimer handshake_timer_;
   LoopTimer unpause_timer_;
-  LoopTimer idle_check_timer_;
+  LoopTimer client_check_timer_;
   // Wakes the event loop at the next deadline of a blocked request, such as BLPOP.
   LoopTimer blocked_request_timer_;
   bool is_stopping_ = false;
@@ -400,7 +401,7 @@ inline Clients::Clients(Dependencies dependencies, const Config& config)
       io_threads_(dependencies.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
       handshake_timer_(dependencies.loop),
       unpause_timer_(dependencies.loop),
-      idle_check_timer_(dependencies.loop),
+      client_check_timer_(dependencies.loop),
       blocked_request_timer_(dependencies.loop) {
   disconnects_on_unknown_outcome_ =
       config.client.on_unknown_outcome == Config::UnknownOutcomePolicy::kDisconnect;
@@ -422,20 +423,21 @@ inline Clients::~Clients() {
 inline void Clients::apply_config(const Config& config) {
   resp_limits_ = resp::Limits::for_size(config.limits.max_request_size_bytes);
   for (const auto& [id, client] : clients_) client->connection.set_parser_limits(resp_limits_);
-  limits_ = make_request_limits(config, store().routing_table());
+  kv_limits_ = make_kv_limits(config, store().routing_table());
   max_clients_ = config.limits.max_concurrent_client_connections;
-  max_memory_bytes_ = max_total_client_memory_bytes(config);
+  max_total_memory_bytes_ = max_total_client_memory_bytes(config);
   output_limits_ = output_buffer_limits(config);
   idle_timeout_ms_ = config.client.timeout * 1000;
   // While a reply is being built, its string can allocate twice the reply's size. So limit replies
   // to half of the clients' memory limit, and to half of the output buffer limit.
   max_reply_bytes_ = kMaxReplyBytes;
-  for (const std::uint64_t limit_bytes : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
+  for (const std::uint64_t limit_bytes :
+       {max_total_memory_bytes_, output_limits_.normal.hard_bytes}) {
     if (limit_bytes != 0)
       max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit_bytes / 2);
   }
   refresh_permissions();
-  schedule_idle_check();
+  schedule_client_check();
 }
 
 inline void Clients::on_acl_users_changed() {
@@ -500,7 +502,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   session.id = next_client_id_++;
   session.address = addresses->remote;
   session.local_address = addresses->local;
-  session.database_count = limits_.database_count;
+  session.database_count = kv_limits_.database_count;
   session.closes_on_unknown_outcome = disconnects_on_unknown_outcome_;
   session.connected_at_ms = session.last_active_at_ms = now_ms();
   const bool is_denied =
@@ -783,7 +785,7 @@ inline void Clients::enforce_memory_limits(const ClientPtr& client) {
     evict_client(client, "client-output-buffer-limit");
   } else if (client->over_soft_limit_since_ms != 0 &&
              !std::exchange(is_any_client_over_soft_limit_, true)) {
-    schedule_idle_check();
+    schedule_client_check();
   }
   if (!is_under_client_memory_limit()) evict_largest_clients();
 }
@@ -798,7 +800,7 @@ inline void Clients::evict_largest_clients() {
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
     return client->memory_counter.size_bytes() + client->connection.shared_message_bytes();
   });
-  const std::uint64_t target_bytes = max_memory_bytes_ - max_memory_bytes_ / 16;
+  const std::uint64_t target_bytes = max_total_memory_bytes_ - max_total_memory_bytes_ / 16;
   for (const ClientPtr& client : clients) {
     if (memory_bytes() <= target_bytes) return;
     ++dependencies_.control.stats.clients_evicted;
@@ -808,10 +810,10 @@ inline void Clients::evict_largest_clients() {
 
 // Starts a timer that checks every second for clients that are idle or above their soft output
 // limit. The timer runs only while there is something to check.
-inline void Clients::schedule_idle_check() {
-  idle_check_timer_.stop();
+inline void Clients::schedule_client_check() {
+  client_check_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !is_any_client_over_soft_limit_) || is_stopping_) return;
-  idle_check_timer_.start(std::chrono::seconds(1), [this] {
+  client_check_timer_.start(std::chrono::seconds(1), [this] {
     // enforce_memory_limits() may set this again.
     is_any_client_over_soft_limit_ = false;
     for (const ClientPtr& client : connected_clients()) {
@@ -819,7 +821,7 @@ inline void Clients::schedule_idle_check() {
       if (!client->is_closed && client->over_soft_limit_since_ms != 0)
         enforce_memory_limits(client);
     }
-    schedule_idle_check();
+    schedule_client_check();
   });
 }
 

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
-//   kv::commands()                   GET, SET, ...     ─┐
-//   kTable of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> lookup_command()
+//   kv::commands()                      GET, SET, ...     ─┐
+//   kCommands of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> lookup_command()
 //
 // Commands about the node, the cluster or the connection live in server/commands/. To add one,
-// write a function and list the function in its header's kTable (docs/adding-a-command.md).
+// write a function and list the function in its header's kCommands (docs/adding-a-command.md).
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_COMMANDS_HPP
@@ -35,10 +35,11 @@ namespace server_detail {
 
 template <class = void>
 [[nodiscard]] const CommandIndex& command_index() {
-  static const CommandIndex kIndex(
-      {kv::commands(), acl_commands::kTable, admin_commands::kTable, client_commands::kTable,
-       command_docs::kTable, connection_commands::kTable, info_commands::kTable,
-       operator_commands::kTable, pubsub_commands::kTable, sentinel_commands::kTable});
+  static const CommandIndex kIndex({kv::commands(), acl_commands::kCommands,
+                                    admin_commands::kCommands, client_commands::kCommands,
+                                    command_docs::kCommands, connection_commands::kCommands,
+                                    info_commands::kCommands, operator_commands::kCommands,
+                                    pubsub_commands::kCommands, sentinel_commands::kCommands});
   return kIndex;
 }
 

@@ -211,7 +211,7 @@ class Connection {
   }
   // Replies with `error` and accepts no further requests on this connection.
   void close_with_error(std::string_view error) {
-    server_control_.record_limit_error(session_, "unknown", error);
+    server_control_.record_if_limit_error(session_, "unknown", error);
     in_flight_requests_.reply_error(error);
     is_closing_ = true;
   }
@@ -306,8 +306,8 @@ class Connection {
     executor_.execute(command, args);
     Request* queued_request =
         reply_queue_.size() > queue_size_before ? &reply_queue_.back() : nullptr;
-    if (queued_request != nullptr && queued_request->reply_receiver != nullptr)
-      queued_request = &queued_request->reply_receiver->parent_request();
+    if (queued_request != nullptr && queued_request->sub_request_receiver != nullptr)
+      queued_request = &queued_request->sub_request_receiver->parent_request();
     if (queued_request != nullptr && !queued_request->is_complete) {
       queued_request->timer.emplace(command, args, began_at_us);
       ++server_control_.stats.requests_in_flight;

@@ -176,8 +176,8 @@ class ServerControl {
   // Counts and logs a request that exceeded a configured limit. Many client libraries hide such
   // errors, so operators would otherwise miss them. Does nothing unless the text `error` contains
   // the name of such a limit.
-  void record_limit_error(const Session& session, std::string_view command_name,
-                          std::string_view error) {
+  void record_if_limit_error(const Session& session, std::string_view command_name,
+                             std::string_view error) {
     constexpr std::size_t kMaxSearchedErrorBytes = 256;
     for (auto& [setting, refusal_count] : stats.refusal_counts_by_limit) {
       if (error.substr(0, kMaxSearchedErrorBytes).find(setting) == error.npos ||

@@ -316,7 +316,7 @@ class LiveEventPublisher final : private EventSink {
   }
   [[nodiscard]] static std::string_view sql_role_name(const sql::Metrics& metrics) {
     if (metrics.is_primary) return "primary";
-    return metrics.has_copy ? "replica" : "no copy";
+    return metrics.has_database_copy ? "replica" : "no copy";
   }
   // Writes an event that says how many events were dropped, if any, and resets that count.
   void report_dropped_events() {

@@ -313,7 +313,7 @@ class RedisServer final : public Server,
       http_endpoint_->set_https_credentials(reloaded_credentials.https_credentials);
     const std::size_t change_count =
         merge_reloaded_credentials(logger_, credentials_, std::move(reloaded_credentials));
-    if (sql_server_) sql_server_->set_tls(credentials_.sql_tls_context);
+    if (sql_server_) sql_server_->set_tls_context(credentials_.sql_tls_context);
     node_->set_peer_security(credentials_.peer_security);
     return change_count;
   }
@@ -466,7 +466,7 @@ inline Result<void> RedisServer::start_services() {
                    startup_config_);
   apply_live_settings();
   node_->pubsub_relay().set_subscribers(this);
-  node_->set_remote_read_handler(&clients_->remote_reader());
+  node_->set_remote_read_handler(&clients_->remote_read_handler());
   apply_startup_settings(startup_config_.client, logger_);
   if (http_endpoint_) {
     live_event_publisher_.emplace(LiveEventPublisher::Dependencies{
@@ -684,7 +684,7 @@ inline void RedisServer::stop() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
-  is_sql_handover_pending_ = sql_server_ && !sql_server_->try_prepare_shutdown();
+  is_sql_handover_pending_ = sql_server_ && !sql_server_->poll_shutdown_preparation();
   if (is_sql_handover_pending_) return;
   logger_.info("stopping");
   if (settings_reloader_) systemd::notify_stopping();
@@ -749,8 +749,9 @@ inline void RedisServer::apply_live_settings() {
 inline void RedisServer::set_client_limit(std::size_t requested_limit) {
   const std::size_t current_limit = clients_ ? clients_->max_clients() : 0;
   const std::size_t achievable_limit =
-      requested_limit > current_limit ? reserve_client_descriptors(startup_config_, requested_limit)
-                                      : requested_limit;
+      requested_limit > current_limit
+          ? raise_file_limit_for_clients(startup_config_, requested_limit)
+          : requested_limit;
   if (achievable_limit < requested_limit) {
     logger_.warn("the limit of open files is too low for max_concurrent_client_connections",
                  {{"clients", std::uint64_t{achievable_limit}}});
@@ -763,16 +764,16 @@ inline void RedisServer::reload_config() {
   // Reads files, so it runs without the loop's lock.
   Settings reloaded_settings = settings_reloader_();
   loop_.wrap_in_iteration([&] {
-    const CommandLine& command_line = reloaded_settings.command_line;
-    for (const ConfigDiagnostic& problem : command_line.problems) {
+    const ConfigLoadResult& config_result = reloaded_settings.config_result;
+    for (const ConfigDiagnostic& problem : config_result.problems) {
       logger_.error("the new configuration is invalid; nothing was changed",
                     {{"reason", problem.text()}});
     }
-    if (!command_line.problems.empty()) return;
-    for (const ConfigDiagnostic& warning : command_line.warnings) logger_.warn(warning.text());
+    if (!config_result.problems.empty()) return;
+    for (const ConfigDiagnostic& warning : config_result.warnings) logger_.warn(warning.text());
     ReloadResult reload_result = merge_reloaded_config(
-        startup_config_, file_config_, command_line.config, std::move(live_config_));
-    file_config_ = command_line.config;
+        startup_config_, file_config_, config_result.config, std::move(live_config_));
+    file_config_ = config_result.config;
     live_config_ = std::move(reload_result.effective_config);
     log_setting_changes(logger_, live_config_, reload_result);
     set_client_limit(live_config_.limits.max_concurrent_client_connections);
@@ -802,7 +803,8 @@ inline std::optional<std::string> RedisServer::change_settings(
   if (auto problem = change_live_settings(new_config, live_names_and_values)) return problem;
   const std::size_t client_limit = new_config.limits.max_concurrent_client_connections;
   if (client_limit > clients_->max_clients()) {
-    const std::size_t achievable_limit = reserve_client_descriptors(startup_config_, client_limit);
+    const std::size_t achievable_limit =
+        raise_file_limit_for_clients(startup_config_, client_limit);
     if (achievable_limit < client_limit) {
       return format_config_set_error(
           "maxclients",

@@ -103,19 +103,19 @@ class CertificateWatcher {
     Settings settings;
     {
       const std::lock_guard lock(mutex_);
-      settings.command_line.config = config_;
+      settings.config_result.config = config_;
     }
-    const std::uint64_t files_hash = hash_tls_files(settings.command_line.config);
+    const std::uint64_t files_hash = hash_tls_files(settings.config_result.config);
     if (std::exchange(last_seen_files_hash_, files_hash) != files_hash ||
         files_hash == loaded_files_hash_)
       return;
     credentials_detail::CredentialsLoader(settings).load_certificates();
-    if (settings.command_line.problems.empty()) {
+    if (settings.config_result.problems.empty()) {
       loaded_files_hash_ = files_hash;
       on_renewed_(std::move(settings.credentials));
     } else if (std::exchange(invalid_files_hash_, files_hash) != files_hash) {
       logger_.error("keeps its certificates, because the changed files are invalid",
-                    {{"reason", settings.command_line.problems.front().text()}});
+                    {{"reason", settings.config_result.problems.front().text()}});
     }
   }
 

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/request_traces.hpp - where single requests spent their time, on all nodes.
 //
-//   maybe_begin_trace() ──> RaftRecorder records the steps ──> on_request_answered() ──> pending
+//   maybe_begin_trace() ──> RaftRecorder records the phases ──> on_request_answered() ──> pending
 //   pending ── all peers replied, or timeout ──> finish_pending_traces() ──┬──> recent_traces()
 //                                                                          └──> on_trace_complete
 //
-// node/raft_recorder.hpp describes the steps of a trace.
+// node/raft_recorder.hpp describes the spans of a trace.
 //
 // Three kinds of requests are traced: sampled ones (trace.one_in), slow ones
 // (trace.slower_than_ms), and those that a client selects with SESHAT.TRACE. Nobody knows in
@@ -41,9 +41,9 @@ struct RequestTrace {
   std::uint64_t started_at_us = 0;  // start of the request, in Unix time
   std::string command;              // command name only, because arguments may be secret
   bool has_failed = false;
-  GroupId group = {};  // for a write, `group` and `index` identify its log entry
-  Index index = {};
-  std::vector<TraceStep> steps = {};  // timed phases (spans); parents precede their children
+  GroupId group = {};  // for a write, `group` and `log_index` identify its log entry
+  Index log_index = {};
+  std::vector<TraceSpan> spans = {};  // timed phases (spans); parents precede their children
 };
 
 // Chooses which requests to trace, and keeps the recent traces. A trace shows where a request spent
@@ -124,7 +124,7 @@ class RequestTracer {
     pending.trace.command = request.command;
     pending.trace.has_failed = request.has_failed;
     pending.trace.group = request.group;
-    pending.trace.index = request.log_index;
+    pending.trace.log_index = request.log_index;
     pending.request = request;
     pending.peer_deadline_us =
         request.ended_at_us +
@@ -147,7 +147,7 @@ class RequestTracer {
       const RequestTimes request_times = recorder_->recorded_times(pending.trace.id, request);
       if (now_us < pending.peer_deadline_us && !request_times.have_all_peers_replied())
         return false;
-      pending.trace.steps = recorder_->build_trace_steps(request, request_times);
+      pending.trace.spans = recorder_->build_trace_spans(request, request_times);
       recorder_->discard_trace(pending.trace.id);
       recorder_->stop_recording();
       if (on_trace_complete) on_trace_complete(pending.trace);

@@ -105,7 +105,7 @@ void record_command_stats(ServerControl& server, const Session& session, const C
   }
   if (has_failed) {
     stats.record_error(reply.substr(1));
-    server.record_limit_error(session, command.name, reply);
+    server.record_if_limit_error(session, command.name, reply);
   }
   if (has_failed && command.has_flag(kScripting) && session.permissions != nullptr) {
     acl_commands::log_if_script_was_denied(server, session, command, reply.substr(1));
@@ -214,8 +214,9 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] std::uint64_t retry_wait_ms() const;
   // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
   [[nodiscard]] std::uint64_t sequence_number() const {
-    return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
-                                     : sequence_number_;
+    return sub_request_receiver != nullptr
+               ? sub_request_receiver->parent_request().sequence_number()
+               : sequence_number_;
   }
   // Releases the request's resources. InFlightRequests::finish() calls this function before
   // completing the reply.
@@ -236,11 +237,11 @@ class Request : public Waiter, public QueuedReply {
   InFlightRequests& requests;
   const Command* command;
   Route route;
-  SubRequestReceiver* reply_receiver = nullptr;  // null unless this is a sub-request
-  std::optional<Refusal> refusal_reason;         // nullopt unless the request was refused
-  WriteTicket write_ticket;                      // identifies the request's log entry, if any
-  std::optional<CommandTimer> timer;             // measures the command until its reply is complete
-  std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
+  SubRequestReceiver* sub_request_receiver = nullptr;  // null unless this is a sub-request
+  std::optional<Refusal> refusal_reason;               // nullopt unless the request was refused
+  WriteTicket write_ticket;                            // identifies the request's log entry, if any
+  std::optional<CommandTimer> timer;  // measures the command until its reply is complete
+  std::vector<std::string> args;      // arguments, kept for reads and blocking commands
   // The logical time at which the request's scripts were submitted, for CLIENT TRACKING.
   ScriptTrackingEpoch script_tracking_epoch;
 
@@ -322,7 +323,7 @@ class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
     const bool is_known_fast =
-        command.has_flag(kFast) || command.compact_log_type != OperationType::kCommand;
+        command.has_flag(kFast) || command.compact_operation_type != OperationType::kCommand;
     return command.kind == CommandKind::kExec || (command.is_write() && !is_known_fast);
   }
   // Returns whether `command` may start without exceeding the limit on slow writes in flight.
@@ -426,7 +427,7 @@ class InFlightRequests {
 
   // Checks that all nodes support Lua, if the operation needs it. On failure, replies with an error
   // and returns false.
-  [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
+  [[nodiscard]] bool check_lua_or_reply_error(OperationType type);
 
   // ---- Read-your-writes: the writes that this connection's later reads must see
   // Returns the ticket of this connection's last write to `group`, or an empty WriteTicket if there
@@ -672,7 +673,7 @@ RequestType& InFlightRequests::add(const Command* command, std::size_t reserved_
   request.sequence_number_ = replies.added_count();
   request.max_reply_value_count_ = value_count;
   request.is_suppressed = session.is_reply_suppressed();
-  request.reply_receiver = std::exchange(next_sub_request_receiver_, nullptr);
+  request.sub_request_receiver = std::exchange(next_sub_request_receiver_, nullptr);
   return request;
 }
 
@@ -699,7 +700,7 @@ inline void InFlightRequests::finish(Request& request) {
   if (request.max_reply_value_count_ != 0) {
     value_size_estimate_.record_reply(request.reply.size(), request.max_reply_value_count_);
   }
-  if (SubRequestReceiver* const receiver = request.reply_receiver) {
+  if (SubRequestReceiver* const receiver = request.sub_request_receiver) {
     // Pass the sub-request's reply to its parent. Both requests survive replies.complete(), because
     // the queue frees requests in order, and the unfinished parent comes first.
     receiver->parent_request().discards_remaining_output =
@@ -736,7 +737,7 @@ inline std::optional<Route> InFlightRequests::route_or_reply_error(
   return std::nullopt;
 }
 
-inline bool InFlightRequests::require_lua_on_all_nodes(OperationType type) {
+inline bool InFlightRequests::check_lua_or_reply_error(OperationType type) {
   if (!has_scripts(type) || host.store().all_nodes_have_lua()) return true;
   std::string nodes_without_lua;
   for (const MemberStatus& member : host.control().cluster_status().members) {
@@ -797,7 +798,8 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   // Don't queue a request while the node is stopping. A stopping node can't forward the retry to a
   // leader.
   if (host.control().is_shutting_down || is_disconnected ||
-      (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
+      (request.sub_request_receiver != nullptr &&
+       !request.sub_request_receiver->can_wait_for_retry()))
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
   const std::optional<Request::RetryWait> previous_wait = request.retry_wait_;

@@ -35,7 +35,7 @@ namespace seshat {
 
 // Returns whether logs must hide the value that CONFIG SET gives to `setting`. This includes
 // settings that only Redis has, such as "masterauth".
-[[nodiscard]] inline bool may_name_a_credential(std::string_view setting) {
+[[nodiscard]] inline bool may_be_secret_setting(std::string_view setting) {
   const std::string name = to_lower(setting);
   return std::ranges::any_of(std::array{"pass", "secret", "auth", "token"},
                              [&](const char* keyword) { return name.find(keyword) != name.npos; });
@@ -144,10 +144,10 @@ class LatencyMonitor {
 
 namespace monitor_detail {
 
-inline void append_line_prefix(std::string& out, std::uint64_t wall_us,
+inline void append_line_prefix(std::string& out, std::uint64_t unix_time_us,
                                std::string_view client_address, std::uint32_t database = 0) {
-  const std::string micros_text = std::to_string(wall_us % 1'000'000);
-  out += "+" + std::to_string(wall_us / 1'000'000) + ".";
+  const std::string micros_text = std::to_string(unix_time_us % 1'000'000);
+  out += "+" + std::to_string(unix_time_us / 1'000'000) + ".";
   out.append(6 - micros_text.size(), '0').append(micros_text);
   out.append(" [").append(std::to_string(database)).append(" ").append(client_address).append("]");
 }
@@ -157,26 +157,26 @@ inline void append_line_prefix(std::string& out, std::uint64_t wall_us,
 // Collects the output of MONITOR, in the format of Redis:
 //   +1700000000.123456 [0 127.0.0.1:50000] "set" "key" "value"
 //
-// Bounds: one event loop iteration buffers kMaxBufferedLineBytes of output. Requests beyond that
+// Bounds: one event loop iteration buffers kMaxBufferedBytes of output. Requests beyond that
 //         are counted, but not shown.
 // Cost:   one comparison for each request while nobody watches.
 class MonitorFeed {
  public:
-  static constexpr std::size_t kMaxBufferedLineBytes = 1 << 20;
+  static constexpr std::size_t kMaxBufferedBytes = 1 << 20;
 
   // The ids of the sessions that have sent MONITOR. The class Clients removes ended sessions.
   std::vector<std::uint64_t> client_ids;
 
   [[nodiscard]] bool has_clients() const { return !client_ids.empty(); }
   // Queues a line that shows the request to MONITOR clients. Drops the line if the buffer is full.
-  void record_request(std::uint64_t wall_us, std::string_view client_address,
+  void record_request(std::uint64_t unix_time_us, std::string_view client_address,
                       std::span<const std::string_view> args, std::uint32_t database = 0) {
-    last_request_at_us_ = wall_us;
-    if (buffered_lines_.size() >= kMaxBufferedLineBytes) {
+    last_request_at_us_ = unix_time_us;
+    if (buffered_lines_.size() >= kMaxBufferedBytes) {
       ++dropped_line_count_;
       return;
     }
-    monitor_detail::append_line_prefix(buffered_lines_, wall_us, client_address, database);
+    monitor_detail::append_line_prefix(buffered_lines_, unix_time_us, client_address, database);
     for (const std::string& argument : format_arguments_for_log(args)) {
       buffered_lines_ += ' ';
       append_quoted_string(buffered_lines_, argument);
@@ -185,10 +185,10 @@ class MonitorFeed {
   }
   // Adds a line for a command that a script has called. In `quoted_arguments`, each argument is
   // already quoted and preceded by a space.
-  void record_script_call(std::uint64_t wall_us, std::uint32_t database,
+  void record_script_call(std::uint64_t unix_time_us, std::uint32_t database,
                           std::string_view quoted_arguments) {
-    if (buffered_lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_line_count_;
-    monitor_detail::append_line_prefix(buffered_lines_, wall_us, "lua", database);
+    if (buffered_lines_.size() >= kMaxBufferedBytes) return (void)++dropped_line_count_;
+    monitor_detail::append_line_prefix(buffered_lines_, unix_time_us, "lua", database);
     buffered_lines_.append(quoted_arguments).append("\r\n");
   }
 
@@ -238,7 +238,7 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
     return false;
   // Unless an argument is missing, only every second one is a value.
   const bool may_be_value = index % 2 == 1 || args.size() % 2 == 1;
-  return may_be_value && may_name_a_credential(args[index - 1]);
+  return may_be_value && may_be_secret_setting(args[index - 1]);
 }
 
 // Truncates the arguments of a request, and redacts secrets. `argument_count` is the original

@@ -3,8 +3,8 @@
 //
 //   event loop ── add() ──> [ at most kMaxQueuedTraces traces ] ──> own thread ──> POST /v1/traces
 //
-// Each step of a trace becomes one span. The node that served the request sends all spans. A span
-// that ran on another node carries the service.instance.id of that node.
+// The node that served the request sends all spans of its trace. A span that ran on another node
+// carries the service.instance.id of that node.
 //
 // Guarantees: add() never waits. Traces are dropped if the queue is full or the collector does not
 //             accept them. A warning is then logged.
@@ -99,42 +99,42 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
   out += "}}";
 }
 
-// Returns the OTLP span id for the trace step at `step_index`. The id is unique within its trace.
-inline std::string span_id(std::size_t step_index) {
-  return to_padded_hex(std::uint64_t{step_index} + 1);
+// Returns the OTLP id of the span at `span_index`. The id is unique within its trace.
+inline std::string span_id(std::size_t span_index) {
+  return to_padded_hex(std::uint64_t{span_index} + 1);
 }
 
-// Returns the index of the parent of the step at `step_index`.
-// A parent precedes its children in `steps`.
-inline std::size_t parent_step_index(const std::vector<TraceStep>& steps, std::size_t step_index) {
-  std::size_t parent_index = step_index;
-  while (steps[parent_index].depth >= steps[step_index].depth) --parent_index;
+// Returns the index of the parent of the span at `span_index`.
+// A parent precedes its children in `spans`.
+inline std::size_t parent_span_index(const std::vector<TraceSpan>& spans, std::size_t span_index) {
+  std::size_t parent_index = span_index;
+  while (spans[parent_index].depth >= spans[span_index].depth) --parent_index;
   return parent_index;
 }
 
-// Appends the step at `step_index` in `trace` as an OpenTelemetry span in JSON.
-inline void append_span(std::string& out, const RequestTrace& trace, std::size_t step_index,
+// Appends the span at `span_index` in `trace` to `out`, in OpenTelemetry's JSON format.
+inline void append_span(std::string& out, const RequestTrace& trace, std::size_t span_index,
                         std::uint64_t trace_id_prefix) {
-  const TraceStep& step = trace.steps[step_index];
-  const bool is_root = step.depth == 0;
-  const std::uint64_t begin_us = trace.started_at_us + step.begin_us;
+  const TraceSpan& span = trace.spans[span_index];
+  const bool is_root = span.depth == 0;
+  const std::uint64_t begin_us = trace.started_at_us + span.begin_us;
   if (!out.empty()) out += ',';
   out += "{\"traceId\":\"" + to_padded_hex(trace_id_prefix) + to_padded_hex(trace.id) +
-         "\",\"spanId\":\"" + span_id(step_index) + "\"";
+         "\",\"spanId\":\"" + span_id(span_index) + "\"";
   if (!is_root)
-    out += ",\"parentSpanId\":\"" + span_id(parent_step_index(trace.steps, step_index)) + "\"";
+    out += ",\"parentSpanId\":\"" + span_id(parent_span_index(trace.spans, span_index)) + "\"";
   out += ",\"name\":";
-  append_json_string(out, step.name);
+  append_json_string(out, span.name);
   out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // span kinds SERVER and INTERNAL
   out += ",\"startTimeUnixNano\":\"" + std::to_string(begin_us * 1000) + "\"";
-  out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + step.took_us) * 1000) + "\"";
+  out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + span.took_us) * 1000) + "\"";
   if (is_root) {
     std::string attributes;
     append_attribute(attributes, "db.system.name", "seshat");
     append_attribute(attributes, "db.operation.name", trace.command);
-    if (trace.index != Index{}) {
+    if (trace.log_index != Index{}) {
       append_attribute(attributes, "seshat.group", std::to_string(trace.group.value));
-      append_attribute(attributes, "seshat.index", std::to_string(trace.index.value));
+      append_attribute(attributes, "seshat.index", std::to_string(trace.log_index.value));
     }
     out += ",\"attributes\":[" + attributes + "]";
     if (trace.has_failed) out += ",\"status\":{\"code\":2}";
@@ -149,8 +149,8 @@ inline std::string encode_otlp_json(std::span<const RequestTrace> traces,
   // JSON spans by node; each node is one OTLP resource.
   std::map<NodeId, std::string> spans_json_by_node;
   for (const RequestTrace& trace : traces) {
-    for (std::size_t i = 0; i < trace.steps.size(); ++i) {
-      trace_detail::append_span(spans_json_by_node[trace.steps[i].node], trace, i, trace_id_prefix);
+    for (std::size_t i = 0; i < trace.spans.size(); ++i) {
+      trace_detail::append_span(spans_json_by_node[trace.spans[i].node], trace, i, trace_id_prefix);
     }
   }
   std::string out = "{\"resourceSpans\":[";

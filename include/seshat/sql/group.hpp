@@ -101,7 +101,7 @@ class RaftGroup {
   // Requests a leadership transfer by setting RaftGroupView::transfer_target for a few seconds.
   // PostgresSupervisor then stops PostgreSQL and performs the transfer. nullopt cancels the
   // request.
-  virtual void request_transfer(std::optional<NodeId> target) = 0;
+  virtual void request_leadership_transfer(std::optional<NodeId> target) = 0;
   // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its
   // target is among them.
   virtual void set_transfer_candidates(std::vector<NodeId> candidates) = 0;
@@ -109,7 +109,7 @@ class RaftGroup {
 
   // Reports whether this node has a copy of the SQL database. A new node needs a copy to become a
   // voter. A node may leave the cluster only when a majority of the other nodes has a copy.
-  virtual void set_has_copy(bool has_copy) = 0;
+  virtual void set_has_database_copy(bool has_copy) = 0;
   // Makes the Raft leader write to its disk, to find out whether the disk still works. If the disk
   // has stalled, the leader notices and transfers leadership.
   virtual void probe_disk() = 0;

@@ -21,8 +21,8 @@ struct Metrics {
   std::uint64_t archive_lag_secs = 0;
   // The number of gaps that this node has left in its WAL archive.
   std::uint64_t archive_gap_count = 0;
-  bool has_copy = false;                    // whether this node has a copy of the SQL database
-  std::uint64_t nodes_with_copy_count = 0;  // nodes known to have a copy of the database
+  bool has_database_copy = false;         // whether this node has a copy of the SQL database
+  std::uint64_t database_copy_count = 0;  // nodes known to have a copy of the database
   std::uint64_t wal_end_bytes = 0;
   // The size of the WAL that is retained because some node still needs it.
   std::uint64_t retained_wal_bytes = 0;

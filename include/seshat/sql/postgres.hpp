@@ -57,7 +57,7 @@ class Postgres {
     // Set when begin_database_copy() has finished: the new data directory is synced, and has the
     // WAL at least up to this position. poll() reports this only once, in the state kStopped. A
     // cloned or rewound directory contains no change that the Raft log lacks.
-    std::optional<Lsn> copied_to_lsn = {};
+    std::optional<Lsn> copy_end_lsn = {};
   };
   // The progress of a standby's WAL replay.
   struct ReplayProgress {

@@ -168,7 +168,7 @@ class PostgresSupervisor {
   void check_wal_replay_progress();
   // Starts to create, clone or rewind the local PostgreSQL database, as `plan` says.
   void begin_database_copy(const Postgres::CopyPlan& plan);
-  void install_database_copy(Lsn copied_to_lsn);
+  void install_database_copy(Lsn copy_end_lsn);
   [[nodiscard]] bool write_next_wal_batch();
   // Syncs the WAL files, and stores `metadata` as the data directory's metadata.
   [[nodiscard]] bool save_copy_metadata(const LocalCopyMetadata& metadata);
@@ -235,7 +235,7 @@ class PostgresSupervisor {
   std::uint64_t now_ms_ = 0;
   // The SQL group's state, as this node knows it.
   RaftGroupView group_view_;
-  Result<DatabaseIdentity> local_postgres_build_ = DatabaseIdentity{};
+  Result<DatabaseIdentity> compatible_postgres_build_ = DatabaseIdentity{};
   // What the local PostgreSQL server is currently doing.
   LifecycleState postgres_state_ = LifecycleState::kStopped;
   CopyRole local_copy_role_ = CopyRole::kUnknown;
@@ -256,7 +256,7 @@ class PostgresSupervisor {
   bool is_clone_requested_ = false;
   bool is_data_damaged_ = false;
   // Whether the clone may have deleted the old copy to make room, even if it fails or is cancelled.
-  bool may_have_deleted_copy_ = false;
+  bool may_have_deleted_data_dir_ = false;
 
   // State while PostgreSQL runs as a standby.
   Lsn replayed_lsn_ = 0;
@@ -303,13 +303,13 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
   group_view_ = group_.view();
   group_view_.is_disk_low = group_view_.is_disk_low || postgres_.is_disk_low();
   has_wal_to_write_ = false;
-  local_postgres_build_ = postgres_.check_compatibility(group_view_.wal_metadata.database);
+  compatible_postgres_build_ = postgres_.check_compatibility(group_view_.wal_metadata.database);
   handle_postgres_status(status);
   if (!group_view_.is_caught_up_leader) proposed_first_piece_to_keep_ = 0;
   if (leadership_transfer_ &&
       (!group_view_.is_caught_up_leader || group_view_.term != leadership_transfer_->term))
     leadership_transfer_.reset();
-  local_copy_role_ = local_postgres_build_
+  local_copy_role_ = compatible_postgres_build_
                          ? eligible_role(local_copy_metadata_, group_view_.wal_metadata)
                          : CopyRole::kUnknown;
   if (term_as_primary_ != Term{} &&
@@ -318,7 +318,7 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
   if (!group_view_.is_caught_up_leader || is_serving_as_primary_ || leadership_transfer_ ||
       awaiting_primary_since_ms_ == 0)
     awaiting_primary_since_ms_ = now_ms_;
-  if (!local_postgres_build_) {
+  if (!compatible_postgres_build_) {
     stop_postgres();
     if (group_view_.is_caught_up_leader) try_transfer_leadership();
   } else {
@@ -326,7 +326,7 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
     local_copy_role_ = eligible_role(local_copy_metadata_, group_view_.wal_metadata);
   }
   has_replica_caught_up_ = has_replica_caught_up_ && postgres_state_ == LifecycleState::kReplica;
-  group_.set_has_copy(has_database_copy() && !is_data_damaged_);
+  group_.set_has_database_copy(has_database_copy() && !is_data_damaged_);
   node_reports_.record_report(group_view_.self, own_report(), now_ms_);
 }
 
@@ -341,9 +341,10 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
   }
   if (status.failure) stop_and_back_off(*status.failure);
   if (status.failure && previous_state == LifecycleState::kCopying) is_clone_requested_ = false;
-  if (postgres_state_ == LifecycleState::kStopped && std::exchange(may_have_deleted_copy_, false))
+  if (postgres_state_ == LifecycleState::kStopped &&
+      std::exchange(may_have_deleted_data_dir_, false))
     reload_copy_metadata();
-  if (status.copied_to_lsn) install_database_copy(*status.copied_to_lsn);
+  if (status.copy_end_lsn) install_database_copy(*status.copy_end_lsn);
   if (postgres_state_ == LifecycleState::kStopped &&
       local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
       postgres_.is_still_replica()) {
@@ -354,7 +355,7 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
 
 inline PostgresReport PostgresSupervisor::own_report() const {
   PostgresReport report;
-  if (!local_postgres_build_) {
+  if (!compatible_postgres_build_) {
     report.state = PostgresState::kUnusable;
   } else if (postgres_state_ == LifecycleState::kCopying) {
     constexpr std::array kStateByCopyMethod = {PostgresState::kCreating, PostgresState::kCloning,
@@ -385,7 +386,7 @@ inline PostgresReport PostgresSupervisor::own_report() const {
                              local_copy_metadata_.kind != LocalCopyMetadata::Kind::kNone;
   if (has_database_copy() || may_have_copy)
     report.first_needed_piece = local_copy_metadata_.next_piece;
-  report.can_lead = local_postgres_build_ && (has_database_copy() || may_create_database()) &&
+  report.can_lead = compatible_postgres_build_ && (has_database_copy() || may_create_database()) &&
                     !group_view_.is_stopping && now_ms_ >= leadership_cooldown_until_ms_;
   report.disk_low = group_view_.is_disk_low;
   report.wal_lsn = is_serving_as_primary_ ? group_view_.wal_metadata.end_lsn : replayed_lsn_;
@@ -398,7 +399,7 @@ inline PostgresReport PostgresSupervisor::own_report() const {
 }
 
 inline std::string PostgresSupervisor::describe_problem() const {
-  if (!local_postgres_build_) return local_postgres_build_.error().text;
+  if (!compatible_postgres_build_) return compatible_postgres_build_.error().text;
   if (is_serving_as_primary_ && is_read_only_) {
     return "transactions are read-only, because this node or a majority has less than "
            "limits.min_free_disk_mb of free disk space";
@@ -502,7 +503,7 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
   constexpr std::uint64_t kElectionWaitMs = 2'000;
   auto& [target, term, phase, deadline_ms] = *leadership_transfer_;
   const bool is_past_deadline = now_ms_ >= deadline_ms;
-  group_.request_transfer(target);
+  group_.request_leadership_transfer(target);
   if (phase == LeadershipTransfer::Phase::kCheckpoint && is_serving_as_primary_) {
     if (!postgres_.start_or_poll_checkpoint() && !is_past_deadline) return false;
     postgres_.shut_down_cleanly();
@@ -520,7 +521,7 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
   }
   if (phase == LeadershipTransfer::Phase::kElection && now_ms_ < deadline_ms)
     return try_transfer_leadership(target);
-  group_.request_transfer(std::nullopt);
+  group_.request_leadership_transfer(std::nullopt);
   leadership_transfer_.reset();
   return false;
 }
@@ -581,9 +582,9 @@ inline void PostgresSupervisor::start_wal_feed() {
                                   primary_wal_state->timeline_history};
   } else if (!wal_metadata.has_timeline(local_copy_metadata_.timeline_random_id)) {
     first_piece.start_lsn = primary_wal_state->redo_lsn;
-    first_piece.timeline_start = TimelineStart{
-        DatabaseIdentity{local_copy_metadata_.database_id, local_postgres_build_->major_version,
-                         local_postgres_build_->platform}};
+    first_piece.timeline_start = TimelineStart{DatabaseIdentity{
+        local_copy_metadata_.database_id, compatible_postgres_build_->major_version,
+        compatible_postgres_build_->platform}};
   }
   const bool is_new_database = local_copy_metadata_.database_id != wal_metadata.database.random_id;
   const bool continues_timeline =
@@ -657,11 +658,11 @@ inline void PostgresSupervisor::step_as_follower() {
       leader_report != nullptr &&
       (is_source_a_replica || leader_report->primary_term == group_view_.term) &&
       leader_report->timeline_random_id == group_view_.wal_metadata.current_timeline().random_id;
-  const bool is_copy_unusable = local_copy_role_ == CopyRole::kNone ||
-                                local_copy_role_ == CopyRole::kFormerPrimary ||
-                                (has_database_copy() && is_data_damaged_);
-  if (can_copy_from_leader &&
-      (is_copy_unusable || (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
+  const bool is_local_database_unusable = local_copy_role_ == CopyRole::kNone ||
+                                          local_copy_role_ == CopyRole::kFormerPrimary ||
+                                          (has_database_copy() && is_data_damaged_);
+  if (can_copy_from_leader && (is_local_database_unusable ||
+                               (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
     stop_postgres();
     if (!can_start_postgres()) return;
     const bool should_rewind = local_copy_role_ == CopyRole::kFormerPrimary &&
@@ -669,7 +670,7 @@ inline void PostgresSupervisor::step_as_follower() {
     return begin_database_copy(
         {should_rewind ? CopyMethod::kRewind : CopyMethod::kClone,
          group_view_.wal_metadata.current_timeline(), is_source_a_replica,
-         is_copy_unusable && !is_source_a_replica &&
+         is_local_database_unusable && !is_source_a_replica &&
              node_reports_.majority_has_database_copy(group_view_, 1, now_ms_)});
   }
   local_copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
@@ -725,20 +726,20 @@ inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& pl
                               group_view_.wal_metadata.next_piece_number};
     database_creation_term_ = group_view_.term;
   }
-  may_have_deleted_copy_ = plan.may_delete_old_data_dir;
+  may_have_deleted_data_dir_ = plan.may_delete_old_data_dir;
   postgres_.begin_database_copy(plan);
   postgres_state_ = LifecycleState::kCopying;
   replayed_lsn_ = 0;
 }
 
-// Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails
+// Installs a newly made copy of the database, which contains the WAL up to `copy_end_lsn`. Fails
 // if the Raft log has since dropped WAL that the copy lacks.
-inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
+inline void PostgresSupervisor::install_database_copy(Lsn copy_end_lsn) {
   const WalMetadata& wal_metadata = group_view_.wal_metadata;
   if (database_copy_method_ != CopyMethod::kCreate &&
       pending_copy_metadata_.next_piece < wal_metadata.first_piece_number) {
     const bool copy_covers_trimmed_wal =
-        wal_metadata.start_lsn <= copied_to_lsn &&
+        wal_metadata.start_lsn <= copy_end_lsn &&
         wal_metadata.current_timeline().start_lsn < wal_metadata.start_lsn;
     if (!copy_covers_trimmed_wal)
       return stop_and_back_off({"the primary has written WAL faster than this node could copy"});

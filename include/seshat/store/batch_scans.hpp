@@ -33,12 +33,12 @@ class BatchScanner final : private OrderedMap {
   // object exists, `disk_rows` must not change, and `changes` must not be cleared.
   BatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
       : disk_rows_(disk_rows), batch_changes_(changes) {
-    for (const RowTable::Row& row : changes) add_to_written_row_index(row);
+    for (const RowTable::Row& row : changes) track_written_row(row);
   }
 
   // Adds `row` to the sorted index of written rows. Call this function when a row of `changes` gets
   // a value.
-  void add_to_written_row_index(const RowTable::Row& row) {
+  void track_written_row(const RowTable::Row& row) {
     sorted_written_row_indexes_.insert(static_cast<std::size_t>(&row - batch_changes_.begin()));
   }
 

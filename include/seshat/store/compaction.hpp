@@ -130,53 +130,54 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
       });
 }
 
-// Estimates how many bytes the rows below `first_kept_key` take in the table files of `log_family`.
-// Returns 0 after an error.
-[[nodiscard]] inline std::uint64_t sst_bytes_below_key(rocksdb::DB& db,
-                                                       rocksdb::ColumnFamilyHandle& log_family,
-                                                       const std::string& first_kept_key) {
+// Estimates how many bytes the rows below `first_kept_key` take in the table files of
+// `log_column_family`. Returns 0 after an error.
+[[nodiscard]] inline std::uint64_t sst_bytes_below_key(
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_column_family,
+    const std::string& first_kept_key) {
   const rocksdb::Range obsolete_range({}, first_kept_key);
   std::uint64_t size_bytes = 0;
   rocksdb::SizeApproximationOptions options;
   options.include_files = true;
-  return db.GetApproximateSizes(options, &log_family, &obsolete_range, 1, &size_bytes).ok()
+  return db.GetApproximateSizes(options, &log_column_family, &obsolete_range, 1, &size_bytes).ok()
              ? size_bytes
              : 0;
 }
 
 // Deletes the level-0 tables whose keys are all below `first_kept_key`. It does so by compacting
 // them: the compaction filter drops every row.
-inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
+inline void drop_level_0_tables_below_key(rocksdb::DB& db,
+                                          rocksdb::ColumnFamilyHandle& log_column_family,
                                           const std::string& first_kept_key) {
-  rocksdb::ColumnFamilyMetaData family_metadata;
-  db.GetColumnFamilyMetaData(&log_family, &family_metadata);
+  rocksdb::ColumnFamilyMetaData column_family_metadata;
+  db.GetColumnFamilyMetaData(&log_column_family, &column_family_metadata);
   // The names of the table files that hold only compacted log entries.
   std::vector<std::string> obsolete_table_names;
-  for (const rocksdb::SstFileMetaData& table : family_metadata.levels.front().files) {
+  for (const rocksdb::SstFileMetaData& table : column_family_metadata.levels.front().files) {
     if (table.largestkey < first_kept_key) obsolete_table_names.push_back(table.name);
   }
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kNoCompression;
   if (!obsolete_table_names.empty())
-    db.CompactFiles(options, &log_family, obsolete_table_names, 0).PermitUncheckedError();
+    db.CompactFiles(options, &log_column_family, obsolete_table_names, 0).PermitUncheckedError();
 }
 
-// Frees the disk space of the rows of `log_family` below `first_kept_key`. Up to
+// Frees the disk space of the rows of `log_column_family` below `first_kept_key`. Up to
 // `min_compaction_bytes` of such rows may remain. Files that can't be deleted now are left to the
 // next call. Disk errors are reported to the RocksDB event listener.
-inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
+inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_column_family,
                               const std::string& first_kept_key,
                               std::uint64_t min_compaction_bytes) {
   const rocksdb::Slice end_key(first_kept_key);
-  rocksdb::DeleteFilesInRange(&db, &log_family, nullptr, &end_key, /*include_end=*/false)
+  rocksdb::DeleteFilesInRange(&db, &log_column_family, nullptr, &end_key, /*include_end=*/false)
       .PermitUncheckedError();
-  if (sst_bytes_below_key(db, log_family, first_kept_key) < min_compaction_bytes) return;
-  drop_level_0_tables_below_key(db, log_family, first_kept_key);
-  if (sst_bytes_below_key(db, log_family, first_kept_key) < min_compaction_bytes) return;
+  if (sst_bytes_below_key(db, log_column_family, first_kept_key) < min_compaction_bytes) return;
+  drop_level_0_tables_below_key(db, log_column_family, first_kept_key);
+  if (sst_bytes_below_key(db, log_column_family, first_kept_key) < min_compaction_bytes) return;
   // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
-  db.CompactRange(options, &log_family, nullptr, &end_key).PermitUncheckedError();
+  db.CompactRange(options, &log_column_family, nullptr, &end_key).PermitUncheckedError();
 }
 
 }  // namespace store_detail
@@ -212,7 +213,7 @@ class EmptiedDatabaseTracker {
   // Records which database numbers are in use in `state`, so that compactions can drop the rows of
   // emptied databases. `state` must be durable. Does nothing while a token from pause_row_cleanup()
   // exists.
-  void update_from_durable_state(const MachineState& state) {
+  void update_from_durable_state(const AppliedState& state) {
     const std::lock_guard lock(mutex_);
     if (is_row_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
     storage_numbers_.next_number = state.next_storage_number;

@@ -64,14 +64,15 @@ class CompactionPicker {
   static constexpr std::size_t kLevel0CompactionTrigger = 16;
   static constexpr std::uint64_t kLevelSizeRatio = 8;
 
-  // Creates a picker for the tables of `family_metadata`. A compaction reads at most
+  // Creates a picker for the tables of `column_family_metadata`. A compaction reads at most
   // `max_step_bytes`, unless it is already as small as possible (one table from each level).
-  CompactionPicker(rocksdb::ColumnFamilyMetaData family_metadata, std::uint64_t max_step_bytes)
-      : family_metadata_(std::move(family_metadata)),
+  CompactionPicker(rocksdb::ColumnFamilyMetaData column_family_metadata,
+                   std::uint64_t max_step_bytes)
+      : column_family_metadata_(std::move(column_family_metadata)),
         max_level_0_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
         max_step_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
 
-  [[nodiscard]] std::uint64_t total_table_bytes() const { return family_metadata_.size; }
+  [[nodiscard]] std::uint64_t total_table_bytes() const { return column_family_metadata_.size; }
   [[nodiscard]] std::size_t level_0_table_count() const { return tables_in_level(0).size(); }
 
   // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized. The
@@ -156,11 +157,11 @@ class CompactionPicker {
   static constexpr std::uint64_t kCheapMergeMaxLevelBytes = 8 << 20;
 
   [[nodiscard]] int bottom_level() const {
-    return static_cast<int>(family_metadata_.levels.size()) - 1;
+    return static_cast<int>(column_family_metadata_.levels.size()) - 1;
   }
   // Returns the tables of `level`: newest first for level 0, sorted by key for the other levels.
   [[nodiscard]] Tables tables_in_level(int level) const {
-    return family_metadata_.levels[static_cast<std::size_t>(level)].files;
+    return column_family_metadata_.levels[static_cast<std::size_t>(level)].files;
   }
   [[nodiscard]] std::uint64_t size_bytes_of(int level) const {
     return size_bytes_of(tables_in_level(level));
@@ -215,7 +216,7 @@ class CompactionPicker {
     return step;
   }
 
-  const rocksdb::ColumnFamilyMetaData family_metadata_;
+  const rocksdb::ColumnFamilyMetaData column_family_metadata_;
   // The input size limits of a compaction of level 0, and of any other compaction. They are capped
   // even on a large disk, because a running compaction delays the compactions of all other Raft
   // groups.

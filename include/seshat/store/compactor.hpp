@@ -73,7 +73,7 @@ class StoreCompactor {
     is_stopping_ = true;
     wakeup_.wake();
     const std::lock_guard lock(requests_mutex_);
-    answer_oldest_requests(compact_all_callbacks_.size(), Error{kStoppingMessage});
+    complete_oldest_requests(compact_all_callbacks_.size(), Error{kStoppingMessage});
   }
   // Cancels the running compaction and joins the thread. Call stop() first. This function cancels
   // all of RocksDB's background work, so RocksDB can't flush memtables afterwards.
@@ -124,7 +124,7 @@ class StoreCompactor {
           are_full_compactions_done && !compaction_state_of(group).full_compaction_plan;
     }
     if (running_request_count_ != 0 && (are_full_compactions_done || !has_run_step))
-      answer_running_requests(are_full_compactions_done);
+      complete_running_requests(are_full_compactions_done);
     return has_run_step;
   }
 
@@ -168,9 +168,9 @@ class StoreCompactor {
     return database_.ticker_count(counter) / database_.shard_count();
   }
   [[nodiscard]] CompactionPicker make_compaction_picker(const DataGeneration& generation) const {
-    rocksdb::ColumnFamilyMetaData family_metadata;
-    db().GetColumnFamilyMetaData(&generation.column_family(), &family_metadata);
-    return {std::move(family_metadata), database_.disk_space().max_compaction_bytes()};
+    rocksdb::ColumnFamilyMetaData column_family_metadata;
+    db().GetColumnFamilyMetaData(&generation.column_family(), &column_family_metadata);
+    return {std::move(column_family_metadata), database_.disk_space().max_compaction_bytes()};
   }
 
   // ---- Steps
@@ -345,14 +345,14 @@ class StoreCompactor {
   }
   // Answers the running compact_all() requests: with success if `are_full_compactions_done`, else
   // with the last error.
-  void answer_running_requests(bool are_full_compactions_done) {
+  void complete_running_requests(bool are_full_compactions_done) {
     const std::lock_guard lock(requests_mutex_);
-    answer_oldest_requests(std::exchange(running_request_count_, 0),
-                           are_full_compactions_done ? Result<void>{} : Error{last_step_error_});
+    complete_oldest_requests(std::exchange(running_request_count_, 0),
+                             are_full_compactions_done ? Result<void>{} : Error{last_step_error_});
   }
   // Completes the `request_count` oldest compact_all() requests with `result`.
   // The caller holds requests_mutex_.
-  void answer_oldest_requests(std::size_t request_count, const Result<void>& result) {
+  void complete_oldest_requests(std::size_t request_count, const Result<void>& result) {
     for (; request_count != 0 && !compact_all_callbacks_.empty(); --request_count) {
       compact_all_callbacks_.front()(result);
       compact_all_callbacks_.erase(compact_all_callbacks_.begin());

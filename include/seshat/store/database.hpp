@@ -9,7 +9,7 @@
 // Error and leaves the database's files unchanged.
 //
 // Threads: one owner calls open() and the destructor. In between, any thread may use RocksDB. Only
-//          one thread at a time may use create_group_families() or synced_sequence_file().
+//          one thread at a time may use create_column_families() or synced_sequence_file().
 #ifndef SESHAT_STORE_DATABASE_HPP
 #define SESHAT_STORE_DATABASE_HPP
 
@@ -63,14 +63,14 @@ class StoreDatabase {
   static constexpr const char* kNodeIdentityKey = "identity";
   // The column families that belong to no single group.
   static constexpr std::array<store_detail::ColumnFamilyIndex, 3> kSharedColumnFamilies{
-      store_detail::kDefaultFamily, store_detail::kSystemRaftState, store_detail::kShardRaftState};
+      store_detail::kDefaultColumnFamily, store_detail::kSystemRaftState,
+      store_detail::kShardRaftState};
 
   // The column families of one Raft group, with their options and compaction filter inputs.
   struct GroupColumnFamilies {
-    rocksdb::ColumnFamilyHandle* log_family = nullptr;
-    // The column family with the state machine's data; null once take_data_family() has taken
-    // it.
-    rocksdb::ColumnFamilyHandle* data_family = nullptr;
+    rocksdb::ColumnFamilyHandle* log_column_family = nullptr;
+    // Holds the state machine's data. Null after take_data_column_family().
+    rocksdb::ColumnFamilyHandle* data_column_family = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
     rocksdb::ColumnFamilyOptions data_options;
     // The next two members tell the compaction filters which log rows and data rows to drop. Any
@@ -128,46 +128,47 @@ class StoreDatabase {
   [[nodiscard]] std::size_t shard_count() const { return shard_count_; }
   void set_shard_count(std::size_t shard_count) { shard_count_ = shard_count; }
   // Returns whether the database has the column families of `group`.
-  [[nodiscard]] bool has_group_families(GroupId group) const {
+  [[nodiscard]] bool has_column_families(GroupId group) const {
     return (present_groups_mask_ >> group.value & 1) != 0;
   }
   [[nodiscard]] const GroupColumnFamilies& column_families_of(GroupId group) const {
-    return *families_by_group_.at(group.value);
+    return *column_families_by_group_.at(group.value);
   }
   // Creates the column families of `missing_groups`. Blocks on the disk. Only one thread may call
   // it at a time.
-  [[nodiscard]] Result<void> create_group_families(const std::vector<GroupId>& missing_groups);
-  // Returns the handle of `family`, which must be listed in kSharedColumnFamilies.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle& shared_family(
-      store_detail::ColumnFamilyIndex family) const {
-    return *shared_families_[family];
+  [[nodiscard]] Result<void> create_column_families(const std::vector<GroupId>& missing_groups);
+  // Returns the handle of `column_family`, which must be listed in kSharedColumnFamilies.
+  [[nodiscard]] rocksdb::ColumnFamilyHandle& shared_column_family(
+      store_detail::ColumnFamilyIndex column_family) const {
+    return *shared_column_families_[column_family];
   }
   // Returns the column families that hold no state machine data. Installing a snapshot never
   // replaces them.
   [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> non_data_column_families() const {
-    std::vector<rocksdb::ColumnFamilyHandle*> families;
-    families.reserve(kSharedColumnFamilies.size() + families_by_group_.size());
-    for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies)
-      families.push_back(shared_families_[family]);
-    for (const auto& [id, group_families] : list_group_families())
-      families.push_back(group_families.log_family);
-    return families;
+    std::vector<rocksdb::ColumnFamilyHandle*> column_families;
+    column_families.reserve(kSharedColumnFamilies.size() + column_families_by_group_.size());
+    for (const store_detail::ColumnFamilyIndex column_family : kSharedColumnFamilies)
+      column_families.push_back(shared_column_families_[column_family]);
+    for (const auto& [id, group_column_families] : list_column_families_by_group())
+      column_families.push_back(group_column_families.log_column_family);
+    return column_families;
   }
-  // Returns the total size of the tables and memtables of `family`.
-  [[nodiscard]] std::uint64_t family_size_bytes(rocksdb::ColumnFamilyHandle& family) const;
-  // Fills `measurements` with RocksDB's statistics and the total size of `families`. Call this
-  // function regularly, because it also speeds up the deletion of obsolete files while disk space
-  // is short.
-  void collect_measurements(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
+  // Returns the total size of the tables and memtables of `column_family`.
+  [[nodiscard]] std::uint64_t column_family_size_bytes(
+      rocksdb::ColumnFamilyHandle& column_family) const;
+  // Fills `measurements` with RocksDB's statistics and the total size of `column_families`. Call
+  // this function regularly, because it also speeds up the deletion of obsolete files while disk
+  // space is short.
+  void collect_measurements(const std::vector<rocksdb::ColumnFamilyHandle*>& column_families,
                             StoreMeasurements& measurements) const;
   // Returns the column family with the current data of `group`, and passes its ownership to the
   // caller. Call this function once for each group, and destroy the handle before the database.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_data_family(GroupId group) {
-    return std::exchange(families_by_group_.at(group.value)->data_family, nullptr);
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_data_column_family(GroupId group) {
+    return std::exchange(column_families_by_group_.at(group.value)->data_column_family, nullptr);
   }
   // Creates an empty column family that can later replace the current data of `group` (a new
   // generation). Blocks on the disk. Any thread may call it.
-  [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> create_data_family(GroupId group);
+  [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> create_data_column_family(GroupId group);
   // Writes `batch` to RocksDB. Any thread may call this function. The write waits while a column
   // family is being created or dropped. Without that wait, there would be a data race: in
   // unordered_write mode, RocksDB looks up column families without a lock.
@@ -186,7 +187,7 @@ class StoreDatabase {
            buffer_manager.memory_usage() + batch_bytes > 2 * buffer_manager.buffer_size();
   }
   // Runs one compaction step on the calling thread. Only one thread may call it at a time.
-  [[nodiscard]] rocksdb::Status run_compaction_step(rocksdb::ColumnFamilyHandle& family,
+  [[nodiscard]] rocksdb::Status run_compaction_step(rocksdb::ColumnFamilyHandle& column_family,
                                                     const CompactionStep& step,
                                                     std::uint64_t target_table_bytes) {
     rocksdb::CompactionOptions options;
@@ -196,27 +197,27 @@ class StoreDatabase {
     disk_space_->set_compaction_input_bytes(step.input_bytes);
     store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
     rocksdb::Status status =
-        db_->CompactFiles(options, &family, step.input_table_names, step.output_level);
+        db_->CompactFiles(options, &column_family, step.input_table_names, step.output_level);
     disk_space_->set_compaction_input_bytes(0);
     ++compaction_step_count_;
     return status;
   }
-  // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
-  // if the flush could fill the disk. Errors go to the BackgroundErrorCallback. Any thread may call
-  // this function.
-  bool try_flush_memtables(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
+  // Flushes the memtables of `column_families` and waits for the flush. Returns false, without
+  // flushing, if the flush could fill the disk. Errors go to the BackgroundErrorCallback. Any
+  // thread may call this function.
+  bool try_flush_memtables(const std::vector<rocksdb::ColumnFamilyHandle*>& column_families) {
     if (disk_space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage())
       return false;
-    db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
+    db_->Flush(rocksdb::FlushOptions(), column_families).PermitUncheckedError();
     return true;
   }
   // Drops a column family, and ignores any error.
-  void drop_column_family(rocksdb::ColumnFamilyHandle& family) {
+  void drop_column_family(rocksdb::ColumnFamilyHandle& column_family) {
     const std::unique_lock lock(column_families_mutex_);
-    db_->DropColumnFamily(&family).PermitUncheckedError();
+    db_->DropColumnFamily(&column_family).PermitUncheckedError();
   }
   // Returns true if no group has a log, a vote or applied entries. Call this function before
-  // take_data_family().
+  // take_data_column_family().
   [[nodiscard]] bool has_no_group_data() const;
 
   // Returns the error "<data directory> can't be used: <why>".
@@ -272,28 +273,30 @@ class StoreDatabase {
     std::atomic<std::uint64_t> compaction_count_{0};
   };
 
-  GroupColumnFamilies& find_or_add_group_families(GroupId id);
-  [[nodiscard]] std::vector<std::pair<GroupId, GroupColumnFamilies&>> list_group_families() const {
+  GroupColumnFamilies& find_or_add_column_families(GroupId id);
+  [[nodiscard]] std::vector<std::pair<GroupId, GroupColumnFamilies&>>
+  list_column_families_by_group() const {
     std::vector<std::pair<GroupId, GroupColumnFamilies&>> groups;
     for (GroupId id; id.value < kMaxGroups; ++id.value) {
-      if (has_group_families(id)) groups.emplace_back(id, *families_by_group_[id.value]);
+      if (has_column_families(id)) groups.emplace_back(id, *column_families_by_group_[id.value]);
     }
     return groups;
   }
   // Opens the data directory. A missing directory is created, unless the store is read-only.
   [[nodiscard]] Result<void> open_data_dir();
   // Returns the column families to open, each with its options.
-  [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> list_family_descriptors();
+  [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>>
+  list_column_family_descriptors();
   // Checks that no synced data is missing, without changing anything.
   [[nodiscard]] Result<void> verify_no_synced_data_lost() {
     if (synced_sequence_file_->synced_sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
     if (!data_dir_->has_database())
       return synced_data_lost_error(0, data_dir_->rocksdb_path() + "/CURRENT");
-    const auto families = list_family_descriptors();
-    if (!families) return families.error();
+    const auto column_families = list_column_family_descriptors();
+    if (!column_families) return column_families.error();
     const Result<WalCheckResult> wal_check =
-        check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *families);
+        check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *column_families);
     if (!wal_check) return unusable_data_dir_error(wal_check.error().text);
     if (wal_check->last_intact_sequence < synced_sequence_file_->synced_sequence())
       return synced_data_lost_error(wal_check->last_intact_sequence,
@@ -302,24 +305,25 @@ class StoreDatabase {
     return {};
   }
   [[nodiscard]] Result<void> open_rocksdb();
-  // Assigns the opened column families to their Raft groups and to `shared_families_`, and drops
-  // orphaned data column families.
-  [[nodiscard]] Result<void> assign_family_handles();
-  // Removes the column family `name` from `unassigned_family_handles_`, and returns its handle or
+  // Assigns the opened column families to their Raft groups and to `shared_column_families_`, and
+  // drops orphaned data column families.
+  [[nodiscard]] Result<void> assign_column_families();
+  // Removes the column family `name` from `unassigned_column_families_`, and returns its handle or
   // null.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_family_handle(const std::string& name) {
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_unassigned_column_family(
+      const std::string& name) {
     const auto found =
-        std::find_if(unassigned_family_handles_.begin(), unassigned_family_handles_.end(),
+        std::find_if(unassigned_column_families_.begin(), unassigned_column_families_.end(),
                      [&](const auto* handle) { return handle->GetName() == name; });
-    if (found == unassigned_family_handles_.end()) return nullptr;
+    if (found == unassigned_column_families_.end()) return nullptr;
     rocksdb::ColumnFamilyHandle* handle = *found;
-    unassigned_family_handles_.erase(found);
+    unassigned_column_families_.erase(found);
     return handle;
   }
   // Drops the unused data column families that a crash during a snapshot installation left behind.
-  [[nodiscard]] Result<void> drop_orphaned_data_families() {
+  [[nodiscard]] Result<void> drop_orphaned_column_families() {
     if (options_.is_read_only) return {};
-    for (rocksdb::ColumnFamilyHandle* handle : unassigned_family_handles_) {
+    for (rocksdb::ColumnFamilyHandle* handle : unassigned_column_families_) {
       const rocksdb::Status status = db_->DropColumnFamily(handle);
       if (!status.ok())
         return unusable_data_dir_error(handle->GetName() +
@@ -390,12 +394,13 @@ class StoreDatabase {
   std::shared_mutex column_families_mutex_;
   // Handles of the column families in kSharedColumnFamilies, indexed by ColumnFamilyIndex.
   std::array<rocksdb::ColumnFamilyHandle*, store_detail::kColumnFamilyNames.size()>
-      shared_families_{};
-  std::array<std::unique_ptr<GroupColumnFamilies>, kMaxGroups> families_by_group_;
-  std::atomic<std::uint64_t> present_groups_mask_{0};  // bit i: families_by_group_[i] is ready
+      shared_column_families_{};
+  std::array<std::unique_ptr<GroupColumnFamilies>, kMaxGroups> column_families_by_group_;
+  std::atomic<std::uint64_t> present_groups_mask_{
+      0};  // bit i: column_families_by_group_[i] is ready
   std::atomic<std::size_t> shard_count_{1};
   // The handles of opened column families that have no owner yet.
-  std::vector<rocksdb::ColumnFamilyHandle*> unassigned_family_handles_;
+  std::vector<rocksdb::ColumnFamilyHandle*> unassigned_column_families_;
   // The number in the name of the next data column family. All groups share this counter.
   std::atomic<std::uint64_t> next_data_generation_number_{1};
   NodeIdentity identity_;
@@ -424,23 +429,26 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   if (options_.is_read_only) return {};
   for (const std::string& wal_path : empty_wal_paths)
     options_.env->DeleteFile(wal_path).PermitUncheckedError();
-  for (rocksdb::ColumnFamilyHandle* family : non_data_column_families())
-    merge_small_tables(*db_, *family);
-  merge_small_tables(*db_, *column_families_of(kSystemGroup).data_family);
+  for (rocksdb::ColumnFamilyHandle* column_family : non_data_column_families())
+    merge_small_tables(*db_, *column_family);
+  merge_small_tables(*db_, *column_families_of(kSystemGroup).data_column_family);
   return {};
 }
 
 inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
-  unassigned_family_handles_.insert(unassigned_family_handles_.end(), shared_families_.begin(),
-                                    shared_families_.end());
-  for (const auto& [id, group_families] : list_group_families())
-    unassigned_family_handles_.insert(unassigned_family_handles_.end(),
-                                      {group_families.log_family, group_families.data_family});
-  for (rocksdb::ColumnFamilyHandle* family : unassigned_family_handles_) {
-    if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
+  unassigned_column_families_.insert(unassigned_column_families_.end(),
+                                     shared_column_families_.begin(),
+                                     shared_column_families_.end());
+  for (const auto& [id, group_column_families] : list_column_families_by_group())
+    unassigned_column_families_.insert(
+        unassigned_column_families_.end(),
+        {group_column_families.log_column_family, group_column_families.data_column_family});
+  for (rocksdb::ColumnFamilyHandle* column_family : unassigned_column_families_) {
+    if (column_family != nullptr)
+      db_->DestroyColumnFamilyHandle(column_family).PermitUncheckedError();
   }
-  unassigned_family_handles_.clear();
+  unassigned_column_families_.clear();
   db_->Close().PermitUncheckedError();
   db_.reset();
   db_options_ = {};  // destroys the SstFileManager, which stops deleting files
@@ -468,119 +476,123 @@ inline Result<void> StoreDatabase::open_data_dir() {
 }
 
 inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>>
-StoreDatabase::list_family_descriptors() {
-  std::vector<std::string> existing_family_names;
+StoreDatabase::list_column_family_descriptors() {
+  std::vector<std::string> existing_column_family_names;
   if (data_dir_->has_database()) {
     const rocksdb::Status status = rocksdb::DB::ListColumnFamilies(
-        db_options_, data_dir_->rocksdb_path(), &existing_family_names);
+        db_options_, data_dir_->rocksdb_path(), &existing_column_family_names);
     if (!status.ok()) return unusable_data_dir_error(status.ToString());
   }
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   descriptors.reserve(
-      std::max(existing_family_names.size(), store_detail::kColumnFamilyNames.size()));
-  for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
-    descriptors.emplace_back(store_detail::kColumnFamilyNames[family],
-                             store_detail::make_family_options(family, options_, block_cache_));
+      std::max(existing_column_family_names.size(), store_detail::kColumnFamilyNames.size()));
+  for (const store_detail::ColumnFamilyIndex column_family : kSharedColumnFamilies) {
+    descriptors.emplace_back(
+        store_detail::kColumnFamilyNames[column_family],
+        store_detail::make_column_family_options(column_family, options_, block_cache_));
   }
   for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
-    const std::string log_name = store_detail::log_family_name(id);
-    const auto is_data_family_name = [&](const std::string& name) {
+    const std::string log_name = store_detail::log_column_family_name(id);
+    const auto is_data_column_family = [&](const std::string& name) {
       return store_detail::parse_generation_number(name, id).has_value();
     };
-    const bool has_data_family = std::ranges::any_of(existing_family_names, is_data_family_name);
-    if (!store_detail::uses_builtin_families(id) && !has_data_family &&
-        std::ranges::count(existing_family_names, log_name) == 0)
+    const bool has_data_column_family =
+        std::ranges::any_of(existing_column_family_names, is_data_column_family);
+    if (!store_detail::uses_builtin_column_families(id) && !has_data_column_family &&
+        std::ranges::count(existing_column_family_names, log_name) == 0)
       continue;
-    const GroupColumnFamilies& group_families = find_or_add_group_families(id);
+    const GroupColumnFamilies& group_column_families = find_or_add_column_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
-    descriptors.emplace_back(log_name, group_families.log_options);
-    if (!has_data_family)
-      descriptors.emplace_back(store_detail::generation_family_name(id, 0),
-                               group_families.data_options);
-    for (const std::string& name : existing_family_names) {
+    descriptors.emplace_back(log_name, group_column_families.log_options);
+    if (!has_data_column_family)
+      descriptors.emplace_back(store_detail::data_column_family_name(id, 0),
+                               group_column_families.data_options);
+    for (const std::string& name : existing_column_family_names) {
       const auto generation_number = store_detail::parse_generation_number(name, id);
       if (!generation_number) continue;
-      descriptors.emplace_back(name, group_families.data_options);
+      descriptors.emplace_back(name, group_column_families.data_options);
       if (*generation_number >= next_data_generation_number_)
         next_data_generation_number_ = *generation_number + 1;
     }
   }
-  if (descriptors.size() < existing_family_names.size()) {
+  if (descriptors.size() < existing_column_family_names.size()) {
     return unusable_data_dir_error(
         "it has unknown Raft groups: use the release of seshat that wrote it");
   }
   return descriptors;
 }
 
-// Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its
-// own compaction filters. The filters recognize the rows of an emptied Redis database by an
+// Returns the entry of column_families_by_group_ for `id`, and creates it if needed. Each group has
+// its own compaction filters. The filters recognize the rows of an emptied Redis database by an
 // internal database number (store/compaction.hpp), and each group assigns these numbers separately.
 // So with a shared filter, a FLUSHDB in one group could drop live rows of another group.
-inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_families(GroupId id) {
-  std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
+inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_column_families(GroupId id) {
+  std::unique_ptr<GroupColumnFamilies>& entry = column_families_by_group_.at(id.value);
   if (entry) return *entry;
-  GroupColumnFamilies& group_families = *(entry = std::make_unique<GroupColumnFamilies>());
-  const auto family_options_for = [&](store_detail::ColumnFamilyIndex system_family,
-                                      store_detail::ColumnFamilyIndex data_family) {
-    if (store_detail::uses_builtin_families(id)) {
-      return store_detail::make_family_options(id == kSystemGroup ? system_family : data_family,
-                                               options_, block_cache_);
+  GroupColumnFamilies& group_column_families = *(entry = std::make_unique<GroupColumnFamilies>());
+  const auto make_options = [&](store_detail::ColumnFamilyIndex system_column_family,
+                                store_detail::ColumnFamilyIndex data_column_family) {
+    if (store_detail::uses_builtin_column_families(id)) {
+      return store_detail::make_column_family_options(
+          id == kSystemGroup ? system_column_family : data_column_family, options_, block_cache_);
     }
-    return store_detail::extra_shard_family_options(data_family, options_, block_cache_);
+    return store_detail::extra_shard_column_family_options(data_column_family, options_,
+                                                           block_cache_);
   };
-  group_families.log_options =
-      family_options_for(store_detail::kSystemLog, store_detail::kFirstShardLog);
-  group_families.data_options =
-      family_options_for(store_detail::kSystemData, store_detail::kFirstShardData);
-  group_families.log_options.compaction_filter_factory =
-      store_detail::obsolete_log_filter_factory(group_families.log_low_watermark);
-  if (id == kSystemGroup) return group_families;
-  group_families.data_options.compaction_filter_factory =
-      store_detail::emptied_database_filter_factory(group_families.emptied_database_tracker);
-  group_families.data_options.sst_partitioner_factory = partitioner_factory_;
-  group_families.data_options.table_properties_collector_factories = {
+  group_column_families.log_options =
+      make_options(store_detail::kSystemLog, store_detail::kFirstShardLog);
+  group_column_families.data_options =
+      make_options(store_detail::kSystemData, store_detail::kFirstShardData);
+  group_column_families.log_options.compaction_filter_factory =
+      store_detail::obsolete_log_filter_factory(group_column_families.log_low_watermark);
+  if (id == kSystemGroup) return group_column_families;
+  group_column_families.data_options.compaction_filter_factory =
+      store_detail::emptied_database_filter_factory(group_column_families.emptied_database_tracker);
+  group_column_families.data_options.sst_partitioner_factory = partitioner_factory_;
+  group_column_families.data_options.table_properties_collector_factories = {
       std::make_shared<store_detail::RowSamplerFactory>()};
-  return group_families;
+  return group_column_families;
 }
 
-inline Result<void> StoreDatabase::create_group_families(
+inline Result<void> StoreDatabase::create_column_families(
     const std::vector<GroupId>& missing_groups) {
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   // This batch records the name of each new group's data column family.
   rocksdb::WriteBatch batch;
   for (const GroupId id : missing_groups) {
     const std::string generation_key = store_detail::current_generation_key(id);
-    if (std::string family_name;
-        db_->Get(rocksdb::ReadOptions(), generation_key, &family_name).ok()) {
+    if (std::string column_family_name;
+        db_->Get(rocksdb::ReadOptions(), generation_key, &column_family_name).ok()) {
       return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
-    batch.Put(generation_key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
-    const GroupColumnFamilies& group_families = find_or_add_group_families(id);
-    descriptors.emplace_back(store_detail::log_family_name(id), group_families.log_options);
-    descriptors.emplace_back(store_detail::generation_family_name(id, 0),
-                             group_families.data_options);
+    batch.Put(generation_key, store_detail::data_column_family_name(id, 0)).PermitUncheckedError();
+    const GroupColumnFamilies& group_column_families = find_or_add_column_families(id);
+    descriptors.emplace_back(store_detail::log_column_family_name(id),
+                             group_column_families.log_options);
+    descriptors.emplace_back(store_detail::data_column_family_name(id, 0),
+                             group_column_families.data_options);
   }
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   const std::unique_lock lock(column_families_mutex_);
   rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
   if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &batch);
-  unassigned_family_handles_.insert(unassigned_family_handles_.end(), handles.begin(),
-                                    handles.end());
+  unassigned_column_families_.insert(unassigned_column_families_.end(), handles.begin(),
+                                     handles.end());
   if (!status.ok())
     return unusable_data_dir_error("its Raft groups can't be created: " + status.ToString());
   for (const GroupId id : missing_groups) {
-    families_by_group_.at(id.value)->log_family =
-        take_family_handle(store_detail::log_family_name(id));
-    families_by_group_.at(id.value)->data_family =
-        take_family_handle(store_detail::generation_family_name(id, 0));
+    column_families_by_group_.at(id.value)->log_column_family =
+        take_unassigned_column_family(store_detail::log_column_family_name(id));
+    column_families_by_group_.at(id.value)->data_column_family =
+        take_unassigned_column_family(store_detail::data_column_family_name(id, 0));
     present_groups_mask_ |= std::uint64_t{1} << id.value;
   }
   return {};
 }
 
 inline Result<void> StoreDatabase::open_rocksdb() {
-  const auto descriptors = list_family_descriptors();
+  const auto descriptors = list_column_family_descriptors();
   if (!descriptors) return descriptors.error();
   rocksdb::DBOptions open_options = db_options_;
   open_options.wal_filter = &wal_gap_detector_;
@@ -589,12 +601,12 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   const std::string path = data_dir_->rocksdb_path();
   const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db_, [&](auto* db) {
     return options_.is_read_only ? rocksdb::DB::OpenForReadOnly(open_options, path, *descriptors,
-                                                                &unassigned_family_handles_, db)
+                                                                &unassigned_column_families_, db)
                                  : rocksdb::DB::Open(open_options, path, *descriptors,
-                                                     &unassigned_family_handles_, db);
+                                                     &unassigned_column_families_, db);
   });
   if (!status.ok()) return unusable_data_dir_error(status.ToString());
-  if (Result<void> assigned = assign_family_handles(); !assigned) return assigned;
+  if (Result<void> assigned = assign_column_families(); !assigned) return assigned;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t last_intact_sequence = db_->GetLatestSequenceNumber();
   if (last_intact_sequence < synced_sequence_file_->synced_sequence())
@@ -602,34 +614,37 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   return {};
 }
 
-inline Result<void> StoreDatabase::assign_family_handles() {
-  for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
-    shared_families_[family] = take_family_handle(store_detail::kColumnFamilyNames[family]);
+inline Result<void> StoreDatabase::assign_column_families() {
+  for (const store_detail::ColumnFamilyIndex column_family : kSharedColumnFamilies) {
+    shared_column_families_[column_family] =
+        take_unassigned_column_family(store_detail::kColumnFamilyNames[column_family]);
   }
-  for (auto& [id, group_families] : list_group_families()) {
-    group_families.log_family = take_family_handle(store_detail::log_family_name(id));
-    std::string family_name;
-    const rocksdb::Status status =
-        db_->Get(rocksdb::ReadOptions(), store_detail::current_generation_key(id), &family_name);
+  for (auto& [id, group_column_families] : list_column_families_by_group()) {
+    group_column_families.log_column_family =
+        take_unassigned_column_family(store_detail::log_column_family_name(id));
+    std::string column_family_name;
+    const rocksdb::Status status = db_->Get(
+        rocksdb::ReadOptions(), store_detail::current_generation_key(id), &column_family_name);
     if (!status.ok() && !status.IsNotFound()) return unusable_data_dir_error(status.ToString());
-    if (status.IsNotFound()) family_name = store_detail::generation_family_name(id, 0);
-    group_families.data_family = take_family_handle(family_name);
-    if (group_families.data_family == nullptr) {
-      return unusable_data_dir_error("the state in " + family_name + " is missing. " +
+    if (status.IsNotFound()) column_family_name = store_detail::data_column_family_name(id, 0);
+    group_column_families.data_column_family = take_unassigned_column_family(column_family_name);
+    if (group_column_families.data_column_family == nullptr) {
+      return unusable_data_dir_error("the state in " + column_family_name + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
   }
-  return drop_orphaned_data_families();
+  return drop_orphaned_column_families();
 }
 
-inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_family(GroupId group) {
-  const std::string family_name =
-      store_detail::generation_family_name(group, next_data_generation_number_.fetch_add(1));
+inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_column_family(
+    GroupId group) {
+  const std::string column_family_name =
+      store_detail::data_column_family_name(group, next_data_generation_number_.fetch_add(1));
   rocksdb::ColumnFamilyHandle* handle = nullptr;
   const std::unique_lock lock(column_families_mutex_);
   const rocksdb::Status status =
-      db_->CreateColumnFamily(column_families_of(group).data_options, family_name, &handle);
-  if (!status.ok()) return Error{family_name + " can't be created: " + status.ToString()};
+      db_->CreateColumnFamily(column_families_of(group).data_options, column_family_name, &handle);
+  if (!status.ok()) return Error{column_family_name + " can't be created: " + status.ToString()};
   return handle;
 }
 
@@ -664,22 +679,24 @@ inline Result<void> StoreDatabase::load_or_create_identity() {
   return write_identity();
 }
 
-inline std::uint64_t StoreDatabase::family_size_bytes(rocksdb::ColumnFamilyHandle& family) const {
+inline std::uint64_t StoreDatabase::column_family_size_bytes(
+    rocksdb::ColumnFamilyHandle& column_family) const {
   std::uint64_t size_bytes = 0;
   for (const std::string* property :
        {&rocksdb::DB::Properties::kLiveSstFilesSize, &rocksdb::DB::Properties::kSizeAllMemTables}) {
     std::uint64_t property_bytes = 0;
-    if (db_->GetIntProperty(&family, *property, &property_bytes)) size_bytes += property_bytes;
+    if (db_->GetIntProperty(&column_family, *property, &property_bytes))
+      size_bytes += property_bytes;
   }
   return size_bytes;
 }
 
 inline void StoreDatabase::collect_measurements(
-    const std::vector<rocksdb::ColumnFamilyHandle*>& families,
+    const std::vector<rocksdb::ColumnFamilyHandle*>& column_families,
     StoreMeasurements& measurements) const {
   measurements.size_bytes = 0;
-  for (rocksdb::ColumnFamilyHandle* family : families)
-    measurements.size_bytes += family_size_bytes(*family);
+  for (rocksdb::ColumnFamilyHandle* column_family : column_families)
+    measurements.size_bytes += column_family_size_bytes(*column_family);
   measurements.block_cache_bytes = block_cache_->GetUsage();
   measurements.memtable_bytes = db_options_.write_buffer_manager->memory_usage();
   measurements.compaction_count =
@@ -694,15 +711,15 @@ inline void StoreDatabase::collect_measurements(
 // Checks the column families of every group on disk, even if the caller has not opened that group.
 // Logs are checked last, because skipping their deleted entries may be slow.
 inline bool StoreDatabase::has_no_group_data() const {
-  std::vector families = {shared_families_[store_detail::kSystemRaftState],
-                          shared_families_[store_detail::kShardRaftState]};
-  for (const auto& [id, group_families] : list_group_families())
-    families.push_back(group_families.data_family);
-  for (const auto& [id, group_families] : list_group_families())
-    families.push_back(group_families.log_family);
-  for (rocksdb::ColumnFamilyHandle* family : families) {
+  std::vector column_families = {shared_column_families_[store_detail::kSystemRaftState],
+                                 shared_column_families_[store_detail::kShardRaftState]};
+  for (const auto& [id, group_column_families] : list_column_families_by_group())
+    column_families.push_back(group_column_families.data_column_family);
+  for (const auto& [id, group_column_families] : list_column_families_by_group())
+    column_families.push_back(group_column_families.log_column_family);
+  for (rocksdb::ColumnFamilyHandle* column_family : column_families) {
     const std::unique_ptr<rocksdb::Iterator> iterator(
-        db_->NewIterator(rocksdb::ReadOptions(), family));
+        db_->NewIterator(rocksdb::ReadOptions(), column_family));
     iterator->SeekToFirst();
     if (iterator->Valid() || !iterator->status().ok()) return false;
   }

@@ -121,7 +121,7 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 // selects one of the samples in the table property `encoded_samples`.
 // An unreadable row counts as live.
 [[nodiscard]] inline bool is_sampled_row_dead(
-    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family,
     const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers,
     std::string_view encoded_samples, double relative_position) {
   std::vector<std::pair<std::string_view, std::string_view>> samples;
@@ -136,7 +136,7 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   rocksdb::ReadOptions options;
   options.fill_cache = false;
   rocksdb::PinnableSlice value;
-  const rocksdb::Status status = db.Get(options, &family, {key.data(), key.size()}, &value);
+  const rocksdb::Status status = db.Get(options, &column_family, {key.data(), key.size()}, &value);
   return status.ok() ? hash_sampled_value(value) != hash : status.IsNotFound();
 }
 
@@ -150,22 +150,23 @@ struct DeadBytesEstimate {
   std::uint64_t tombstone_count = 0;  // exact count, over all tables and the active memtable
 };
 
-// Estimates how many bytes of `family` are deleted or overwritten data, by looking up at most 128
-// sampled rows. Returns zeros if the tables can't be read.
+// Estimates how many bytes of `column_family` are deleted or overwritten data, by looking up at
+// most 128 sampled rows. Returns zeros if the tables can't be read.
 [[nodiscard]] inline DeadBytesEstimate estimate_dead_bytes(
-    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family,
     const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers) {
   constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
   DeadBytesEstimate estimate;
   rocksdb::TablePropertiesCollection unordered_table_properties;
-  if (!db.GetPropertiesOfAllTables(&family, &unordered_table_properties).ok()) return estimate;
+  if (!db.GetPropertiesOfAllTables(&column_family, &unordered_table_properties).ok())
+    return estimate;
   const std::map properties_by_table(unordered_table_properties.begin(),
                                      unordered_table_properties.end());
   const auto table_size_bytes = [](const rocksdb::TableProperties& table) {
     return table.data_size + table.index_size + table.filter_size;
   };
-  db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable,
+  db.GetIntProperty(&column_family, rocksdb::DB::Properties::kNumDeletesActiveMemTable,
                     &estimate.tombstone_count);
   for (const auto& [name, table] : properties_by_table) {
     estimate.table_bytes += table_size_bytes(*table);
@@ -185,8 +186,8 @@ struct DeadBytesEstimate {
     for (; next_sample_offset < size_bytes; next_sample_offset += sample_distance_bytes) {
       const double relative_position =
           static_cast<double>(next_sample_offset) / static_cast<double>(size_bytes);
-      if (store_detail::is_sampled_row_dead(db, family, storage_numbers, samples_property->second,
-                                            relative_position))
+      if (store_detail::is_sampled_row_dead(db, column_family, storage_numbers,
+                                            samples_property->second, relative_position))
         estimate.dead_bytes += sample_distance_bytes;
     }
     next_sample_offset -= size_bytes;

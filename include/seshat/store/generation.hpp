@@ -43,24 +43,23 @@ namespace seshat {
 // One version of a group's data: a column family, with its write-behind buffer and row cache.
 class DataGeneration {
  public:
-  // Wraps the column family `family` and takes ownership of its handle. The state machine's
-  // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads that row and
-  // can't wait for the disk.
-  DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+  // Takes ownership of `handle`. The row with the AppliedState is pinned in the row cache, because
+  // INFO reads that row and can't wait for the disk.
+  DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& handle,
                  std::size_t row_cache_size_bytes, ReadTier nonblocking_read_tier,
                  ColumnFamilyMap::CorruptionCallback on_corruption)
       : db_(db),
-        column_family_(family),
+        column_family_(handle),
         // The expiry index is not cached, because only scans read it.
-        row_cache_(row_cache_size_bytes, kMachineStateRowKey,
+        row_cache_(row_cache_size_bytes, kAppliedStateRowKey,
                    {kExpiryRowPrefix, kDatabaseExpiryRowPrefix}),
         memory_only_view_(write_behind_buffer_, row_cache_,
-                          ColumnFamilyMap(db, family, ReadTier::kMemory)),
+                          ColumnFamilyMap(db, handle, ReadTier::kMemory)),
         nonblocking_view_(write_behind_buffer_, row_cache_,
-                          ColumnFamilyMap(db, family, nonblocking_read_tier, on_corruption)),
+                          ColumnFamilyMap(db, handle, nonblocking_read_tier, on_corruption)),
         blocking_disk_view_(
             write_behind_buffer_, row_cache_,
-            ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_corruption))) {}
+            ColumnFamilyMap(db, handle, ReadTier::kDisk, std::move(on_corruption))) {}
   DataGeneration(const DataGeneration&) = delete;
   DataGeneration& operator=(const DataGeneration&) = delete;
   ~DataGeneration() { db_.DestroyColumnFamilyHandle(&column_family_).PermitUncheckedError(); }
@@ -145,9 +144,9 @@ class CurrentGenerationView final : public OrderedMap {
 
 namespace store_detail {
 
-// Returns the key of the row that stores the group's MachineState.
-[[nodiscard]] inline std::string_view machine_state_row_key(GroupId group) {
-  return group == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey;
+// Returns the key of the row that stores the group's AppliedState.
+[[nodiscard]] inline std::string_view applied_state_row_key(GroupId group) {
+  return group == kSystemGroup ? kSystemAppliedStateKey : kAppliedStateRowKey;
 }
 // Returns the key of the row that names the group's current data column family.
 [[nodiscard]] inline std::string current_generation_key(GroupId group) {
@@ -156,8 +155,8 @@ namespace store_detail {
 
 // Returns the name of the column family that holds one generation of the group's data. Installing a
 // snapshot begins a new generation.
-[[nodiscard]] inline std::string generation_family_name(GroupId group, std::uint64_t generation) {
-  const std::string initial_name = initial_data_family_name(group);
+[[nodiscard]] inline std::string data_column_family_name(GroupId group, std::uint64_t generation) {
+  const std::string initial_name = initial_data_column_family_name(group);
   return generation == 0 ? initial_name : initial_name + "." + std::to_string(generation);
 }
 
@@ -165,7 +164,7 @@ namespace store_detail {
 // Returns nullopt if `name` is not a data column family of `group`.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_generation_number(std::string_view name,
                                                                           GroupId group) {
-  const std::string initial_name = initial_data_family_name(group);
+  const std::string initial_name = initial_data_column_family_name(group);
   if (name == initial_name) return 0;
   if (!name.starts_with(initial_name) || name[initial_name.size()] != '.') return std::nullopt;
   return parse_number<std::uint64_t>(name.substr(initial_name.size() + 1));

@@ -52,20 +52,20 @@ class StoreGroup {
     return {};
   }
   // Restores `state_machine` from disk, and returns the state and log with which Raft starts.
-  [[nodiscard]] Result<raft::Restored> load_state(StateMachine& state_machine,
-                                                  std::size_t applied_tail_bytes) {
-    const Result<MachineState> state =
+  [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
+                                               std::size_t max_preload_bytes) {
+    const Result<AppliedState> state =
         state_machine.load_state(data.current_generation()->blocking_disk_view());
     if (!state) return unusable_data_dir_error(state.error().text);
     machine = &state_machine;
     machine->on_batch_visible();
     // `state` was read from disk, so its applied index is also flushed and durable.
     applied_index = flushed_applied_index = durable_applied_index = state->applied_index.value;
-    return load_raft_state(*state, applied_tail_bytes);
+    return load_raft_state(*state, max_preload_bytes);
   }
   // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
-  [[nodiscard]] Result<raft::Restored> load_raft_state(const MachineState& state,
-                                                       std::size_t applied_tail_bytes);
+  [[nodiscard]] Result<raft::Restored> load_raft_state(const AppliedState& state,
+                                                       std::size_t max_preload_bytes);
   [[nodiscard]] LogStats log_stats() const {
     return {log.first_index(), log.last_index(), Index{durable_applied_index}, log.size_bytes()};
   }
@@ -102,17 +102,17 @@ class StoreGroup {
 
   // Creates an empty column family (a generation) that can later replace the group's current data.
   [[nodiscard]] Result<std::shared_ptr<const DataGeneration>> create_data_generation() {
-    const auto family = database_.create_data_family(id);
-    if (!family) return family.error();
-    return generation_from_family(**family);
+    const auto column_family = database_.create_data_column_family(id);
+    if (!column_family) return column_family.error();
+    return make_generation(**column_family);
   }
   // Prepares a snapshot installation by adding writes to `batch`. These writes make `generation`
   // the group's current data, and empty the log so that it continues after `state.applied_index`.
   [[nodiscard]] rocksdb::Status stage_snapshot_install(const DataGeneration& generation,
-                                                       const MachineState& state,
+                                                       const AppliedState& state,
                                                        rocksdb::WriteBatch& batch) {
     rocksdb::Status status =
-        batch.Put(&database_.shared_family(store_detail::kDefaultFamily),
+        batch.Put(&database_.shared_column_family(store_detail::kDefaultColumnFamily),
                   store_detail::current_generation_key(id), generation.column_family().GetName());
     if (!status.ok()) return status;
     return log.reset_to_snapshot({state.applied_index, state.applied_term}, batch);
@@ -158,12 +158,12 @@ class StoreGroup {
   [[nodiscard]] static store_detail::ColumnFamilyIndex raft_state_column_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemRaftState : store_detail::kShardRaftState;
   }
-  // Creates a DataGeneration (the group's data with its caches) for the column family `family`.
-  [[nodiscard]] std::shared_ptr<const DataGeneration> generation_from_family(
-      rocksdb::ColumnFamilyHandle& family) const {
-    return std::make_shared<const DataGeneration>(database_.db(), family, row_cache_limit_bytes(),
-                                                  database_.nonblocking_read_tier(),
-                                                  on_corruption_);
+  // Wraps `column_family` in a DataGeneration: the group's data with its caches.
+  [[nodiscard]] std::shared_ptr<const DataGeneration> make_generation(
+      rocksdb::ColumnFamilyHandle& column_family) const {
+    return std::make_shared<const DataGeneration>(
+        database_.db(), column_family, row_cache_limit_bytes(), database_.nonblocking_read_tier(),
+        on_corruption_);
   }
   // Returns the size limit of the group's row cache. A group without Redis keys gets a small cache.
   // The SQL group also gets a small cache, because its rows are read only once.
@@ -213,20 +213,20 @@ inline StoreGroup::StoreGroup(const GroupInfo& info, StoreDatabase& database,
                               ColumnFamilyMap::CorruptionCallback on_corruption)
     : id(info.id),
       kind(info.kind),
-      log(database.db(), *database.column_families_of(id).log_family,
-          database.shared_family(raft_state_column_family(id)),
+      log(database.db(), *database.column_families_of(id).log_column_family,
+          database.shared_column_family(raft_state_column_family(id)),
           database.column_families_of(id).log_low_watermark,
-          store_detail::uses_builtin_families(id) ? "" : ":" + std::to_string(id.value)),
+          store_detail::uses_builtin_column_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
       on_corruption_(std::move(on_corruption)) {
-  data.switch_to_generation(generation_from_family(*database.take_data_family(id)));
+  data.switch_to_generation(make_generation(*database.take_data_column_family(id)));
 }
 
-inline Result<raft::Restored> StoreGroup::load_raft_state(const MachineState& state,
-                                                          std::size_t applied_tail_bytes) {
+inline Result<raft::Restored> StoreGroup::load_raft_state(const AppliedState& state,
+                                                          std::size_t max_preload_bytes) {
   Result<std::optional<raft::HardState>> hard_state = log.hard_state();
   if (!hard_state) return unusable_data_dir_error(hard_state.error().text);
-  Result<raft::Restored> restored = log.load_state(state.applied_index, applied_tail_bytes);
+  Result<raft::Restored> restored = log.load_entries(state.applied_index, max_preload_bytes);
   if (!restored) return inconsistency_error(restored.error().text);
   if (*hard_state) restored->hard_state = **hard_state;
   restored->configuration = state.configuration;
@@ -347,12 +347,12 @@ class StoreGroups {
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_column_families(
     const StoreDatabase& database, const StoreGroups& groups,
     std::vector<std::shared_ptr<const DataGeneration>>& generations) {
-  std::vector<rocksdb::ColumnFamilyHandle*> families = database.non_data_column_families();
+  std::vector<rocksdb::ColumnFamilyHandle*> column_families = database.non_data_column_families();
   for (const StoreGroup& group : groups) {
     generations.push_back(group.data.current_generation());
-    families.push_back(&generations.back()->column_family());
+    column_families.push_back(&generations.back()->column_family());
   }
-  return families;
+  return column_families;
 }
 
 }  // namespace seshat

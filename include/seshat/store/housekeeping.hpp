@@ -44,9 +44,9 @@ class StoreHousekeeping {
       if (group.id == kSystemGroup) continue;
       const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
       std::string value_buffer;
-      MachineState state;
+      AppliedState state;
       const ColumnFamilyMap flushed_rows(db(), generation->column_family(), ReadTier::kDisk);
-      if (read_machine_state(flushed_rows, value_buffer, state) != Lookup::kFound) continue;
+      if (read_applied_state(flushed_rows, value_buffer, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.durable_applied_index}) continue;  // not durable yet
       database_.column_families_of(group.id).emptied_database_tracker->update_from_durable_state(
           state);

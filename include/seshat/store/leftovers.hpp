@@ -44,14 +44,14 @@ namespace seshat {
 // Merges small tables that are next to each other in a level. The merge is quick, because large
 // tables are not rewritten. Tables that RocksDB is compacting right now are left until the next
 // node start.
-inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family) {
+inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family) {
   constexpr std::uint64_t kSmallTableBytes = 1 << 20;
   constexpr std::size_t kMinTablesToMerge = 4;
   rocksdb::CompactionOptions options;
-  options.compression = rocksdb::kDisableCompressionOption;  // use the family's compression
-  rocksdb::ColumnFamilyMetaData family_metadata;
-  db.GetColumnFamilyMetaData(&family, &family_metadata);
-  for (const rocksdb::LevelMetaData& level : family_metadata.levels) {
+  options.compression = rocksdb::kDisableCompressionOption;  // use the column family's setting
+  rocksdb::ColumnFamilyMetaData column_family_metadata;
+  db.GetColumnFamilyMetaData(&column_family, &column_family_metadata);
+  for (const rocksdb::LevelMetaData& level : column_family_metadata.levels) {
     if (level.level == 0) continue;  // RocksDB itself limits the number of level-0 tables
     std::vector<std::vector<std::string>> small_table_runs(1);
     for (const rocksdb::SstFileMetaData& table : level.files) {
@@ -63,7 +63,7 @@ inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& fam
     }
     for (const std::vector<std::string>& run : small_table_runs) {
       if (run.size() < kMinTablesToMerge) continue;
-      db.CompactFiles(options, &family, run, level.level).PermitUncheckedError();
+      db.CompactFiles(options, &column_family, run, level.level).PermitUncheckedError();
     }
   }
 }

@@ -77,13 +77,13 @@ struct LogKey {
 // Returns how many entries at the front of `entries` go into one row. `entries` must not be empty.
 [[nodiscard]] std::size_t count_entries_fitting_in_row(std::span<const raft::Entry> entries);
 
-// Returns an iterator over the rows of `log_family` that does not fill the block cache.
+// Returns an iterator over the rows of `log_column_family` that does not fill the block cache.
 [[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_row_iterator(
-    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family);
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_column_family);
 
-// Returns the index of the last entry in the last row of `log_family`, or 0 if there are no rows.
+// Returns the index of the last entry in `log_column_family`, or 0 if it has no rows.
 [[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db,
-                                              rocksdb::ColumnFamilyHandle& log_family);
+                                              rocksdb::ColumnFamilyHandle& log_column_family);
 
 // Returns "log entry N", for error messages.
 [[nodiscard]] inline std::string describe_entry(Index index) {
@@ -93,8 +93,8 @@ struct LogKey {
 // A cursor that reads log entries in order, and loads only the RocksDB rows that it needs.
 class LogReader {
  public:
-  LogReader(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family, Index first_index)
-      : row_iterator_(log_row_iterator(db, log_family)), next_index_(first_index) {
+  LogReader(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_column_family, Index first_index)
+      : row_iterator_(log_row_iterator(db, log_column_family)), next_index_(first_index) {
     row_iterator_->SeekForPrev(log_key(first_index).slice());
   }
 
@@ -138,10 +138,10 @@ class LogReader {
 inline LogKey log_key(Index first_index) {
   LogKey key;
   std::copy(kLogKeyPrefix.begin(), kLogKeyPrefix.end(), key.bytes.begin());
-  std::uint64_t remaining_digits = first_index.value;
+  std::uint64_t remaining_value = first_index.value;
   for (std::size_t position = key.bytes.size(); position > kLogKeyPrefix.size();
-       remaining_digits /= 10) {
-    key.bytes[--position] = static_cast<char>('0' + remaining_digits % 10);
+       remaining_value /= 10) {
+    key.bytes[--position] = static_cast<char>('0' + remaining_value % 10);
   }
   return key;
 }
@@ -172,11 +172,11 @@ inline std::size_t count_entries_fitting_in_row(std::span<const raft::Entry> ent
 }
 
 inline std::unique_ptr<rocksdb::Iterator> log_row_iterator(
-    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family) {
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_column_family) {
   rocksdb::ReadOptions options;
   options.fill_cache = false;
   options.total_order_seek = true;
-  return std::unique_ptr<rocksdb::Iterator>(db.NewIterator(options, &log_family));
+  return std::unique_ptr<rocksdb::Iterator>(db.NewIterator(options, &log_column_family));
 }
 
 // Decodes the entries in the iterator's current row.
@@ -192,8 +192,9 @@ inline Result<std::vector<raft::Entry>> decode_current_row(const rocksdb::Iterat
   return entries;
 }
 
-inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family) {
-  const auto iterator = log_row_iterator(db, log_family);
+inline Result<Index> last_stored_index(rocksdb::DB& db,
+                                       rocksdb::ColumnFamilyHandle& log_column_family) {
+  const auto iterator = log_row_iterator(db, log_column_family);
   iterator->SeekToLast();
   if (!iterator->status().ok())
     return Error{"the log can't be read: " + iterator->status().ToString()};
@@ -352,12 +353,12 @@ class StoreLog {
     Term term;
   };
 
-  StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_family,
-           rocksdb::ColumnFamilyHandle& raft_state_family,
+  StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log_column_family,
+           rocksdb::ColumnFamilyHandle& raft_state_column_family,
            std::shared_ptr<LogLowWatermark> low_watermark, const std::string& key_suffix)
       : db_(db),
-        log_family_(log_family),
-        raft_state_family_(raft_state_family),
+        log_column_family_(log_column_family),
+        raft_state_column_family_(raft_state_column_family),
         hard_state_key_("state" + key_suffix),
         last_compacted_entry_key_("base" + key_suffix),
         low_watermark_(std::move(low_watermark)) {}
@@ -410,19 +411,19 @@ class StoreLog {
     // Keep the row that holds the last compacted entry, and drop only the rows before it. That row
     // may also hold later entries, which the log can need after a crash.
     advance_low_watermark(Index{durable_compacted_index_});
-    store_detail::reclaim_log_space(db_, log_family_, low_watermark_->first_needed_key(),
+    store_detail::reclaim_log_space(db_, log_column_family_, low_watermark_->first_needed_key(),
                                     min_bytes_to_compact);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
   // Returns the log that Raft starts with. It contains all entries after `applied_index`. It also
-  // contains up to `applied_tail_bytes` of earlier entries, for followers that are slightly behind.
-  [[nodiscard]] Result<raft::Restored> load_state(Index applied_index,
-                                                  std::size_t applied_tail_bytes) const;
+  // contains up to `max_preload_bytes` of earlier entries, for followers that are slightly behind.
+  [[nodiscard]] Result<raft::Restored> load_entries(Index applied_index,
+                                                    std::size_t max_preload_bytes) const;
   // Returns the entries that `fetch` asks for, and the term of the entry before them. Returns no
   // entries if they have been deleted.
   [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
-    Result<FetchedEntries> fetched = read_entries_ignoring_compaction(fetch);
+    Result<FetchedEntries> fetched = read_entries_unchecked(fetch);
     // Discard the result if log compaction deleted these entries during the read. The result could
     // be incomplete, or contain stale entries that had been overwritten after a conflict.
     if (fetch.from < first_index()) return FetchedEntries{};
@@ -440,8 +441,8 @@ class StoreLog {
   // Loads the log's base: the index and term of the entry that precedes the log.
   [[nodiscard]] Result<void> load_last_compacted_entry() {
     std::string bytes;
-    const rocksdb::Status status =
-        db_.Get(rocksdb::ReadOptions(), &raft_state_family_, last_compacted_entry_key_, &bytes);
+    const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &raft_state_column_family_,
+                                           last_compacted_entry_key_, &bytes);
     if (status.IsNotFound()) return {};
     if (!status.ok()) return Error{"the log's base can't be read: " + status.ToString()};
     Result<raft::Entry> base = codec::decode_entry(bytes);
@@ -455,22 +456,19 @@ class StoreLog {
   // Records the first index of each new term in `entries`. Forgets any term whose first entry is
   // being overwritten.
   void record_term_starts(std::span<const raft::Entry> entries) {
-    std::erase_if(first_entry_of_each_term_,
+    std::erase_if(term_starts_,
                   [&](IndexAndTerm start) { return start.index >= entries.front().index; });
     for (const raft::Entry& entry : entries) {
-      const bool starts_new_term =
-          first_entry_of_each_term_.empty() || first_entry_of_each_term_.back().term != entry.term;
-      if (starts_new_term) first_entry_of_each_term_.push_back({entry.index, entry.term});
+      const bool starts_new_term = term_starts_.empty() || term_starts_.back().term != entry.term;
+      if (starts_new_term) term_starts_.push_back({entry.index, entry.term});
     }
   }
   // Returns the term of entry `index`. Avoids the disk if possible, because reading a large entry
   // would delay the next log write. Only the writing thread may call this function.
   [[nodiscard]] Result<Term> term_at_compaction_point(Index index) {
-    while (first_entry_of_each_term_.size() > 1 && first_entry_of_each_term_[1].index <= index)
-      first_entry_of_each_term_.pop_front();
-    const bool is_term_cached =
-        !first_entry_of_each_term_.empty() && first_entry_of_each_term_.front().index <= index;
-    return is_term_cached ? first_entry_of_each_term_.front().term : term_of(index);
+    while (term_starts_.size() > 1 && term_starts_[1].index <= index) term_starts_.pop_front();
+    const bool is_term_cached = !term_starts_.empty() && term_starts_.front().index <= index;
+    return is_term_cached ? term_starts_.front().term : term_of(index);
   }
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
@@ -482,10 +480,10 @@ class StoreLog {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
                   kFirstReleaseRecordVersion);
-    return batch.Put(&raft_state_family_, last_compacted_entry_key_, bytes);
+    return batch.Put(&raft_state_column_family_, last_compacted_entry_key_, bytes);
   }
   [[nodiscard]] store_detail::LogReader reader_starting_at(Index start_index) const {
-    return {db_, log_family_, start_index};
+    return {db_, log_column_family_, start_index};
   }
   [[nodiscard]] Result<Term> term_of(Index index) const {
     if (const IndexAndTerm base = last_compacted_entry(); index == base.index) return base.term;
@@ -495,14 +493,13 @@ class StoreLog {
   }
   // Reads the entries that `fetch` asks for. Stops at the size limit of `fetch`, but always reads
   // at least one entry.
-  [[nodiscard]] Result<FetchedEntries> read_entries_ignoring_compaction(
-      const raft::Fetch& fetch) const;
+  [[nodiscard]] Result<FetchedEntries> read_entries_unchecked(const raft::Fetch& fetch) const;
   [[nodiscard]] Result<Index> first_index_to_preload(Index applied_index,
                                                      std::size_t max_preload_bytes) const;
 
   rocksdb::DB& db_;
-  rocksdb::ColumnFamilyHandle& log_family_;
-  rocksdb::ColumnFamilyHandle& raft_state_family_;
+  rocksdb::ColumnFamilyHandle& log_column_family_;
+  rocksdb::ColumnFamilyHandle& raft_state_column_family_;
   const std::string hard_state_key_;
   const std::string last_compacted_entry_key_;
   // The lowest RocksDB key of this log that is still needed.
@@ -510,7 +507,7 @@ class StoreLog {
   // The index of the last entry that a durable log compaction has removed.
   std::atomic<std::uint64_t> durable_compacted_index_{0};
   // The first entry of each term that append() has seen. Only the writing thread uses it.
-  std::deque<IndexAndTerm> first_entry_of_each_term_;
+  std::deque<IndexAndTerm> term_starts_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
   IndexAndTerm last_compacted_entry_;
   Index last_index_;
@@ -524,7 +521,7 @@ class StoreLog {
 
 inline Result<void> StoreLog::load() {
   if (Result<void> loaded = load_last_compacted_entry(); !loaded) return loaded;
-  const Result<Index> last_index_on_disk = store_detail::last_stored_index(db_, log_family_);
+  const Result<Index> last_index_on_disk = store_detail::last_stored_index(db_, log_column_family_);
   if (!last_index_on_disk) return last_index_on_disk.error();
   last_index_ = std::max(*last_index_on_disk, last_compacted_entry_.index);
   if (last_index_ > last_compacted_entry_.index) {
@@ -555,7 +552,8 @@ inline void StoreLog::estimate_initial_size() {
     const store_detail::LogKey end_key = store_detail::log_key(range_last_index + 1);
     const rocksdb::Range range{begin_key.slice(), end_key.slice()};
     std::uint64_t size_bytes = 0;
-    db_.GetApproximateSizes(options, &log_family_, &range, 1, &size_bytes).PermitUncheckedError();
+    db_.GetApproximateSizes(options, &log_column_family_, &range, 1, &size_bytes)
+        .PermitUncheckedError();
     size_estimator_.record_append(range_last_index, size_bytes);
     previous_range_last_index = range_last_index;
   }
@@ -565,7 +563,8 @@ inline rocksdb::Status StoreLog::append(const raft::Write& write, rocksdb::Write
   rocksdb::Status status;
   if (!write.entries.empty()) status = append(write.entries, batch);
   if (status.ok() && write.hard_state) {
-    status = batch.Put(&raft_state_family_, hard_state_key_, codec::encode(*write.hard_state));
+    status =
+        batch.Put(&raft_state_column_family_, hard_state_key_, codec::encode(*write.hard_state));
   }
   return status;
 }
@@ -579,7 +578,8 @@ inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
   // tombstone would slow down all later reads of the log. Conflicts are rare and involve few
   // entries.
   for (Index stale_index = first_new_index + 1; stale_index <= last_index_; ++stale_index) {
-    rocksdb::Status status = batch.Delete(&log_family_, store_detail::log_key(stale_index).slice());
+    rocksdb::Status status =
+        batch.Delete(&log_column_family_, store_detail::log_key(stale_index).slice());
     if (!status.ok()) return status;
   }
   {
@@ -593,7 +593,7 @@ inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
     const store_detail::LogKey key = store_detail::log_key(row_entries.front().index);
     encode_buffer_.clear();
     codec::encode(row_entries, encode_buffer_);
-    rocksdb::Status status = batch.Put(&log_family_, key.slice(), encode_buffer_);
+    rocksdb::Status status = batch.Put(&log_column_family_, key.slice(), encode_buffer_);
     if (!status.ok()) return status;
     entries = entries.subspan(row_entries.size());
     const std::lock_guard lock(mutex_);
@@ -623,7 +623,7 @@ inline Result<bool> StoreLog::compact_through(Index through_index, rocksdb::Writ
 // Allows the removal of all rows before the row that contains entry `index`. This function reads
 // that row from disk, so it is slow if the row is large.
 inline void StoreLog::advance_low_watermark(Index index) {
-  const auto iterator = store_detail::log_row_iterator(db_, log_family_);
+  const auto iterator = store_detail::log_row_iterator(db_, log_column_family_);
   iterator->SeekForPrev(store_detail::log_key(index).slice());
   if (iterator->Valid()) low_watermark_->advance_to(iterator->key().ToString());
 }
@@ -634,10 +634,10 @@ inline void StoreLog::advance_low_watermark(Index index) {
 inline rocksdb::Status StoreLog::reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch) {
   rocksdb::Status status = stage_last_compacted_entry(base, batch);
   if (status.ok() && last_index_ > base.index) {
-    status = batch.DeleteRange(&log_family_, store_detail::log_key(Index{0}).slice(),
+    status = batch.DeleteRange(&log_column_family_, store_detail::log_key(Index{0}).slice(),
                                store_detail::log_key(last_index_ + 1).slice());
   }
-  first_entry_of_each_term_.clear();
+  term_starts_.clear();
   const std::lock_guard lock(mutex_);
   last_compacted_entry_ = base;
   last_index_ = base.index;
@@ -648,7 +648,7 @@ inline rocksdb::Status StoreLog::reset_to_snapshot(IndexAndTerm base, rocksdb::W
 inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   std::string bytes;
   const rocksdb::Status status =
-      db_.Get(rocksdb::ReadOptions(), &raft_state_family_, hard_state_key_, &bytes);
+      db_.Get(rocksdb::ReadOptions(), &raft_state_column_family_, hard_state_key_, &bytes);
   if (status.IsNotFound()) return std::optional<raft::HardState>{};
   if (!status.ok()) return Error{"term and vote can't be read: " + status.ToString()};
   Result<raft::HardState> state = codec::decode_hard_state(bytes);
@@ -662,7 +662,7 @@ inline Result<Index> StoreLog::first_index_to_preload(Index applied_index,
                                                       std::size_t max_preload_bytes) const {
   Index start_index = applied_index + 1;
   std::size_t preload_bytes = 0;
-  const auto iterator = store_detail::log_row_iterator(db_, log_family_);
+  const auto iterator = store_detail::log_row_iterator(db_, log_column_family_);
   iterator->SeekForPrev(store_detail::log_key(applied_index).slice());
   for (; start_index > last_compacted_entry_.index + 1 && iterator->Valid(); iterator->Prev()) {
     preload_bytes += iterator->value().size();
@@ -676,8 +676,8 @@ inline Result<Index> StoreLog::first_index_to_preload(Index applied_index,
   return start_index;
 }
 
-inline Result<raft::Restored> StoreLog::load_state(Index applied_index,
-                                                   std::size_t applied_tail_bytes) const {
+inline Result<raft::Restored> StoreLog::load_entries(Index applied_index,
+                                                     std::size_t max_preload_bytes) const {
   raft::Restored restored;
   restored.applied_index = applied_index;
   if (applied_index > last_index_) {
@@ -689,7 +689,7 @@ inline Result<raft::Restored> StoreLog::load_state(Index applied_index,
         "the log begins at entry " + std::to_string(last_compacted_entry_.index.value + 1) +
         ", but the state machine has applied only entry " + std::to_string(applied_index.value)};
   }
-  const Result<Index> start_index = first_index_to_preload(applied_index, applied_tail_bytes);
+  const Result<Index> start_index = first_index_to_preload(applied_index, max_preload_bytes);
   if (!start_index) return start_index.error();
   restored.first_index = last_compacted_entry_.index + 1;
   restored.base_index = *start_index - 1;
@@ -705,7 +705,7 @@ inline Result<raft::Restored> StoreLog::load_state(Index applied_index,
   return restored;
 }
 
-inline Result<StoreLog::FetchedEntries> StoreLog::read_entries_ignoring_compaction(
+inline Result<StoreLog::FetchedEntries> StoreLog::read_entries_unchecked(
     const raft::Fetch& fetch) const {
   FetchedEntries fetched;
   const Result<Term> prev_log_term = term_of(fetch.from - 1);

@@ -50,10 +50,10 @@ class ColumnFamilyMap final : public OrderedMap {
   // A callback that runs on the reading thread when a read finds corrupt data.
   using CorruptionCallback = std::function<void(const rocksdb::Status&)>;
 
-  ColumnFamilyMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadTier read_tier,
+  ColumnFamilyMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family, ReadTier read_tier,
                   CorruptionCallback on_corruption = nullptr)
       : db_(&db),
-        family_(&family),
+        column_family_(&column_family),
         read_tier_(read_tier),
         on_corruption_(std::move(on_corruption)) {
     // State machine data has no range deletions. Ignoring them saves a check in every table.
@@ -73,7 +73,7 @@ class ColumnFamilyMap final : public OrderedMap {
     // setting `value`.
     value.clear();
     const NonblockingReadScope scope(read_tier_ == ReadTier::kFileCache);
-    status = db_->Get(read_options_, family_, to_slice(key), &value);
+    status = db_->Get(read_options_, column_family_, to_slice(key), &value);
     if (status.IsCorruption() && on_corruption_) on_corruption_(status);
     if (read_tier_ == ReadTier::kMemory && status.ok() && value.empty())
       return Lookup::kNotInMemory;
@@ -97,7 +97,7 @@ class ColumnFamilyMap final : public OrderedMap {
     rocksdb::ReadOptions options = read_options_;
     options.snapshot = &snapshot;
     options.value_size_soft_limit = 4 << 20;
-    db_->MultiGet(options, family_, keys.size(), key_slices.data(), values, statuses.data());
+    db_->MultiGet(options, column_family_, keys.size(), key_slices.data(), values, statuses.data());
     for (std::size_t i = 0; i < keys.size(); ++i) {
       if (statuses[i].IsCorruption() && on_corruption_) on_corruption_(statuses[i]);
       lookups[i] = statuses[i].IsAborted() ? Lookup::kNotInMemory : to_lookup_result(statuses[i]);
@@ -129,7 +129,7 @@ class ColumnFamilyMap final : public OrderedMap {
     if (on_tombstone_run) options.max_skippable_internal_keys = 1024;
     const rocksdb::Slice upper_bound = to_slice(to);
     options.iterate_upper_bound = &upper_bound;
-    const std::unique_ptr<rocksdb::Iterator> iterator(db_->NewIterator(options, family_));
+    const std::unique_ptr<rocksdb::Iterator> iterator(db_->NewIterator(options, column_family_));
     std::string skip_to_key;
     iterator->Seek(to_slice(from));
     while (iterator->Valid() || (on_tombstone_run && iterator->status().IsIncomplete())) {
@@ -159,7 +159,7 @@ class ColumnFamilyMap final : public OrderedMap {
 
  private:
   rocksdb::DB* db_ = nullptr;
-  rocksdb::ColumnFamilyHandle* family_ = nullptr;
+  rocksdb::ColumnFamilyHandle* column_family_ = nullptr;
   ReadTier read_tier_ = ReadTier::kDisk;
   rocksdb::ReadOptions read_options_;
   // May be null.
@@ -349,8 +349,8 @@ class StoreBatch final : public Batch {
   void commit(Index last_index) { write_behind_buffer_.add_batch(changes_, last_index); }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    const Lookup lookup = remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory
-                                                            : get_ignoring_read_budget(key, value);
+    const Lookup lookup =
+        remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory : get_unmetered(key, value);
     if (lookup == Lookup::kNotInMemory) has_unanswered_lookup_ = true;
     const std::size_t found_bytes = lookup == Lookup::kFound ? value.size() : 0;
     remaining_read_budget_bytes_ -=
@@ -365,7 +365,7 @@ class StoreBatch final : public Batch {
   }
   void put(std::string_view key, std::string_view value) override {
     const RowTable::Row& row = changes_.put(key, value);
-    if (scanner_) scanner_->add_to_written_row_index(row);
+    if (scanner_) scanner_->track_written_row(row);
   }
   void erase(std::string_view key) override { changes_.find_or_add_tombstone(key).mark_deleted(); }
   void roll_back() override {
@@ -375,7 +375,7 @@ class StoreBatch final : public Batch {
 
  private:
   // Looks up `key` in this batch's changes, and then in the stored data.
-  [[nodiscard]] Lookup get_ignoring_read_budget(std::string_view key, std::string& value) const {
+  [[nodiscard]] Lookup get_unmetered(std::string_view key, std::string& value) const {
     const std::optional<bool> has_value = changes_.get(RowTable::hash_of(key), key, value);
     if (has_value) return *has_value ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/options.hpp - the options of a store, and how it configures RocksDB.
 //
-// Each node has one database with at least seven column families. The family `default` holds the
-// node's identity, and the name of each group's current data family. The others are:
+// Each node has one database with at least seven column families. `default` holds the node's
+// identity, and the name of each group's current data column family. The others are:
 //
 //                   system group        first shard       each further group, such as group 2
 //   log             system_raft_log     data_raft_log     group_2_log
 //   term and vote   system_raft_state   data_raft_state   (also in data_raft_state)
 //   applied data    system_data         data_kv           group_2_rows
 //
-// Installing a snapshot replaces a data family with a numbered one; see store/generation.hpp.
+// Installing a snapshot replaces a data column family with a numbered one (store/generation.hpp).
 //
 // Threads: none inside.
 #ifndef SESHAT_STORE_OPTIONS_HPP
@@ -40,7 +40,7 @@
 #include <string>
 #include <vector>
 
-#include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/origin.hpp"
 #include "seshat/config/open_file_budget.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/store/disk_space.hpp"
@@ -73,7 +73,7 @@ struct StoreOptions {
   // After a crash, the unwritten changes are applied again from the Raft log.
   std::uint64_t write_behind_interval_ms = 3000;
 
-  // The memtable size of one column family. All families together may use 1.5 times as much.
+  // The memtable size of one column family. All of them together may use 1.5 times as much.
   std::size_t write_buffer_size_bytes = 64u << 20;
   // Memory for applied changes that are not in RocksDB yet, including the batch being written. This
   // memory is divided among the shards.
@@ -95,7 +95,7 @@ namespace store_detail {
 
 // The column families that every data directory has, as indexes into kColumnFamilyNames.
 enum ColumnFamilyIndex : std::size_t {
-  kDefaultFamily,
+  kDefaultColumnFamily,
   kSystemLog,
   kSystemRaftState,
   kSystemData,
@@ -109,15 +109,17 @@ inline constexpr std::array<const char*, 7> kColumnFamilyNames{
     "data_raft_state", "data_kv"};
 
 // Returns whether the column families of `group` exist in every data directory.
-[[nodiscard]] inline bool uses_builtin_families(GroupId group) { return group <= kFirstDataGroup; }
-[[nodiscard]] inline std::string log_family_name(GroupId group) {
-  if (!uses_builtin_families(group)) return "group_" + std::to_string(group.value) + "_log";
+[[nodiscard]] inline bool uses_builtin_column_families(GroupId group) {
+  return group <= kFirstDataGroup;
+}
+[[nodiscard]] inline std::string log_column_family_name(GroupId group) {
+  if (!uses_builtin_column_families(group)) return "group_" + std::to_string(group.value) + "_log";
   return kColumnFamilyNames[group == kSystemGroup ? kSystemLog : kFirstShardLog];
 }
 // Returns the name of the group's initial data column family. Installing a snapshot replaces that
-// family with a new one.
-[[nodiscard]] inline std::string initial_data_family_name(GroupId group) {
-  if (!uses_builtin_families(group)) return "group_" + std::to_string(group.value) + "_rows";
+// column family with a new one.
+[[nodiscard]] inline std::string initial_data_column_family_name(GroupId group) {
+  if (!uses_builtin_column_families(group)) return "group_" + std::to_string(group.value) + "_rows";
   return kColumnFamilyNames[group == kSystemGroup ? kSystemData : kFirstShardData];
 }
 
@@ -254,16 +256,16 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   return rocksdb::NewLRUCache(cache_options);
 }
 
-[[nodiscard]] inline rocksdb::ColumnFamilyOptions make_family_options(
-    ColumnFamilyIndex family, const StoreOptions& options,
+[[nodiscard]] inline rocksdb::ColumnFamilyOptions make_column_family_options(
+    ColumnFamilyIndex column_family, const StoreOptions& options,
     const std::shared_ptr<rocksdb::Cache>& block_cache) {
-  rocksdb::ColumnFamilyOptions family_options;
-  family_options.write_buffer_size = options.write_buffer_size_bytes;
-  family_options.max_write_buffer_number = 3;
-  family_options.target_file_size_base = 64u << 20;
-  family_options.compaction_style = rocksdb::kCompactionStyleLevel;
-  family_options.level_compaction_dynamic_level_bytes = true;
-  family_options.compression = preferred_compression();
+  rocksdb::ColumnFamilyOptions column_family_options;
+  column_family_options.write_buffer_size = options.write_buffer_size_bytes;
+  column_family_options.max_write_buffer_number = 3;
+  column_family_options.target_file_size_base = 64u << 20;
+  column_family_options.compaction_style = rocksdb::kCompactionStyleLevel;
+  column_family_options.level_compaction_dynamic_level_bytes = true;
+  column_family_options.compression = preferred_compression();
 
   rocksdb::BlockBasedTableOptions table_options;
   table_options.format_version = kTableFormatVersion;
@@ -272,10 +274,12 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   table_options.cache_index_and_filter_blocks = true;
   table_options.cache_index_and_filter_blocks_with_high_priority = true;
   table_options.pin_l0_filter_and_index_blocks_in_cache = true;
-  if (family == kFirstShardData) {
-    family_options.disable_auto_compactions = true;  // StoreCompactor runs the compactions instead
+  if (column_family == kFirstShardData) {
+    column_family_options.disable_auto_compactions =
+        true;  // StoreCompactor runs the compactions instead
     // Level 0 is rewritten soon, so compressing it does not pay.
-    family_options.compression_per_level = {rocksdb::kNoCompression, family_options.compression};
+    column_family_options.compression_per_level = {rocksdb::kNoCompression,
+                                                   column_family_options.compression};
     // A Bloom filter speeds up lookups of absent keys: a SET checks whether its key exists.
     table_options.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
     table_options.whole_key_filtering = true;
@@ -288,23 +292,24 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
     table_options.index_block_restart_interval = 8;
     // Keep the memtable's Bloom filter small, because writes wait while RocksDB zeroes the filter
     // of each new memtable. This ratio gives about 8 bits per 100-byte row.
-    family_options.memtable_prefix_bloom_size_ratio = 0.01;
-    family_options.memtable_whole_key_filtering = true;
+    column_family_options.memtable_prefix_bloom_size_ratio = 0.01;
+    column_family_options.memtable_whole_key_filtering = true;
   }
-  family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
-  return family_options;
+  column_family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
+  return column_family_options;
 }
 
-// Returns the options for the log or data column family of any shard except the first. The family's
+// Returns the options for the log or data column family of any shard except the first. Its
 // memtables allocate memory in small blocks. Large blocks would waste the memory budget that all
-// families share, because RocksDB counts even a nearly empty block in full.
-[[nodiscard]] inline rocksdb::ColumnFamilyOptions extra_shard_family_options(
-    ColumnFamilyIndex family, StoreOptions options,
+// column families share, because RocksDB counts even a nearly empty block in full.
+[[nodiscard]] inline rocksdb::ColumnFamilyOptions extra_shard_column_family_options(
+    ColumnFamilyIndex column_family, StoreOptions options,
     const std::shared_ptr<rocksdb::Cache>& block_cache) {
   options.write_buffer_size_bytes /= 4;
-  rocksdb::ColumnFamilyOptions family_options = make_family_options(family, options, block_cache);
-  family_options.arena_block_size = 64 << 10;
-  return family_options;
+  rocksdb::ColumnFamilyOptions column_family_options =
+      make_column_family_options(column_family, options, block_cache);
+  column_family_options.arena_block_size = 64 << 10;
+  return column_family_options;
 }
 
 // Returns the store options for a server that runs with `config`.
@@ -313,8 +318,8 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.data_dir = config.node.data_dir;
   options.node_id = NodeId{config.node.id};
   options.groups_to_open = {kSystemGroup, kFirstDataGroup};
-  options.origin = origin_from_settings(make_founding_settings(config));
-  options.initial_shard_count = make_founding_settings(config).shards;
+  options.origin = origin_from_settings(make_bootstrap_settings(config));
+  options.initial_shard_count = make_bootstrap_settings(config).shards;
   options.memory_limit_bytes = config.storage.memory_mb << 20;
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;

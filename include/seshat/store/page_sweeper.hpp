@@ -41,8 +41,8 @@ class PageSweeper {
   // Finds the rows in `rows` that mark a collection as deleted, and remembers them for sweeping.
   // The caller must write `rows` to `generation` before the next sweep_one_batch().
   void track_garbage_markers(const DataGeneration& generation, const RowTable& rows) {
-    const std::uint32_t family_id = generation.column_family().GetID();
-    if (std::exchange(column_family_id_, family_id) != family_id) {
+    const std::uint32_t column_family_id = generation.column_family().GetID();
+    if (std::exchange(column_family_id_, column_family_id) != column_family_id) {
       last_swept_key_by_marker_.clear();
       marker_scan_resume_key_ = collections::kGarbageMarkerPrefix;
     }
@@ -76,7 +76,7 @@ class PageSweeper {
     if (!ok) return rocksdb::Status::Corruption("pages can't be swept");
     if (batch.Count() == 0) return {};
     rocksdb::WriteOptions options;
-    options.ignore_missing_column_families = true;  // installing a snapshot may drop the family
+    options.ignore_missing_column_families = true;  // a snapshot may replace the column family
     return database.write(options, batch);
   }
 

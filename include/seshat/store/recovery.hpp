@@ -63,11 +63,11 @@ class OfflineRecovery {
     return options;
   }
 
-  // Opens the database and loads all groups. If `should_load_applied_tail` is set and there are
-  // several shards, also loads each shard's recently applied entries. Those entries are needed to
-  // find multi-shard transactions.
-  [[nodiscard]] Result<void> open_and_load_groups(bool should_load_applied_tail = false) {
-    constexpr std::size_t kMaxAppliedTailBytes = 512 << 20;
+  // Opens the database and loads all groups. If `should_preload_applied_entries` is set and there
+  // are several shards, also loads each shard's recently applied entries. Those entries are needed
+  // to find multi-shard transactions.
+  [[nodiscard]] Result<void> open_and_load_groups(bool should_preload_applied_entries = false) {
+    constexpr std::size_t kMaxPreloadBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, 0); !loaded) return loaded;
@@ -79,24 +79,25 @@ class OfflineRecovery {
     membership_ = *membership;
     shard_map_ = *shard_map;
     for (GroupId id = kFirstDataGroup; id.value < kMaxGroups; ++id.value) {
-      const bool should_load_tail = should_load_applied_tail && shard_map->shards.size() > 1 &&
-                                    std::ranges::count(shard_map->shards, id, &GroupInfo::id) != 0;
-      if (!database_.has_group_families(id)) continue;
+      const bool should_preload_shard =
+          should_preload_applied_entries && shard_map->shards.size() > 1 &&
+          std::ranges::count(shard_map->shards, id, &GroupInfo::id) != 0;
+      if (!database_.has_column_families(id)) continue;
       if (Result<void> loaded = load_group(
-              id, should_load_tail ? kMaxAppliedTailBytes / shard_map->shards.size() : 0);
+              id, should_preload_shard ? kMaxPreloadBytes / shard_map->shards.size() : 0);
           !loaded)
         return loaded;
     }
     return {};
   }
 
-  [[nodiscard]] Result<void> load_group(GroupId id, std::size_t applied_tail_bytes) {
+  [[nodiscard]] Result<void> load_group(GroupId id, std::size_t max_preload_bytes) {
     StoreGroup& group = groups_.emplace_back(GroupInfo{id}, database_, nullptr);
     if (Result<void> loaded = group.load_log_bounds(); !loaded) return loaded;
     const OrderedMap& rows = group.data.current_generation()->blocking_disk_view();
-    const auto state = detail::read_machine_state(rows, store_detail::machine_state_row_key(id));
+    const auto state = detail::read_applied_state(rows, store_detail::applied_state_row_key(id));
     if (!state) return database_.unusable_data_dir_error(state.error().text);
-    Result<raft::Restored> restored_log = group.load_raft_state(*state, applied_tail_bytes);
+    Result<raft::Restored> restored_log = group.load_raft_state(*state, max_preload_bytes);
     if (!restored_log) return restored_log.error();
     surviving_node_.groups[id] = {&rows, *state, *std::move(restored_log)};
     return {};
@@ -208,7 +209,7 @@ inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOpt
   rocksdb::WriteBatch batch;
   recovery.identity_.shards_to_recover.clear();
   for (const GroupInfo& shard : recovery.shard_map_->shards) {
-    if (shard.is_on_selected_nodes) recovery.identity_.shards_to_recover.push_back(shard.id);
+    if (shard.is_partially_replicated) recovery.identity_.shards_to_recover.push_back(shard.id);
   }
   const rocksdb::Status status =
       batch.Put(StoreDatabase::kNodeIdentityKey, codec::encode(recovery.identity_));
@@ -248,7 +249,7 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
     summary.was_learner =
         summary.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index group_last_index = group.last_index();
-    if (info.is_on_selected_nodes && group.has_replica() && is_only_surviving_member(members))
+    if (info.is_partially_replicated && group.has_replica() && is_only_surviving_member(members))
       summary.shards_without_quorum.push_back(info.id);
     summary.last_index.value += group_last_index.value;
     summary.applied_index.value += log.applied_index.value;
@@ -268,10 +269,10 @@ inline bool OfflineRecovery::is_only_surviving_member(const raft::Configuration&
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
     const auto member = membership_->members.find(node);
-    const bool has_left =
+    const bool is_leaving_or_gone =
         member != membership_->members.end() && member->second.state >= MemberState::kLeaving;
     return node != identity_.id &&
-           (has_left || std::ranges::count(shard_map_->leaving_nodes, node) != 0);
+           (is_leaving_or_gone || std::ranges::count(shard_map_->leaving_nodes, node) != 0);
   };
   const auto is_lost_or_self = [&](NodeId node) { return node == identity_.id || is_lost(node); };
   return std::ranges::all_of(members.voters, is_lost_or_self) &&
@@ -288,13 +289,13 @@ inline bool OfflineRecovery::is_only_voter() const {
     if (member == membership_->members.end()) return false;
     if (member->second.incarnation != identity_.incarnation) return false;
   }
-  const bool is_sole_founder =
-      identity_.origin.founders.size() == 1 && identity_.origin.founders.contains(identity_.id);
+  const bool is_sole_initial_member = identity_.origin.initial_members.size() == 1 &&
+                                      identity_.origin.initial_members.contains(identity_.id);
   return std::ranges::all_of(all_groups_of(*shard_map_), [&](const GroupInfo& info) {
     if (!surviving_node_.groups.contains(info.id)) return true;
     const raft::Configuration members =
         recovery_detail::newest_configuration(surviving_node_.groups.at(info.id).log);
-    if (members.voters.empty()) return is_sole_founder || info.kind == GroupKind::kSql;
+    if (members.voters.empty()) return is_sole_initial_member || info.kind == GroupKind::kSql;
     return members.voters == only_this_node && !members.is_joint();
   });
 }
@@ -361,10 +362,10 @@ inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& ba
   if (batch_status.ok()) batch_status = database_.write(sync_options, batch);
   if (!batch_status.ok())
     return database_.unusable_data_dir_error("it can't be written: " + batch_status.ToString());
-  Result<void> mark_updated =
+  Result<void> sequence_saved =
       database_.synced_sequence_file().advance_to(database_.db().GetLatestSequenceNumber());
-  if (mark_updated) mark_updated = database_.synced_sequence_file().sync();
-  return mark_updated;
+  if (sequence_saved) sequence_saved = database_.synced_sequence_file().sync();
+  return sequence_saved;
 }
 
 inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan& plan,
@@ -382,9 +383,10 @@ inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan
   if (status.ok())
     status = group.log.append({0, raft::HardState{state.applied_term, {}, state.applied_index}, {}},
                               batch);
-  rocksdb::ColumnFamilyHandle* family = &group.data.current_generation()->column_family();
+  rocksdb::ColumnFamilyHandle* column_family = &group.data.current_generation()->column_family();
   for (const auto& [key, value] : rows) {
-    if (status.ok()) status = value ? batch.Put(family, key, *value) : batch.Delete(family, key);
+    if (status.ok())
+      status = value ? batch.Put(column_family, key, *value) : batch.Delete(column_family, key);
   }
   return status;
 }

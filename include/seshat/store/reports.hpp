@@ -119,7 +119,7 @@ class StoreUsageMeter {
  private:
   void measure_group_disk_usage(StoreGroup& group, StoreMeasurements& measurements) const {
     const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
-    group.data_size_bytes = database_.family_size_bytes(generation->column_family());
+    group.data_size_bytes = database_.column_family_size_bytes(generation->column_family());
     const std::uint64_t dead_bytes =
         std::min<std::uint64_t>(group.dead_bytes, group.data_size_bytes);
     measurements.dead_bytes += dead_bytes;

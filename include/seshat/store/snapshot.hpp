@@ -96,7 +96,7 @@ class SnapshotChecksum {
 };
 
 // Returns the log position and configuration of `state` as a raft::Snapshot.
-[[nodiscard]] inline raft::Snapshot to_raft_snapshot(const MachineState& state) {
+[[nodiscard]] inline raft::Snapshot to_raft_snapshot(const AppliedState& state) {
   return {state.applied_index, state.applied_term, state.configuration, state.configuration_index};
 }
 
@@ -107,18 +107,18 @@ rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& path);
 class ReadOnlyCheckpoint {
  public:
   [[nodiscard]] static Result<std::unique_ptr<ReadOnlyCheckpoint>> open(
-      rocksdb::Env& env, const std::string& path, const std::string& family_name);
+      rocksdb::Env& env, const std::string& path, const std::string& column_family_name);
   ReadOnlyCheckpoint(const ReadOnlyCheckpoint&) = delete;
   ReadOnlyCheckpoint& operator=(const ReadOnlyCheckpoint&) = delete;
   ~ReadOnlyCheckpoint() {
-    for (rocksdb::ColumnFamilyHandle* handle : family_handles_) {
+    for (rocksdb::ColumnFamilyHandle* handle : column_families_) {
       db_->DestroyColumnFamilyHandle(handle).PermitUncheckedError();
     }
   }
 
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
   [[nodiscard]] rocksdb::ColumnFamilyHandle& column_family() const {
-    return *family_handles_.back();
+    return *column_families_.back();
   }
   // Returns an iterator over the checkpoint's rows. It does not fill the block cache.
   [[nodiscard]] std::unique_ptr<rocksdb::Iterator> new_iterator() const {
@@ -135,7 +135,7 @@ class ReadOnlyCheckpoint {
   // checkpoint's WAL may lack records if it was copied during a write.
   WalGapDetector wal_gap_detector_{WalGapDetector::Mode::kReplay};
   std::unique_ptr<rocksdb::DB> db_;
-  std::vector<rocksdb::ColumnFamilyHandle*> family_handles_;
+  std::vector<rocksdb::ColumnFamilyHandle*> column_families_;
 };
 
 // A complete snapshot on disk. Its files exist at least as long as this object.
@@ -237,7 +237,7 @@ class SnapshotDirectory {
   // Returns a writer for an incoming snapshot. Returns an error if its directory can't be created,
   // or if an earlier transfer has shown that the disk is too small.
   [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> create_writer(
-      const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family_options,
+      const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& column_family_options,
       DiskSpace& disk_space);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
   // table files. These links keep the files' disk space from being freed.
@@ -293,7 +293,7 @@ class SnapshotDirectory {
   }
   [[nodiscard]] Result<void> create_and_scan_checkpoint(const std::string& directory,
                                                         rocksdb::DB& db, GroupId group,
-                                                        const std::string& family_name,
+                                                        const std::string& column_family_name,
                                                         const SyncWalFunction& sync_wal,
                                                         const std::atomic<bool>& should_stop,
                                                         SnapshotMetadata& metadata);
@@ -350,13 +350,13 @@ class IncomingSnapshot final : public SnapshotWriter {
 
   // Prepares to receive a snapshot into the empty `directory`, which the destructor deletes.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
-                   const rocksdb::ColumnFamilyOptions& family_options,
+                   const rocksdb::ColumnFamilyOptions& column_family_options,
                    DiskSpaceCheck check_disk_space)
       : env_(env),
         check_disk_space_(std::move(check_disk_space)),
         directory_(std::move(directory)),
         metadata_(std::move(metadata)),
-        options_(rocksdb::DBOptions(), family_options) {
+        options_(rocksdb::DBOptions(), column_family_options) {
     options_.env = &env_;
   }
   IncomingSnapshot(const IncomingSnapshot&) = delete;
@@ -372,8 +372,8 @@ class IncomingSnapshot final : public SnapshotWriter {
   [[nodiscard]] Result<void> finish() override;
   [[nodiscard]] bool is_finished() const { return is_finished_; }
 
-  // Moves the rows into the empty `family`. Call this function once, after finish().
-  [[nodiscard]] rocksdb::Status ingest(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family);
+  // Moves the rows into the empty `column_family`. Call this function once, after finish().
+  [[nodiscard]] rocksdb::Status ingest(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family);
 
  private:
   static constexpr std::uint64_t kTargetTableSizeBytes = 64 << 20;
@@ -402,8 +402,8 @@ class IncomingSnapshot final : public SnapshotWriter {
   [[nodiscard]] Result<void> check_against_metadata() const {
     if (!snapshot_checksum_.matches(metadata_))
       return make_error("does not match its metadata: rows are missing or wrong");
-    if (encoded_machine_state_.empty()) return make_error("does not contain its log position");
-    const Result<MachineState> state = codec::decode_machine_state(encoded_machine_state_);
+    if (encoded_applied_state_.empty()) return make_error("does not contain its log position");
+    const Result<AppliedState> state = codec::decode_applied_state(encoded_applied_state_);
     if (!state) return make_error("can't be read: " + state.error().text);
     if (store_detail::to_raft_snapshot(*state) != metadata_.snapshot) {
       return make_error("has another log position than its metadata");
@@ -426,7 +426,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   std::vector<std::string> table_paths_;
   store_detail::SnapshotChecksum snapshot_checksum_;
   std::string last_key_;
-  std::string encoded_machine_state_;  // contains the snapshot's log position
+  std::string encoded_applied_state_;  // contains the snapshot's log position
   bool is_finished_ = false;
 };
 
@@ -452,7 +452,7 @@ inline rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& 
 
 // Opens the checkpoint at `path` read-only, without a block cache and with few open files.
 inline Result<std::unique_ptr<ReadOnlyCheckpoint>> ReadOnlyCheckpoint::open(
-    rocksdb::Env& env, const std::string& path, const std::string& family_name) {
+    rocksdb::Env& env, const std::string& path, const std::string& column_family_name) {
   rocksdb::DBOptions options;
   options.env = &env;
   options.info_log = std::make_shared<NullLogger>();
@@ -462,19 +462,20 @@ inline Result<std::unique_ptr<ReadOnlyCheckpoint>> ReadOnlyCheckpoint::open(
   options.stats_persist_period_sec = 0;
   rocksdb::BlockBasedTableOptions table_options;
   table_options.no_block_cache = true;
-  rocksdb::ColumnFamilyOptions family_options;
-  family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
-  const std::vector<rocksdb::ColumnFamilyDescriptor> families{
-      {rocksdb::kDefaultColumnFamilyName, family_options}, {family_name, family_options}};
+  rocksdb::ColumnFamilyOptions column_family_options;
+  column_family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
+  const std::vector<rocksdb::ColumnFamilyDescriptor> column_families{
+      {rocksdb::kDefaultColumnFamilyName, column_family_options},
+      {column_family_name, column_family_options}};
   std::unique_ptr<ReadOnlyCheckpoint> checkpoint(new ReadOnlyCheckpoint());
-  const Result<WalCheckResult> wal_check = check_wal_for_gaps(options, path, families);
+  const Result<WalCheckResult> wal_check = check_wal_for_gaps(options, path, column_families);
   if (!wal_check) return Error{path + " can't be read: " + wal_check.error().text};
   checkpoint->wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
   options.wal_filter = &checkpoint->wal_gap_detector_;
   const rocksdb::Status status =
       store_detail::open_db_into_unique_ptr(checkpoint->db_, [&](auto* db) {
-        return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->family_handles_,
-                                            db);
+        return rocksdb::DB::OpenForReadOnly(options, path, column_families,
+                                            &checkpoint->column_families_, db);
       });
   if (!status.ok()) return Error{path + " can't be read: " + status.ToString()};
   return checkpoint;
@@ -547,19 +548,19 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
     rocksdb::DB& db, GroupId group, const DataGeneration& generation,
     const ClusterMembership& membership, const SyncWalFunction& sync_wal,
     const std::atomic<bool>& should_stop) {
-  const Result<MachineState> state = detail::read_machine_state(
-      generation.blocking_disk_view(), store_detail::machine_state_row_key(group));
+  const Result<AppliedState> state = detail::read_applied_state(
+      generation.blocking_disk_view(), store_detail::applied_state_row_key(group));
   if (!state) return state.error();
   std::optional<SnapshotMetadata> newest = newest_snapshot_metadata(group);
   if (newest && newest->snapshot.last_included_index == state->applied_index) return *newest;
   const Result<std::string> directory = make_temp_directory("building");
   if (!directory) return directory.error();
-  const std::string family_name = generation.column_family().GetName();
+  const std::string column_family_name = generation.column_family().GetName();
   SnapshotMetadata metadata;
   metadata.group = group;
   metadata.membership = membership;
   is_building_snapshot_ = true;
-  Result<void> build_result = create_and_scan_checkpoint(*directory, db, group, family_name,
+  Result<void> build_result = create_and_scan_checkpoint(*directory, db, group, column_family_name,
                                                          sync_wal, should_stop, metadata);
   is_building_snapshot_ = false;
   if (!build_result) {
@@ -568,7 +569,7 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   }
   auto snapshot = std::make_shared<store_detail::SnapshotOnDisk>(
       env_, find_unused_snapshot_path({group, metadata.snapshot.last_included_index}));
-  snapshot->column_family_name = family_name;
+  snapshot->column_family_name = column_family_name;
   snapshot->metadata = metadata;
   if (Result<void> finalized = finalize_snapshot(*directory, snapshot); !finalized)
     return finalized.error();
@@ -578,9 +579,9 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
 
 // Creates a RocksDB checkpoint in `directory`, and computes `metadata` from the group's rows.
 inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
-    const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family_name,
-    const SyncWalFunction& sync_wal, const std::atomic<bool>& should_stop,
-    SnapshotMetadata& metadata) {
+    const std::string& directory, rocksdb::DB& db, GroupId group,
+    const std::string& column_family_name, const SyncWalFunction& sync_wal,
+    const std::atomic<bool>& should_stop, SnapshotMetadata& metadata) {
   rocksdb::Checkpoint* raw_checkpoint = nullptr;
   rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &raw_checkpoint);
   const std::unique_ptr<rocksdb::Checkpoint> checkpoint(raw_checkpoint);
@@ -588,12 +589,12 @@ inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
   if (!status.ok()) return make_io_error("built", status);
   if (!sync_wal()) return Error{"no snapshot was built, because the storage has failed"};
   const auto opened_checkpoint =
-      store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", family_name);
+      store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", column_family_name);
   if (!opened_checkpoint) return opened_checkpoint.error();
   const ColumnFamilyMap map((*opened_checkpoint)->db(), (*opened_checkpoint)->column_family(),
                             ReadTier::kDisk);
-  const Result<MachineState> state =
-      detail::read_machine_state(map, store_detail::machine_state_row_key(group));
+  const Result<AppliedState> state =
+      detail::read_applied_state(map, store_detail::applied_state_row_key(group));
   if (!state) return state.error();
   store_detail::SnapshotChecksum checksum;
   const auto iterator = (*opened_checkpoint)->new_iterator();
@@ -661,7 +662,7 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
 // node keeps running. On such a failure, the writer estimates from the rows so far how much disk
 // space the whole snapshot needs. Later transfers are refused until that much space is free.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
-    const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family_options,
+    const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& column_family_options,
     DiskSpace& disk_space) {
   const std::uint64_t min_free_bytes =
       std::min<std::uint64_t>(disk_space.reserve_bytes() / 2, 256 << 20);
@@ -685,7 +686,7 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
     return disk_full_error;
   };
   return std::shared_ptr<SnapshotWriter>(std::make_shared<IncomingSnapshot>(
-      env_, *directory, metadata, family_options, check_disk_space));
+      env_, *directory, metadata, column_family_options, check_disk_space));
 }
 
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
@@ -702,7 +703,7 @@ inline Result<void> IncomingSnapshot::write(std::string_view rows) {
     if (const rocksdb::Status status = add_row(key, value); !status.ok()) {
       return make_error("could not be written to " + directory_ + ": " + status.ToString());
     }
-    if (key == store_detail::machine_state_row_key(metadata_.group)) encoded_machine_state_ = value;
+    if (key == store_detail::applied_state_row_key(metadata_.group)) encoded_applied_state_ = value;
     last_key_ = key;
   }
   if (!rows.empty()) return make_error("ends with an incomplete row");
@@ -720,18 +721,18 @@ inline Result<void> IncomingSnapshot::finish() {
   return {};
 }
 
-// Moves the table files into `family`. The family must be empty. Otherwise RocksDB would assign a
+// Moves the table files into `column_family`, which must be empty. Otherwise RocksDB would assign a
 // new sequence number to the files. That number would be missing from the WAL, and the check at
 // startup (store/wal.hpp) would report lost data.
 inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
-                                                rocksdb::ColumnFamilyHandle& family) {
+                                                rocksdb::ColumnFamilyHandle& column_family) {
   rocksdb::IngestExternalFileOptions options;
   options.move_files = true;
   options.snapshot_consistency = false;
   options.allow_global_seqno = false;
   options.allow_blocking_flush = false;
   options.write_global_seqno = false;
-  return db.IngestExternalFile(&family, table_paths_, options);
+  return db.IngestExternalFile(&column_family, table_paths_, options);
 }
 
 }  // namespace seshat

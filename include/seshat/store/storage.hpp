@@ -46,7 +46,7 @@ class StoreEvents {
   virtual void on_log_compacted(GroupId /*group*/, Index /*first_index*/) {}
   // Reports that a snapshot is installed and durable, and the log is empty. Applying continues from
   // `state`.
-  virtual void on_snapshot_installed(GroupId /*group*/, const MachineState& /*state*/) {}
+  virtual void on_snapshot_installed(GroupId /*group*/, const AppliedState& /*state*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string message) = 0;
   // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
@@ -63,12 +63,12 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual const NodeIdentity& identity() const = 0;
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] virtual bool is_new_node() const = 0;
-  // Records durably whether this node founds or joins a cluster. Call it before start().
+  // Records durably whether this node creates or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
-  // Records the cluster's founding members and initial number of shards in identity(). Call this
+  // Records the cluster's initial members and initial number of shards in identity(). Call this
   // function and the next three setters only after start(). All four write in the background: a
   // change reaches the disk with the next Raft log write, or earlier.
-  virtual void set_founding_config(NodeOrigin origin, std::uint32_t shard_count) = 0;
+  virtual void set_bootstrap_config(NodeOrigin origin, std::uint32_t shard_count) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
   virtual void mark_node_removed() = 0;
@@ -115,7 +115,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
   // Returns the approximate size of the group's applied data.
-  [[nodiscard]] virtual std::uint64_t size_bytes(GroupId /*group*/) const { return 0; }
+  [[nodiscard]] virtual std::uint64_t data_size_bytes(GroupId /*group*/) const { return 0; }
 };
 
 // Opens the data directory that `config` names, or returns the Error of Store::open(). The body is

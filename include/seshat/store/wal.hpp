@@ -123,7 +123,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
 // sequence number up to which all changes are present.
 [[nodiscard]] inline Result<WalCheckResult> check_wal_for_gaps(
     const rocksdb::DBOptions& options, const std::string& path,
-    const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
+    const std::vector<rocksdb::ColumnFamilyDescriptor>& column_families) {
   WalGapDetector gap_detector(WalGapDetector::Mode::kCheckOnly);
   rocksdb::DBOptions check_options = options;
   check_options.create_if_missing = false;
@@ -133,7 +133,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   std::unique_ptr<rocksdb::DB> db;
   const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db, [&](auto* db_out) {
-    return rocksdb::DB::OpenForReadOnly(check_options, path, families, &handles, db_out);
+    return rocksdb::DB::OpenForReadOnly(check_options, path, column_families, &handles, db_out);
   });
   if (!status.ok()) return Error{status.ToString()};
   for (rocksdb::ColumnFamilyHandle* handle : handles) {

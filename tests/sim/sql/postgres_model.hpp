@@ -305,7 +305,7 @@ inline void PostgresModel::finish_copy() {
   } else if (log_().end_lsn < source_commit_) {
     return;
   }
-  status_.copied_to_lsn = next_.wal[next_.forks.rbegin()->first].size();
+  status_.copy_end_lsn = next_.wal[next_.forks.rbegin()->first].size();
   activity_ = LifecycleState::kStopped;
 }
 

@@ -280,7 +280,7 @@ class Simulation {
         return;
       case 8:
       case 9:
-        if (victim.process) victim.process->group.request_transfer(any_node().id);
+        if (victim.process) victim.process->group.request_leadership_transfer(any_node().id);
         return;
       default:
         if (victim.process) victim.process->group.transfer_leadership(any_node().id);

@@ -23,7 +23,7 @@ namespace {
 
 using backup::Record;
 using backup::RecordType;
-using backup::serialize_stream_part;
+using backup::serialize_stream_item;
 using namespace std::string_literals;
 
 // Reads pieces of `file`, as a disk gives them.
@@ -185,16 +185,16 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
   std::vector<std::string> parts;
   for (int i = 1; i <= 250; ++i) {
     const std::string id = "7-" + std::to_string(i);
-    backup::StreamPart part = backup::make_stream_entry_part(id);
+    backup::StreamItem part = backup::make_stream_entry_item(id);
     part.insert(part.end(), {"field", i % 9 == 0 ? std::string_view("300") : "value"});
-    parts.push_back(serialize_stream_part(part));
+    parts.push_back(serialize_stream_item(part));
   }
-  parts.push_back(serialize_stream_part(backup::make_stream_metadata_part("9-0", "300", "8-5")));
-  parts.push_back(serialize_stream_part(backup::make_consumer_group_part("readers", "7-2", "2")));
+  parts.push_back(serialize_stream_item(backup::make_stream_metadata_item("9-0", "300", "8-5")));
+  parts.push_back(serialize_stream_item(backup::make_consumer_group_item("readers", "7-2", "2")));
   parts.push_back(
-      serialize_stream_part(backup::make_stream_consumer_part("readers", "ann", "5", "5")));
+      serialize_stream_item(backup::make_stream_consumer_item("readers", "ann", "5", "5")));
   parts.push_back(
-      serialize_stream_part(backup::make_pending_entry_part("readers", "ann", "7-2", "1000", "3")));
+      serialize_stream_item(backup::make_pending_entry_item("readers", "ann", "7-2", "1000", "3")));
   for (const auto type : {backup::kRdbTypeStreamRedis5, backup::kRdbTypeStreamRedis7,
                           backup::kRdbTypeStreamRedis72}) {
     std::string bytes;
@@ -332,12 +332,12 @@ TEST_CASE("a large collection is written in parts, and their number of elements 
 }
 
 TEST_CASE("an RDB file keeps the counters of a stream and of its groups", "[rdb]") {
-  backup::StreamPart entry = backup::make_stream_entry_part("7-1");
+  backup::StreamItem entry = backup::make_stream_entry_item("7-1");
   entry.insert(entry.end(), {"field", "value"});
   const std::vector<std::string> parts = {
-      serialize_stream_part(entry),
-      serialize_stream_part(backup::make_stream_metadata_part("9-0", "300", "8-5")),
-      serialize_stream_part(backup::make_consumer_group_part("readers", "7-1", "2"))};
+      serialize_stream_item(entry),
+      serialize_stream_item(backup::make_stream_metadata_item("9-0", "300", "8-5")),
+      serialize_stream_item(backup::make_consumer_group_item("readers", "7-1", "2"))};
   std::string value;
   backup::append_elements_header(0, 1, value);
   for (const std::string& part : parts) backup::append_element(RecordType::kStream, {part}, value);

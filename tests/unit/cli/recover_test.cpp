@@ -95,7 +95,7 @@ TEST_CASE("seshat recover leaves a node alone that needs no other node", "[cli][
   options.data_dir = parent / "data";
   options.node_id = NodeId{1};
   options.groups_to_open = {kSystemGroup, kFirstDataGroup};
-  options.origin.founders[NodeId{1}] = "";
+  options.origin.initial_members[NodeId{1}] = "";
   REQUIRE(Store::open(options));
   const Run alone = run({"recover", "--yes", "--data-dir", parent / "data"});
   CHECK(alone.code == cli::kDone);

@@ -6,23 +6,23 @@
 namespace seshat::auto_join_test {
 namespace {
 
-FoundingDecider empty_node(NodeId id, std::uint64_t incarnation, std::uint32_t shards = 1) {
+BootstrapDecider empty_node(NodeId id, std::uint64_t incarnation, std::uint32_t shards = 1) {
   NodeIdentity node;
   node.id = id;
   node.incarnation = incarnation;
   return {{id, {}, {{{1}, "a:7379"}, {{2}, "b:7379"}, {{3}, "c:7379"}}, {}, shards, true}, node};
 }
 
-CallReply reply_with(FounderReport report) {
+CallReply reply_with(InitialMemberReport report) {
   CallReply reply;
-  reply.founder_report = std::move(report);
+  reply.initial_member_report = std::move(report);
   return reply;
 }
 
 struct Founders {
   // The first founder asks these nodes. Returns what it waits for.
-  std::string ask(const std::vector<FoundingDecider*>& nodes) {
-    for (FoundingDecider* node : nodes) {
+  std::string ask(const std::vector<BootstrapDecider*>& nodes) {
+    for (BootstrapDecider* node : nodes) {
       first.on_join_request_started();
       first.on_join_reply(reply_with(node->make_report_for({1})));
     }
@@ -31,13 +31,13 @@ struct Founders {
   // Lets the first founder make its list, and returns its reply from then on.
   CallReply found() {
     for (int round = 0; round < 2; ++round) ask({&second, &third});
-    FounderReport report = first.make_report_for({2});
+    InitialMemberReport report = first.make_report_for({2});
     report.incarnations = first.node_origin().value().incarnations;
     return reply_with(report);
   }
 
-  FoundingDecider first = empty_node({1}, 11), second = empty_node({2}, 12),
-                  third = empty_node({3}, 13);
+  BootstrapDecider first = empty_node({1}, 11), second = empty_node({2}, 12),
+                   third = empty_node({3}, 13);
   std::uint64_t now_ms = 0;
 };
 
@@ -64,7 +64,7 @@ TEST_CASE_METHOD(Founders, "one founder can prevent the founding", "[founding]")
 TEST_CASE_METHOD(Founders, "only the listed incarnations become founders", "[founding]") {
   const CallReply list = found();
   third = empty_node({3}, 23);
-  for (FoundingDecider* node : {&second, &third}) {
+  for (BootstrapDecider* node : {&second, &third}) {
     node->on_join_request_started();
     node->on_join_reply(list);
   }

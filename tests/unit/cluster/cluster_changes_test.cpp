@@ -775,7 +775,7 @@ TEST_CASE("a transfer that a group has no leader for is answered in time", "[cha
              Catch::Matchers::StartsWith("it did not become leader in time"));
 }
 
-TEST_CASE("a transfer is to be tried again while the cluster is being founded", "[changes]") {
+TEST_CASE("a transfer is to be tried again while the cluster is being created", "[changes]") {
   Town town(3);
   CHECK(town.ask(1, AdminAction::kTransferLeader, 2).only().status == CallStatus::kNotReady);
 }

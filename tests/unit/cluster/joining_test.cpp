@@ -149,7 +149,7 @@ TEST_CASE("two nodes that each name the other don't keep it busy", "[joining]") 
 
 TEST_CASE("a cluster that is not ready is asked again", "[joining]") {
   Town town;
-  town.says["a"] = says(CallStatus::kNotReady, "the cluster is still being founded");
+  town.says["a"] = says(CallStatus::kNotReady, "the cluster is still being created");
   ClusterJoiner joining("a", town.ask());
   town.run_for(joining, 4'000);
   CHECK(town.asked.size() == 2);

@@ -93,7 +93,7 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   one.set_record(record_of({1, 2, 3}));
   const auto all = [](NodeId) { return true; };
   one.on_peer_accepted(hello_of(2));
-  CHECK_FALSE(one.record_with_upgraded_version(all));  // node 3 is unknown
+  CHECK_FALSE(one.membership_with_upgraded_version(all));  // node 3 is unknown
   Hello old = hello_of(3);
   old.max_record_version = record_format_version(ClusterVersion::k1_0);
   Hello holding = hello_of(3);
@@ -101,11 +101,11 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   for (const Hello& hello : {old, holding}) {
     CHECK_FALSE(one.why_peer_is_refused(hello));
     one.on_peer_accepted(hello);
-    CHECK_FALSE(one.record_with_upgraded_version(all));
+    CHECK_FALSE(one.membership_with_upgraded_version(all));
   }
   one.on_peer_accepted(hello_of(3));
-  CHECK_FALSE(one.record_with_upgraded_version([](NodeId id) { return id != NodeId{3}; }));
-  one.set_record(one.record_with_upgraded_version(all).value());
+  CHECK_FALSE(one.membership_with_upgraded_version([](NodeId id) { return id != NodeId{3}; }));
+  one.set_record(one.membership_with_upgraded_version(all).value());
   CHECK(one.cluster_version() == ClusterVersion::kNewest);
   CHECK_THAT(one.why_peer_is_refused(old).value(),
              ContainsSubstring("older than the cluster's version"));
@@ -619,7 +619,7 @@ TEST_CASE("active nodes vote, joining ones learn, the others are in no group", "
 
 TEST_CASE("a change of members waits for those who stay, not for those who go", "[membership]") {
   Membership one = node(1);
-  CHECK_FALSE(one.have_all_founders_started());  // no record
+  CHECK_FALSE(one.have_initial_members_started());  // no record
   ClusterMembership record = with_states({{1, MemberState::kActive},
                                           {2, MemberState::kJoining},
                                           {3, MemberState::kLeaving},
@@ -627,19 +627,20 @@ TEST_CASE("a change of members waits for those who stay, not for those who go", 
   record.members[NodeId{3}].incarnation = 0;
   record.members[NodeId{4}].incarnation = 0;
   one.set_record(record);
-  CHECK(one.have_all_founders_started());
+  CHECK(one.have_initial_members_started());
   for (const std::uint64_t stays : {1, 2}) {
     ClusterMembership older = record;
     older.members[NodeId{stays}].incarnation = 0;
     one.set_record(older);
-    CHECK_FALSE(one.have_all_founders_started());
+    CHECK_FALSE(one.have_initial_members_started());
   }
 }
 
 TEST_CASE("a member in another state, and a newer version of the record", "[membership]") {
   Membership one = node(1);
   one.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kJoining}}));
-  const ClusterMembership next = one.record_with_member_state(NodeId{2}, MemberState::kActive, 9);
+  const ClusterMembership next =
+      one.membership_with_member_state(NodeId{2}, MemberState::kActive, 9);
   CHECK(next.members.at(NodeId{2}).state == MemberState::kActive);
   CHECK(next.membership_version == one.record()->membership_version + 1);
   CHECK(next.members.at(NodeId{2}).incarnation == 102);
@@ -680,7 +681,7 @@ TEST_CASE("who may join: every answer, and what to do", "[membership]") {
   Membership leader = node(1);
   const auto judge = [&](const Hello& hello) { return leader.make_join_reply(hello); };
   CHECK(judge(joiner(4)).status == CallStatus::kNotReady);
-  CHECK(judge(joiner(4)).reason == "the cluster is still being founded");
+  CHECK(judge(joiner(4)).reason == "the cluster is still being created");
   leader.set_record(with_states(
       {{1, MemberState::kActive}, {2, MemberState::kActive}, {3, MemberState::kRemoved}}));
 
@@ -733,7 +734,7 @@ TEST_CASE("who may join: every answer, and what to do", "[membership]") {
 TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]") {
   Membership leader = node(1);
   leader.set_record(with_states({{1, MemberState::kActive}}));
-  const auto record = leader.record_with_new_member(joiner(4), 77);
+  const auto record = leader.membership_with_new_member(joiner(4), 77);
   REQUIRE(record);
   const NodeInfo& info = record->members.at(NodeId{4});
   CHECK(info.state == MemberState::kJoining);
@@ -744,9 +745,9 @@ TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]
   CHECK(info.max_record_version == kNewestRecordVersion);
   CHECK(record->membership_version == leader.record()->membership_version + 1);
   leader.set_record(*record);
-  CHECK_FALSE(leader.record_with_new_member(joiner(4), 99));
-  leader.set_record(leader.record_with_member_state(NodeId{4}, MemberState::kActive, 9));
-  CHECK_FALSE(leader.record_with_new_member(joiner(4), 99));
+  CHECK_FALSE(leader.membership_with_new_member(joiner(4), 99));
+  leader.set_record(leader.membership_with_member_state(NodeId{4}, MemberState::kActive, 9));
+  CHECK_FALSE(leader.membership_with_new_member(joiner(4), 99));
 }
 
 TEST_CASE("a removed id joins again with another data directory, and with that one only (class 11)",
@@ -759,7 +760,7 @@ TEST_CASE("a removed id joins again with another data directory, and with that o
   CHECK_FALSE(leader.is_from_removed_member(joiner(2, 999)));
   CHECK_THAT(*leader.why_peer_is_refused(joiner(2, 999)),
              ContainsSubstring("is not a member"));  // not yet
-  leader.set_record(*leader.record_with_new_member(joiner(2, 999), 1));
+  leader.set_record(*leader.membership_with_new_member(joiner(2, 999), 1));
   CHECK(leader.member_state(NodeId{2}) == MemberState::kJoining);
   Hello present = joiner(2, 999);
   Hello past = joiner(2);
@@ -802,7 +803,7 @@ TEST_CASE("a node that joins does not vote before a leader has recorded it (clas
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
   Membership leader = node(1);
   leader.set_record(town);
-  fresh.set_record(*leader.record_with_new_member(fresh.make_hello(true, false), 1));
+  fresh.set_record(*leader.membership_with_new_member(fresh.make_hello(true, false), 1));
   CHECK(fresh.may_vote(kSystemGroup, false));
 }
 
@@ -936,10 +937,10 @@ TEST_CASE("under an old id a node votes in a data group only once it was made a 
   back.set_record(record);
   CHECK(back.may_vote(kSystemGroup, false));
   CHECK_FALSE(back.may_vote(kFirstDataGroup, false));
-  back.set_record(back.record_with_member_state(NodeId{2}, MemberState::kActive, 77));
+  back.set_record(back.membership_with_member_state(NodeId{2}, MemberState::kActive, 77));
   CHECK(back.may_vote(kFirstDataGroup, false));
   // On its way out it still counts, for until then a majority may need it.
-  back.set_record(back.record_with_member_state(NodeId{2}, MemberState::kLeaving, 78));
+  back.set_record(back.membership_with_member_state(NodeId{2}, MemberState::kLeaving, 78));
   CHECK(back.record()->members.at(NodeId{2}).promoted_at_ms == 77);
   CHECK(back.may_vote(kFirstDataGroup, false));
 }
@@ -950,7 +951,7 @@ TEST_CASE("a learner that leaves again never votes in a data group", "[membershi
   record.members[NodeId{2}].incarnation = 999;
   record.members[NodeId{2}].state = MemberState::kJoining;
   back.set_record(record);
-  back.set_record(back.record_with_member_state(NodeId{2}, MemberState::kLeaving, 77));
+  back.set_record(back.membership_with_member_state(NodeId{2}, MemberState::kLeaving, 77));
   CHECK_FALSE(back.may_vote(kFirstDataGroup, false));
 }
 

@@ -288,7 +288,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   void on_log_compacted(GroupId group, Index first_index) override {
     post([this, group, first_index] { exchange_->on_log_compacted(group, first_index); });
   }
-  void on_snapshot_installed(GroupId group, const MachineState&) override {
+  void on_snapshot_installed(GroupId group, const AppliedState&) override {
     post([this, group] { exchange_->on_snapshot_installed(group); });
   }
   void on_storage_failed(std::string) override {}
@@ -317,7 +317,8 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   void start_peers() {
     const auto start = [this](std::uint64_t id, PeerEvents& events) {
       PeerOptions options = peer_tests::options_of(id, 0, {});
-      options.rpc_timeout_ms = 600'000;  // tests hold offers, and this timeout counts real time
+      options.handshake_timeout_ms =
+          600'000;  // tests hold offers, and this timeout counts real time
       auto started = GrpcNetwork::start(options, events, lines_.log);
       REQUIRE(started);
       return std::move(*started);

@@ -156,14 +156,14 @@ TEST_CASE("many fields at once change what one after the other would", "[collect
           elements.push_back({field, value});
           model[field] = value;
         }
-        REQUIRE(hash.put_all(elements) == model.size() - before);
+        REQUIRE(hash.put_many(elements) == model.size() - before);
       } else {
         std::vector<std::string_view> fields;
         for (const auto& [field, value] : chosen) {
           fields.push_back(field);
           model.erase(field);
         }
-        REQUIRE(hash.erase_all(fields) == before - model.size());
+        REQUIRE(hash.erase_many(fields) == before - model.size());
       }
     });
     Collection hash(key.batch, key.data, ElementOrder::kHash);

@@ -192,13 +192,13 @@ TEST_CASE("many elements at once change what one after the other would", "[colle
       for (const auto& [key, value] : chosen) elements.push_back({key, value});
       const std::size_t before = model.size();
       for (const auto& [key, value] : chosen) model[key] = value;
-      REQUIRE(f.tree.put_all(elements) == model.size() - before);
+      REQUIRE(f.tree.put_many(elements) == model.size() - before);
     } else {
       std::vector<std::string_view> keys;
       for (const auto& [key, value] : chosen) keys.push_back(key);
       std::uint64_t erased = 0;
       for (const auto& [key, value] : chosen) erased += model.erase(key);
-      REQUIRE(f.tree.erase_all(keys) == erased);
+      REQUIRE(f.tree.erase_many(keys) == erased);
     }
     check_tree(f);
     REQUIRE(f.tree.size() == model.size());
@@ -230,7 +230,7 @@ TEST_CASE("a tree without keys does what std::vector does", "[collections][tree]
       const std::vector<std::string> values(below(400), value);
       std::vector<Element> elements;
       for (const std::string& one : values) elements.push_back({{}, one});
-      f.tree.insert_all_at(at, elements);
+      f.tree.insert_many_at(at, elements);
       model.insert(place, values.begin(), values.end());
     } else if (pick == 8 && below(4) == 0) {
       const std::size_t count = std::min(below(200), model.size() - at);
@@ -257,9 +257,9 @@ TEST_CASE("elements that are there already write no page", "[collections][tree]"
   for (int i = 0; i < 1000; ++i) keys.push_back(number_text(i));
   std::vector<Element> elements;
   for (const std::string& key : keys) elements.push_back({key, "value"});
-  CHECK(f.tree.put_all(elements) == 1000);
+  CHECK(f.tree.put_many(elements) == 1000);
   f.batch.forget_counts();
-  CHECK(f.tree.put_all(elements) == 0);
+  CHECK(f.tree.put_many(elements) == 0);
   CHECK(f.batch.written.empty());
 }
 

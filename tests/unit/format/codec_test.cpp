@@ -83,7 +83,7 @@ ClusterMembership membership() {
   for (std::uint64_t id = 1; id <= 5; ++id) membership.members[NodeId{id}] = node_info(id);
   membership.membership_version = 7;
   membership.previous_cluster_id = std::string(32, 'b');
-  membership.sql_founder_incarnation = 77;
+  membership.sql_creator_incarnation = 77;
   return membership;
 }
 
@@ -194,8 +194,8 @@ std::vector<Sample> samples() {
                  codec::decode_entries),
           sample("hard state", codec::encode(hard_state), codec::decode_hard_state),
           sample("value", encoded(value), read_value),
-          sample("state", codec::encode(MachineState{Index{1}, Term{2}, 3, 4}),
-                 codec::decode_machine_state),
+          sample("state", codec::encode(AppliedState{Index{1}, Term{2}, 3, 4}),
+                 codec::decode_applied_state),
           sample("membership", codec::encode(membership()), codec::decode_membership),
           sample("shard map", codec::encode(shard_map()), codec::decode_shard_map),
           sample("identity", codec::encode(NodeIdentity{NodeId{1}, 2, "c"}),
@@ -285,9 +285,9 @@ TEST_CASE("a stored value comes back, expiring or not", "[codec]") {
 TEST_CASE("hard state, machine state and identity come back", "[codec]") {
   const raft::HardState hard_state{Term{~0ULL}, NodeId{3}, Index{77}};
   CHECK(*codec::decode_hard_state(codec::encode(hard_state)) == hard_state);
-  CHECK(codec::encode(MachineState{Index{7}, Term{2}, 3, 4}).substr(0, 2) == bytes_of({0x08, 6}));
-  const MachineState state{Index{~0ULL}, Term{2}, 3, 4, Index{11}, joint()};
-  CHECK(*codec::decode_machine_state(codec::encode(state)) == state);
+  CHECK(codec::encode(AppliedState{Index{7}, Term{2}, 3, 4}).substr(0, 2) == bytes_of({0x08, 6}));
+  const AppliedState state{Index{~0ULL}, Term{2}, 3, 4, Index{11}, joint()};
+  CHECK(*codec::decode_applied_state(codec::encode(state)) == state);
   const NodeIdentity identity{NodeId{9}, ~0ULL, std::string(64, 'f')};
   CHECK(*codec::decode_node_identity(codec::encode(identity)) == identity);
   NodeIdentity begun = identity;
@@ -410,7 +410,7 @@ TEST_CASE("a newer record is refused with its name, its version and what to do",
         "the newer version that wrote it");
   CHECK_THAT(codec::decode_hard_state(kNewer).error().text, StartsWith("RaftHardState has ver"));
   CHECK_THAT(codec::decode_stored_value(kNewer).error().text, StartsWith("StoredValue has ver"));
-  CHECK_THAT(codec::decode_machine_state(kNewer).error().text, StartsWith("MachineState has ver"));
+  CHECK_THAT(codec::decode_applied_state(kNewer).error().text, StartsWith("AppliedState has ver"));
   CHECK_THAT(codec::decode_membership(kNewer).error().text, StartsWith("ClusterMembership has"));
   CHECK_THAT(codec::decode_shard_map(kNewer).error().text, StartsWith("ShardMap has version 99"));
   CHECK_THAT(codec::decode_node_identity(kNewer).error().text,

@@ -81,8 +81,8 @@ class Random {
     return entries;
   }
 
-  [[nodiscard]] MachineState machine_state() {
-    MachineState state{Index{number()}, Term{number()}, number(), number()};
+  [[nodiscard]] AppliedState applied_state() {
+    AppliedState state{Index{number()}, Term{number()}, number(), number()};
     if (one_in(2)) state.configuration_index = Index{number()};
     if (state.configuration_index != Index{}) state.configuration = configuration();
     for (std::size_t i = below(4); i > 0; --i) {
@@ -137,7 +137,7 @@ class Random {
       frame.forwarded_replies.push_back(
           {number() | 1, number_32(), Index{number()}, number(), number_32(), integer, text()});
       for (std::uint64_t j = one_in(4) ? below(3) : 0; j > 0; --j) {
-        frame.forwarded_replies.back().steps.push_back(
+        frame.forwarded_replies.back().spans.push_back(
             {text(), NodeId{number()}, number_32(), number(), number()});
       }
     }
@@ -260,8 +260,8 @@ std::string nanopb_field(const std::vector<raft::Entry>& entries) {
   return protobuf::encode<proto::VersionedLogEntry>(row);
 }
 
-std::string nanopb_field(const MachineState& state) {
-  struct Flat : Versioned<MachineState> {
+std::string nanopb_field(const AppliedState& state) {
+  struct Flat : Versioned<AppliedState> {
     std::optional<raft::Configuration> configuration = {};
     std::vector<codec::DatabaseStateWithIndex> databases = {};
   } flat{{state}};
@@ -271,7 +271,7 @@ std::string nanopb_field(const MachineState& state) {
     if (database != DatabaseState{i}) flat.databases.push_back({i, database});
   });
   if (!must_store_database_states(state)) flat.next_storage_number = 0;
-  return protobuf::encode<proto::MachineState>(flat);
+  return protobuf::encode<proto::AppliedState>(flat);
 }
 
 std::string nanopb_field(const Frame& frame) {
@@ -320,7 +320,7 @@ void for_random_records(const auto& check) {
     check(raft::HardState{{number()}, {number()}, {number()}, {{number()}, {number()}}},
           codec::decode_hard_state);
     check(random.entries(), codec::decode_entries);
-    check(random.machine_state(), codec::decode_machine_state);
+    check(random.applied_state(), codec::decode_applied_state);
     check(random.frame(), codec::decode_frame);
     with_value(random, [&](const auto& value) { check(value, codec::decode_stored_value); });
     with_operation(random,

@@ -89,7 +89,7 @@ TEST_CASE("a Size counts what a Writer writes", "[wire]") {
     out.number(2'000'000, std::optional<std::uint64_t>(n));
     out.bytes(15, std::string(n % 1000, 'x'));
     out.bytes_element(16, std::string(n % 300, 'x'));
-    out.bytes_header(17, n);
+    out.begin_bytes_field(17, n);
   };
   for (int shift = 0; shift < 64; ++shift) {
     for (const std::uint64_t n : {kMax >> shift, std::uint64_t{1} << shift}) {

@@ -76,13 +76,13 @@ class Replica1 {
     REQUIRE(command->read(call, reply) == Lookup::kFound);
     return shown(bytes);
   }
-  [[nodiscard]] MachineState state() const {
+  [[nodiscard]] AppliedState state() const {
     KeyValueStateMachine fresh;
     return *fresh.load_state(map);
   }
   // The keys in each database, as the state counts them.
   [[nodiscard]] std::vector<std::uint64_t> counts() const {
-    const MachineState now = state();
+    const AppliedState now = state();
     std::vector<std::uint64_t> counts;
     for (std::uint32_t i = 0; i < 4; ++i) counts.push_back(database_state_of(now, i).key_count);
     return counts;
@@ -150,7 +150,7 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
     const auto place = parse_value_row_key(row);
     REQUIRE(place);
     CHECK(place->storage_number == number);
-    CHECK(place->slot_copy == 0);
+    CHECK(place->reserved_field == 0);
     CHECK(place->key == "foo");
     CHECK(place->slot_and_hash >> 48 == slot_of("foo"));
     CHECK(row.starts_with(value_row_key_lower_bound(number, place->slot_and_hash)));
@@ -165,7 +165,7 @@ TEST_CASE("the stored state has the counts of each database", "[databases]") {
   Replica1 r;
   r.run(1, "set a 1");
   CHECK(r.state().databases[1].key_count == 1);
-  CHECK(r.state() == *codec::decode_machine_state(codec::encode(r.state())));
+  CHECK(r.state() == *codec::decode_applied_state(codec::encode(r.state())));
 }
 
 // ---- Commands -----------------------------------------------------------------------------------
@@ -317,7 +317,7 @@ TEST_CASE("a watched key belongs to its database", "[databases][transaction]") {
     r.run(2, "set other 2");
     const WatchedKey watched = r.watch(database, "k");
     r.run(where, line);
-    return r.exec({watched}, {{0, "set done 1"}}).kind == Outcome::Kind::kNone;
+    return r.exec({watched}, {{0, "set done 1"}}).kind == Outcome::Kind::kAborted;
   };
   CHECK_FALSE(changed(1, 0, "set k 2"));
   CHECK(changed(1, 1, "set k 2"));
@@ -341,7 +341,7 @@ TEST_CASE("emptying a database changes an absent key only if it may have existed
     r.run(1, "set k 1");
     const WatchedKey watched = r.watch(0, "k");
     for (const std::string_view line : lines) r.run(0, line);
-    return r.exec({watched}, {{0, "set done 1"}}).kind == Outcome::Kind::kNone;
+    return r.exec({watched}, {{0, "set done 1"}}).kind == Outcome::Kind::kAborted;
   };
   CHECK_FALSE(changed({"flushall"}));
   CHECK_FALSE(changed({"set other 1", "flushdb", "set another 1"}));
@@ -499,7 +499,7 @@ TEST_CASE("an entry that needs too much memory changes nothing", "[commands][lon
     INFO(line);
     const Words words = split(line);
     const Outcome outcome = r.apply(operation_of(words));
-    CHECK(outcome.kind == Outcome::Kind::kTooLarge);
+    CHECK(outcome.kind == Outcome::Kind::kLimitExceeded);
     CHECK(r.map.bytes.size() == rows);
     CHECK(r.run(0, "RPUSHX list x") != ":0");
     CHECK(r.run(0, "RPOP list") == "$1 x");

@@ -45,7 +45,7 @@ class Replica {
     return reply.substr(begin, reply.size() - begin - 2);
   }
 
-  MachineState state;
+  AppliedState state;
 
  private:
   tests::MemoryMap map_;

@@ -115,7 +115,7 @@ TEST_CASE("every command that writes keys has names for its events", "[keyevents
     const bool is_script = (command.flags & kScripting) != 0;
     if (command.write == nullptr || is_script || without.contains(command.name)) continue;
     INFO(command.name);
-    CHECK(KeyEventCollector::is_in_event_name_table(command.name));
+    CHECK(KeyEventCollector::has_event_names(command.name));
   }
 }
 

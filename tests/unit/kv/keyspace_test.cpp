@@ -63,7 +63,7 @@ class Replica1 {
     return shown;
   }
   std::string run(std::string_view line) { return run(split(line)); }
-  [[nodiscard]] MachineState state() const {
+  [[nodiscard]] AppliedState state() const {
     KeyValueStateMachine fresh;
     return *fresh.load_state(map);
   }
@@ -212,7 +212,7 @@ TEST_CASE("a watched key must be unchanged, whether it existed or not", "[keyspa
     r.time_ms += later_ms;
     const Outcome outcome = r.exec({watched}, "set done 1");
     CHECK((r.run("exists done") == ":1") == (outcome.kind == Outcome::Kind::kReply));
-    return outcome.kind == Outcome::Kind::kNone;
+    return outcome.kind == Outcome::Kind::kAborted;
   };
   CHECK_FALSE(changed({"set k 1"}, "k", {}));
   CHECK_FALSE(changed({"set k 1"}, "k", {"set other 2", "get k"}));
@@ -253,24 +253,24 @@ TEST_CASE("a key that is absent is watched by itself: others may go", "[keyspace
   r.run("set old 1 PX 1");
   r.time_ms += 1;
   CHECK(r.exec({absent, over}, "get k").kind ==
-        Outcome::Kind::kNone);  // over again, and still there
+        Outcome::Kind::kAborted);  // over again, and still there
   r.apply({OperationType::kRemoveExpired, 0, {"0", "old"}});
-  CHECK(r.exec({absent, over}, "get k").kind == Outcome::Kind::kNone);
+  CHECK(r.exec({absent, over}, "get k").kind == Outcome::Kind::kAborted);
   CHECK(r.exec({absent}, "get k").kind == Outcome::Kind::kReply);
   r.run("flushall");  // there is nothing to remove
   CHECK(r.exec({absent}, "get k").kind == Outcome::Kind::kReply);
   r.run("set a 1");
   r.run("flushall");  // the database has another number now
-  CHECK(r.exec({absent}, "get k").kind == Outcome::Kind::kNone);
+  CHECK(r.exec({absent}, "get k").kind == Outcome::Kind::kAborted);
 }
 
 TEST_CASE("a key that was absent before removals were recorded counts as changed",
           "[keyspace][transaction]") {
   Replica1 r;
   const WatchedKey watched{"k", r.token("k")};
-  CHECK(r.exec({watched}, "set done 1").kind == Outcome::Kind::kNone);
+  CHECK(r.exec({watched}, "set done 1").kind == Outcome::Kind::kAborted);
   r.apply({OperationType::kTrackRemovals, 0, {}});
-  CHECK(r.exec({watched}, "set done 1").kind == Outcome::Kind::kNone);
+  CHECK(r.exec({watched}, "set done 1").kind == Outcome::Kind::kAborted);
   CHECK(r.exec({{"k", r.token("k")}}, "set done 1").kind == Outcome::Kind::kReply);
 }
 
@@ -465,12 +465,12 @@ TEST_CASE("a read of many keys has the bounds of many reads", "[keyspace]") {
 
 TEST_CASE("clients that wait do not hear of changes that were undone", "[keyspace][transaction]") {
   Replica1 r;
-  (void)r.machine.ready_key_reports().try_enable_reporting();
+  (void)r.machine.ready_key_reports().enable_and_confirm_reporting();
   (void)apply_all(r, {transaction_of(1, {"rpush list a"}, 10'000)}, {});
   r.machine.on_batch_visible();
   const std::string big = "set big " + std::string(300, 'v');
   const auto outcomes = apply_all(r, {transaction_of(2, {"lpop list", big}, 100)}, {});
-  REQUIRE(outcomes.at(0).kind == Outcome::Kind::kTooLarge);
+  REQUIRE(outcomes.at(0).kind == Outcome::Kind::kLimitExceeded);
   r.machine.on_batch_visible();
   // The event loop may take both reports together.
   const ReadyKeys gained = r.machine.ready_key_reports().take_reports_up_to(Index{2});
@@ -491,7 +491,7 @@ TEST_CASE("an entry that would read for seconds changes nothing", "[keyspace][tr
                 {transaction_of(1, {big, "set a 1"}, kMaxBytes),
                  transaction_of(2, lines, kMaxBytes), transaction_of(3, {"get a"}, kMaxBytes)},
                 {});
-  CHECK(outcomes.at(1).kind == Outcome::Kind::kTooLarge);
+  CHECK(outcomes.at(1).kind == Outcome::Kind::kLimitExceeded);
   CHECK(outcomes.at(2).reply == "$1\r\n1\r\n");
 }
 
@@ -511,8 +511,8 @@ TEST_CASE("a transaction that exceeds its limit changes nothing, on any replica"
   using Kind = Outcome::Kind;
   std::vector<Kind> kinds;
   for (const Outcome& outcome : outcomes) kinds.push_back(outcome.kind);
-  CHECK(kinds == std::vector<Kind>{Kind::kReply, Kind::kReply, Kind::kTooLarge, Kind::kTooLarge,
-                                   Kind::kTooLarge, Kind::kReply});
+  CHECK(kinds == std::vector<Kind>{Kind::kReply, Kind::kReply, Kind::kLimitExceeded,
+                                   Kind::kLimitExceeded, Kind::kLimitExceeded, Kind::kReply});
   CHECK(outcomes.back().reply == ":3\r\n");
   for (const std::uint64_t max_batch_bytes : {1U, 400U, 100'000U}) {
     Replica1 follower;

@@ -59,7 +59,7 @@ TEST_CASE("a script publishes messages when its entry has taken effect", "[scrip
   // One that is stopped publishes nothing.
   const std::string endless =
       "while true do redis.call('publish', 'news', string.rep('x', 10000)) end";
-  CHECK(r.apply({"eval", endless, "0"}).kind == Outcome::Kind::kTooLarge);
+  CHECK(r.apply({"eval", endless, "0"}).kind == Outcome::Kind::kLimitExceeded);
   r.machine.on_batch_visible();
   CHECK(published.size() == 1);
 }
@@ -120,7 +120,7 @@ TEST_CASE("an error keeps earlier writes of the script, a limit keeps nothing", 
                                     "for i = 1, 1e6 do redis.call('set', i, ('x'):rep(1000)) end",
                                     "return ('x'):rep(2000000)");
   CHECK(r.apply({"eval", "redis.call('set', 'a', 2) " + body, "0"}).kind ==
-        Outcome::Kind::kTooLarge);
+        Outcome::Kind::kLimitExceeded);
   CHECK(r.run({"eval", "return redis.call('get', 'a')", "0"}) == "$1\r\n1\r\n");
 }
 
@@ -137,7 +137,7 @@ TEST_CASE("the scripts of a transaction have a limit for their time together", "
   Replica r;
   const Words script = {"eval", "for i = 1, 1e6 do end", "0"};
   CHECK(r.try_to_apply(script, {}, 0, 2)->at(0).kind == Outcome::Kind::kReply);
-  CHECK(r.try_to_apply(script, {}, 0, 100)->at(0).kind == Outcome::Kind::kTooLarge);
+  CHECK(r.try_to_apply(script, {}, 0, 100)->at(0).kind == Outcome::Kind::kLimitExceeded);
 }
 
 TEST_CASE("scripts may not call some commands", "[scripts]") {
@@ -282,7 +282,7 @@ TEST_CASE("similar texts cost no more than others, except in entries of 1.0", "[
   const Words eval = {"eval", body, "0", std::string(1000, 'x')};
   Replica r;
   r.cluster_version = ClusterVersion::k1_0;
-  CHECK(r.apply(eval).kind == Outcome::Kind::kTooLarge);
+  CHECK(r.apply(eval).kind == Outcome::Kind::kLimitExceeded);
   r.cluster_version = ClusterVersion::k1_1;
   CHECK(r.run(eval) == ":5001\r\n");
 }

@@ -97,7 +97,7 @@ TEST_CASE_METHOD(Shard, "a recovery warns of keys that only an abandoned shard h
   ShardReconciler shards(map, plan);
   const ScannedMap rows(store[2].map);
   REQUIRE(shards.load_and_replay_shard(
-      {2}, {&rows, *detail::read_machine_state(rows, kMachineStateRowKey), {}}));
+      {2}, {&rows, *detail::read_applied_state(rows, kAppliedStateRowKey), {}}));
   REQUIRE(shards.assign_keys_to_shards());
   CHECK(plan.losses.outdated_keys == (is_abandoned ? moved : KeySet{}));
 }

@@ -67,7 +67,7 @@ struct Replica {
     return outcomes;
   }
   bool is_too_large(const std::string& operation) {
-    return apply({operation}).at(0).kind == Outcome::Kind::kTooLarge;
+    return apply({operation}).at(0).kind == Outcome::Kind::kLimitExceeded;
   }
 
   KeyValueStateMachine machine;

@@ -75,7 +75,7 @@ struct Applied {
     const auto outcomes = apply({entry(++index, operation)});
     return outcomes ? outcomes->at(0) : Outcome{Outcome::Kind::kInteger, -1};
   }
-  [[nodiscard]] MachineState state() const {
+  [[nodiscard]] AppliedState state() const {
     Machine fresh;
     return *fresh.load_state(map);
   }
@@ -188,7 +188,7 @@ TEST_CASE("DEL counts keys that existed, and repeated ones once", "[state_machin
 TEST_CASE("a no-op changes nothing but how far the machine is", "[state_machine]") {
   Data data;
   REQUIRE(data.apply({no_op(1), no_op(2)}));
-  CHECK(data.state() == MachineState{Index{2}, Term{1}, 0, 0});
+  CHECK(data.state() == AppliedState{Index{2}, Term{1}, 0, 0});
   CHECK(data.map.bytes.size() == 1);
 }
 

@@ -221,7 +221,7 @@ TEST_CASE("only what readers wait for wakes them", "[streams][commands]") {
   };
   Replica r;
   ReadyKeyReports gains;
-  (void)gains.try_enable_reporting();
+  (void)gains.enable_and_confirm_reporting();
   std::uint64_t index = 0;
   for (const auto& [line, wakes] : lines) {
     INFO(std::string(line));

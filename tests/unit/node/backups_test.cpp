@@ -141,7 +141,7 @@ TEST_CASE("a large collection is backed up in several records", "[backup]") {
   constexpr std::uint64_t kElements = 3000;
   tests::MemoryMap rows;
   fuzz::DirectBatch batch(rows);
-  MachineState state;
+  AppliedState state;
   Keyspace::ScratchBuffers scratch;
   Keyspace keys(batch, state, Index{1}, scratch);
   collections::Collection list(batch, {}, collections::ElementOrder::kPosition,
@@ -151,7 +151,7 @@ TEST_CASE("a large collection is backed up in several records", "[backup]") {
   }
   keys.put("list", list.encoded(), std::nullopt, ValueType::kList);
   keys.put("other", "value", std::nullopt);
-  batch.put(kMachineStateRowKey, codec::encode(state));
+  batch.put(kAppliedStateRowKey, codec::encode(state));
 
   BackupRecordReader frozen(std::make_shared<tests::ScannedMap>(rows));
   REQUIRE(frozen.load_snapshot_info());
@@ -183,7 +183,7 @@ TEST_CASE("a backup begins with the functions", "[backup]") {
   functions.add_library({"a", std::string(20, '1'), {{"f"}}}, large);
   functions.add_library({"b", std::string(20, '2'), {{"g"}}}, "b's code");
   REQUIRE(functions.save());
-  batch.put(kMachineStateRowKey, codec::encode(MachineState{}));
+  batch.put(kAppliedStateRowKey, codec::encode(AppliedState{}));
   rows.set("key", "value");
   BackupRecordReader records(std::make_shared<tests::ScannedMap>(rows));
   REQUIRE(records.load_snapshot_info());

@@ -160,7 +160,7 @@ TEST_CASE_METHOD(Moving, "an abandoned source that returns deletes its keys", "[
   store.commit_all();
   CHECK_FALSE(store.guard_of(2).ownership->has_undecided_move());
   CHECK(store.number(2, "{b}0") == -1);
-  CHECK(detail::read_machine_state(store.cached_rows({2}), kMachineStateRowKey)->key_count == 0);
+  CHECK(detail::read_applied_state(store.cached_rows({2}), kAppliedStateRowKey)->key_count == 0);
 }
 
 TEST_CASE_METHOD(Moving, "MoveSender checks the room first, and pauses when it runs out",

@@ -148,15 +148,15 @@ TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat"
   leader.request(32, RequestEvent::Kind::kReadMemory, 1);
   const AnsweredRequest get{.command = "get", .began_at_us = 9, .ended_at_us = 40, .is_read = true};
   RequestTimes times = leader.recorder.recorded_times(1, get);
-  REQUIRE(times.steps.size() == 2);
-  REQUIRE(times.steps[0].peer_round_trips.size() == 2);
-  CHECK((times.steps[0].peer_round_trips[0].sent_at_us == 20 &&
-         times.steps[0].peer_round_trips[0].answered_at_us == 30));
+  REQUIRE(times.phases.size() == 2);
+  REQUIRE(times.phases[0].peer_round_trips.size() == 2);
+  CHECK((times.phases[0].peer_round_trips[0].sent_at_us == 20 &&
+         times.phases[0].peer_round_trips[0].answered_at_us == 30));
   CHECK_FALSE(times.have_all_peers_replied());
   leader.receive(50, heard(3, 8));
   CHECK(leader.recorder.recorded_times(1, get).have_all_peers_replied());
   leader.recorder.discard_trace(1);
-  CHECK(leader.recorder.recorded_times(1, get).steps.empty());
+  CHECK(leader.recorder.recorded_times(1, get).phases.empty());
 }
 
 TEST_CASE("a leader reports the steps of a forwarded write, if the write was slow enough",
@@ -173,10 +173,10 @@ TEST_CASE("a leader reports the steps of a forwarded write, if the write was slo
     leader.time.us = 1100;
     return leader.recorder.end_forwarded_trace(traced, kGroup, Index{index});
   };
-  const std::vector<TraceStep> steps = serve(1, 100);
+  const std::vector<TraceSpan> steps = serve(1, 100);
   REQUIRE(steps.size() == 7);
-  CHECK(steps[0] == TraceStep{"on the leader", NodeId{1}, 0, 0, 100});
-  CHECK(steps[4] == TraceStep{"write and fsync", NodeId{1}, 2, 20, 50});
+  CHECK(steps[0] == TraceSpan{"on the leader", NodeId{1}, 0, 0, 100});
+  CHECK(steps[4] == TraceSpan{"write and fsync", NodeId{1}, 2, 20, 50});
   CHECK(serve(2, 101) == std::vector{steps[0]});
   CHECK_FALSE(leader.recorder.is_listening);
 }

@@ -322,7 +322,7 @@ inline PeerOptions options_of(std::uint64_t self, int port, std::map<NodeId, std
   options.peer_addrs = std::move(dial);
   if (timeouts == Timeouts::kDefault) return options;
   options.liveness_timeout_ms = 600;
-  options.rpc_timeout_ms = 1000;
+  options.handshake_timeout_ms = 1000;
   return options;
 }
 

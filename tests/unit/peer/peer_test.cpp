@@ -413,8 +413,8 @@ TEST_CASE("several threads send at once, and the messages of each keep their ord
   const Pair pair;
   const auto send = [&](char name) {
     for (std::size_t i = 0; i < kCount; ++i)
-      pair.a->peers->send_encoded_now({2},
-                                      {EncodedMessageKind::kSqlTunnel, name + std::to_string(i)});
+      pair.a->peers->send_encoded_message_now(
+          {2}, {EncodedMessageKind::kSqlTunnel, name + std::to_string(i)});
   };
   std::thread other(send, 'a');
   send('b');
@@ -474,9 +474,9 @@ TEST_CASE("large values of all kinds arrive whole, with what was sent between th
   Pair pair;
   const std::string value(3'000'000, 'v');
   pair.a->peers->send({1}, append(1, 2, 1, value));
-  CHECK(pair.a->peers->send_forwarded({2}, ForwardedRequest{1, {1}, value, 0, {}}) ==
+  CHECK(pair.a->peers->send_forwarded_message({2}, ForwardedRequest{1, {1}, value, 0, {}}) ==
         PeerLink::PushResult::kQueued);
-  CHECK(pair.a->peers->send_forwarded({2}, ForwardedReply{2, 0, {}, 0, 0, 0, value}) ==
+  CHECK(pair.a->peers->send_forwarded_message({2}, ForwardedReply{2, 0, {}, 0, 0, 0, value}) ==
         PeerLink::PushResult::kQueued);
   pair.a->peers->flush();
   for (std::uint64_t round = 2; round <= 20; ++round) {

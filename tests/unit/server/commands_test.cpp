@@ -596,7 +596,7 @@ TEST_CASE("with many shards, another master stands in for an unknown leader", "[
   auto& shards = client.server.shown.shards;
   shards[0].slots = {{0, 99}};
   shards.push_back({{{100, 16383}}, {}, false, {NodeId{2}}});
-  shards[0].is_on_selected_nodes = shards[1].is_on_selected_nodes = true;
+  shards[0].is_partially_replicated = shards[1].is_partially_replicated = true;
   const resp::Value range = client.reply("CLUSTER SLOTS").elements.at(1);
   CHECK(range.elements.at(2).elements.at(2).text == redis_cluster_node_name(shards[0].leader));
   CHECK(range.elements.size() == 4);

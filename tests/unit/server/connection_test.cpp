@@ -568,7 +568,7 @@ TEST_CASE("EXEC after WATCH proposes the tokens, and answers null if a key has c
   CHECK(client.db.proposed[0].arguments ==
         std::vector<std::string>{"2", "k", "0", "1", "0", "0", "0", "absent", "0", "0", "7", "0",
                                  "0", "0", "3", "SET", "k", "w"});
-  client.db.apply_next({Outcome::Kind::kNone, 0, {}});
+  client.db.apply_next({Outcome::Kind::kAborted, 0, {}});
   CHECK(client.got() == "*-1\r\n");
   client.send("MULTI\r\nSET k w\r\nEXEC\r\n");  // nothing is watched any more
   REQUIRE(client.db.proposed.size() == 1);
@@ -598,7 +598,7 @@ TEST_CASE("SELECT inside MULTI counts from there on, and after EXEC only if that
     CHECK(client.db.proposed[0].arguments ==
           std::vector<std::string>{"0", "0", "3", "SET", "a", "0", "2", "3", "SET", "a", "2"});
     client.db.apply_next(runs ? Outcome{Outcome::Kind::kReply, 0, "+OK\r\n+OK\r\n"}
-                              : Outcome{Outcome::Kind::kNone, 0, {}});
+                              : Outcome{Outcome::Kind::kAborted, 0, {}});
     CHECK_THAT(client.got(), EndsWith(runs ? "*3\r\n+OK\r\n+OK\r\n+OK\r\n" : "*-1\r\n"));
     REQUIRE(client.db.proposed.size() == 1);
     CHECK(client.db.proposed[0].type == (runs ? OperationType::kCommand : OperationType::kSet));
@@ -634,7 +634,7 @@ TEST_CASE("a transaction is limited by what it uses, not by what it could use", 
   for (int i = 0; i < 10'000; ++i) client.send("GET k\r\n");
   client.send("EXEC\r\n");
   CHECK(client.db.proposed.size() == 1);
-  client.db.apply_next({Outcome::Kind::kTooLarge, 0, {}});
+  client.db.apply_next({Outcome::Kind::kLimitExceeded, 0, {}});
   CHECK_THAT(client.got(),
              EndsWith("\r\n-" + kv::limit_error_text(Outcome::kOutOfMemory, nullptr, {}) + "\r\n"));
 }
@@ -757,7 +757,7 @@ TEST_CASE("what would be forwarded waits for a leader, and keeps its order", "[c
   client.connection.resume_paused_requests();
   client.turn();
   REQUIRE(client.db.proposed.size() == 1);
-  client.db.apply_next({Outcome::Kind::kNone});
+  client.db.apply_next({Outcome::Kind::kAborted});
   CHECK_THAT(client.got(), EndsWith("+PONG\r\n"));
 }
 
@@ -1192,7 +1192,7 @@ TEST_CASE("queued commands and watched keys count as memory until EXEC is done",
   CHECK(client.connection.memory_bytes() > 50'000);
   client.send("EXEC\r\n");
   CHECK(client.connection.memory_bytes() > 50'000);
-  client.db.apply_next({Outcome::Kind::kNone, 0, {}});
+  client.db.apply_next({Outcome::Kind::kAborted, 0, {}});
   (void)client.got();
   CHECK(client.connection.memory_bytes() < 1000);
 }

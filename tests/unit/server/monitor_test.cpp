@@ -45,12 +45,12 @@ TEST_CASE("the lines are bounded, and the requests that are left out are counted
   const std::string value(100, 'v');
   const Words words = {"set", "k", value};
   const std::size_t line_size = line_of(words).size();
-  const std::size_t shown = (MonitorFeed::kMaxBufferedLineBytes + line_size - 1) / line_size;
+  const std::size_t shown = (MonitorFeed::kMaxBufferedBytes + line_size - 1) / line_size;
   for (std::size_t i = 0; i < shown + 7; ++i) {
     monitor.record_request(1'700'000'000'000'456, "10.0.0.9:50000", words);
   }
   const std::string lines = monitor.take_lines();
-  CHECK(lines.size() < MonitorFeed::kMaxBufferedLineBytes + 2 * line_size);
+  CHECK(lines.size() < MonitorFeed::kMaxBufferedBytes + 2 * line_size);
   CHECK(lines.ends_with("+1700000000.000456 [0 127.0.0.1:0] \"... (7 more requests)\"\r\n"));
   CHECK(monitor.take_lines().empty());
 }

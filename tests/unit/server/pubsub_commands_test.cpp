@@ -224,7 +224,7 @@ TEST_CASE("a message of a transaction is sent once, after the transaction was ap
 TEST_CASE("a transaction that was not executed sends no message", "[pubsub]") {
   Node node;
   Client& client = node.client(1);
-  for (const Outcome::Kind kind : {Outcome::Kind::kNone, Outcome::Kind::kTooLarge}) {
+  for (const Outcome::Kind kind : {Outcome::Kind::kAborted, Outcome::Kind::kLimitExceeded}) {
     (void)client.send("MULTI\r\nSET k v\r\nPUBLISH a hi\r\nEXEC\r\n");
     node.db.apply_next({kind});
   }

@@ -44,7 +44,7 @@ struct Node {
 };
 
 // A write of 1000 us on node 1, with peers 2 and 3, of which the latter has not answered.
-std::vector<TraceStep> steps_of_write() {
+std::vector<TraceSpan> steps_of_write() {
   EntryTimes times;
   times.proposed_at_us = 5030;
   times.write_started_at_us = 5110;
@@ -52,7 +52,7 @@ std::vector<TraceStep> steps_of_write() {
   times.committed_at_us = 5700;
   times.applied_at_us = 5900;
   times.peer_round_trips = {{NodeId{2}, 5100, 5700, {500, 400}}, {NodeId{3}, 5105}};
-  return build_trace_steps({.command = "set",
+  return build_trace_spans({.command = "set",
                             .began_at_us = 5000,
                             .ended_at_us = 6000,
                             .group = GroupId{1},
@@ -61,20 +61,20 @@ std::vector<TraceStep> steps_of_write() {
 }
 
 // A request on node 1 that took from 5000 to 6000 us.
-std::vector<TraceStep> steps_of_request(std::string_view command, std::vector<RequestStep> steps) {
-  return build_trace_steps(
+std::vector<TraceSpan> steps_of_request(std::string_view command, std::vector<RequestPhase> steps) {
+  return build_trace_spans(
       {.command = command, .began_at_us = 5000, .ended_at_us = 6000, .is_read = command == "get"},
       NodeId{1}, {{}, std::move(steps)});
 }
 
-std::string text_of(const TraceStep& step) {
+std::string text_of(const TraceSpan& step) {
   return std::string(2 * step.depth, ' ') + step.name + " " + std::to_string(step.node.value) +
          " " + std::to_string(step.begin_us) + "+" + std::to_string(step.took_us);
 }
 
-std::vector<std::string> lines_of(const std::vector<TraceStep>& steps) {
+std::vector<std::string> lines_of(const std::vector<TraceSpan>& steps) {
   std::vector<std::string> lines;
-  for (const TraceStep& step : steps) lines.push_back(text_of(step));
+  for (const TraceSpan& step : steps) lines.push_back(text_of(step));
   return lines;
 }
 
@@ -100,7 +100,7 @@ TEST_CASE("the steps of a read: whom it asked, what it waited for, and where it 
   using Kind = RequestEvent::Kind;
   CHECK(lines_of(steps_of_request("get", {})) ==
         std::vector<std::string>{"get 1 0+1000", "  read from memory 1 0+1000"});
-  RequestStep majority{Kind::kConfirmLeadership, 5010, GroupId{1}, 7};
+  RequestPhase majority{Kind::kConfirmLeadership, 5010, GroupId{1}, 7};
   majority.peer_round_trips = {{NodeId{2}, 5020, 5400}, {NodeId{3}, 5020}};
   CHECK(lines_of(steps_of_request("get", {majority,
                                           {Kind::kCatchUp, 5410},
@@ -123,8 +123,8 @@ TEST_CASE("the steps of a read: whom it asked, what it waited for, and where it 
 TEST_CASE("the leader's steps of a forwarded request stay within the time until its answer",
           "[traces]") {
   using Kind = RequestEvent::Kind;
-  RequestStep forward{Kind::kForward, 5100};
-  forward.leader_steps = {{"on the leader", NodeId{2}, 0, 0, 600},
+  RequestPhase forward{Kind::kForward, 5100};
+  forward.leader_spans = {{"on the leader", NodeId{2}, 0, 0, 600},
                           {"execute", NodeId{2}, 1, 0, 10},
                           {"replicate", NodeId{2}, 1, 10, 9'999}};
   CHECK(lines_of(steps_of_request("set", {forward, {Kind::kReply, 5900}})) ==
@@ -144,10 +144,10 @@ TEST_CASE("times that are missing or contradict each other do not break the sum"
   times.proposed_at_us = 90;
   times.committed_at_us = 500;  // after the end
   times.peer_round_trips = {{NodeId{2}, 120, 130, {4'000'000, 4'000'000}}};
-  const std::vector<TraceStep> steps = build_trace_steps(
+  const std::vector<TraceSpan> steps = build_trace_spans(
       {.command = "set", .began_at_us = 100, .ended_at_us = 200}, NodeId{1}, {times});
   std::uint64_t sum_us = 0;
-  for (const TraceStep& step : steps) sum_us += step.depth == 1 ? step.took_us : 0;
+  for (const TraceSpan& step : steps) sum_us += step.depth == 1 ? step.took_us : 0;
   CHECK(sum_us == 100);
   CHECK(steps.at(0).took_us == 100);
 }
@@ -219,8 +219,8 @@ TEST_CASE("the number of samples in a second is bounded", "[traces]") {
 
 TEST_CASE("OTLP: one resource for each node, and spans that name their parents", "[traces]") {
   RequestTrace trace{.id = 5, .started_at_us = 1'000'000, .command = "set", .group = GroupId{1}};
-  trace.index = Index{9};
-  trace.steps = {{"set", NodeId{1}, 0, 0, 50},
+  trace.log_index = Index{9};
+  trace.spans = {{"set", NodeId{1}, 0, 0, 50},
                  {"to node 2", NodeId{1}, 1, 10, 30},
                  {"write and fsync", NodeId{2}, 2, 20, 10}};
   const std::string json = encode_otlp_json(std::vector{trace}, 0xAB);

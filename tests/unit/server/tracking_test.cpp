@@ -115,12 +115,12 @@ TEST_CASE("the writer of an entry is known until its changes were reported", "[t
 TEST_CASE("listen() returns whether all later changes will be reported", "[tracking]") {
   ChangedKeyReports reports;
   reports.begin_batch();
-  CHECK_FALSE(reports.try_enable_reporting());
+  CHECK_FALSE(reports.enable_and_confirm_reporting());
   reports.publish_batch_report(Index{1});
-  CHECK(reports.try_enable_reporting());
+  CHECK(reports.enable_and_confirm_reporting());
   reports.begin_batch();
   REQUIRE(reports.should_report_batch());
-  CHECK(reports.try_enable_reporting());
+  CHECK(reports.enable_and_confirm_reporting());
   reports.batch_report().add("a", Index{2});
   reports.publish_batch_report(Index{2});
   CHECK(reports.take_reports_up_to(Index{1}).empty());
@@ -131,11 +131,11 @@ TEST_CASE("listen() returns whether all later changes will be reported", "[track
 TEST_CASE("nothing is reported while nobody needs it, and nothing is lost afterwards",
           "[tracking]") {
   ChangedKeyReports reports;
-  REQUIRE(reports.try_enable_reporting());
+  REQUIRE(reports.enable_and_confirm_reporting());
   reports.begin_batch();
   reports.batch_report().add("a", Index{1});
   reports.disable_reporting();
-  REQUIRE(reports.try_enable_reporting());  // this batch is still reported
+  REQUIRE(reports.enable_and_confirm_reporting());  // this batch is still reported
   reports.publish_batch_report(Index{1});
   CHECK(reports.take_reports_up_to(Index{1}).keys() == ChangedKeys::Keys{{"a", Index{1}}});
 
@@ -145,9 +145,9 @@ TEST_CASE("nothing is reported while nobody needs it, and nothing is lost afterw
   reports.disable_reporting();
   reports.begin_batch();
   CHECK_FALSE(reports.should_report_batch());
-  CHECK_FALSE(reports.try_enable_reporting());
+  CHECK_FALSE(reports.enable_and_confirm_reporting());
   reports.publish_batch_report(Index{3});
-  CHECK(reports.try_enable_reporting());
+  CHECK(reports.enable_and_confirm_reporting());
   CHECK(reports.take_reports_up_to(Index{3}).empty());
 }
 

@@ -24,7 +24,7 @@ TEST_CASE("scans of a batch find the right rows, and pass deleted ones only once
   const auto any_key = [&] { return std::to_string(10'000 + splitmix64(seed) % 200 * 250); };
   for (int round = 0; round < 300; ++round) {
     const std::string added = any_key(), erased = any_key(), from = any_key(), to = any_key();
-    scans.add_to_written_row_index(changes.put(added, now.bytes[added] = "new"));
+    scans.track_written_row(changes.put(added, now.bytes[added] = "new"));
     changes.find_or_add_tombstone(erased).mark_deleted();
     now.bytes.erase(erased);
     std::string seen, expected;

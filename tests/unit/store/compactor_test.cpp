@@ -192,7 +192,7 @@ TEST_CASE("a call of SCAN steps over a limited number of tombstones, and misses 
   const std::uint32_t database = GENERATE(0U, 2U);
   std::string value;
   codec::encode(StoredValue{}, value);
-  rows.put(std::string(kMachineStateRowKey), codec::encode(MachineState{}));
+  rows.put(std::string(kAppliedStateRowKey), codec::encode(AppliedState{}));
   for (int i = 0; i < 40'000; ++i) rows.erase(row_of(i, static_cast<std::uint32_t>(i % 4)));
   for (int i = 0; i < 5; ++i) rows.put(row_of(i, database), value);
   ReadScratch scratch;

@@ -33,8 +33,8 @@ std::string index_row(std::uint32_t number) {
 }
 
 // The state after database 1 was emptied.
-MachineState emptied() {
-  MachineState state;
+AppliedState emptied() {
+  AppliedState state;
   state.databases[1].storage_number = kStandardDatabaseCount;
   state.next_storage_number = kStandardDatabaseCount + 1;
   return state;
@@ -61,7 +61,7 @@ TEST_CASE("a row names the number of its database, or belongs to none", "[store]
     CHECK(store_detail::storage_number_of_row(value_row(number)) == number);
     CHECK(store_detail::storage_number_of_row(index_row(number)) == number);
   }
-  CHECK_FALSE(store_detail::storage_number_of_row(kMachineStateRowKey));
+  CHECK_FALSE(store_detail::storage_number_of_row(kAppliedStateRowKey));
   CHECK_FALSE(store_detail::storage_number_of_row(std::string(1, kLastRemovalRowPrefix) + "ab"));
   CHECK_FALSE(store_detail::storage_number_of_row("\x7f a kind of row that comes later"));
   CHECK_FALSE(store_detail::storage_number_of_row("\x11short"));
@@ -71,7 +71,7 @@ TEST_CASE("a row names the number of its database, or belongs to none", "[store]
 TEST_CASE("compactions remove the rows of a database that was emptied, and no others", "[store]") {
   EmptiedDatabaseTracker databases;
   CHECK_FALSE(databases.storage_numbers().has_dead_numbers());
-  databases.update_from_durable_state(MachineState{});
+  databases.update_from_durable_state(AppliedState{});
   CHECK_FALSE(databases.storage_numbers().has_dead_numbers());
   CHECK_FALSE(removes(databases, value_row(1)));
   databases.update_from_durable_state(emptied());
@@ -83,12 +83,12 @@ TEST_CASE("compactions remove the rows of a database that was emptied, and no ot
     CHECK_FALSE(removes(databases, value_row(number)));
     CHECK_FALSE(removes(databases, index_row(number)));
   }
-  CHECK_FALSE(removes(databases, kMachineStateRowKey));
+  CHECK_FALSE(removes(databases, kAppliedStateRowKey));
 }
 
 TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "[store]") {
   EmptiedDatabaseTracker databases;
-  databases.update_from_durable_state(MachineState{});
+  databases.update_from_durable_state(AppliedState{});
   auto hold = databases.pause_row_cleanup();
   databases.update_from_durable_state(emptied());
   CHECK_FALSE(removes(databases, value_row(1)));
@@ -121,7 +121,7 @@ TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   }
   std::ranges::sort(alive);
   REQUIRE(db->Flush({}).ok());
-  databases->update_from_durable_state(MachineState{});
+  databases->update_from_durable_state(AppliedState{});
   REQUIRE(db->CompactRange({}, nullptr, nullptr).ok());
   CHECK(keys().size() == 9);
   databases->update_from_durable_state(emptied());

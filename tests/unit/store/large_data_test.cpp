@@ -187,8 +187,8 @@ struct ForeseeingMachine final : StateMachine {
     may_end.wait();
     return std::vector<Outcome>(entries.size());
   }
-  Result<MachineState> load_state(const OrderedMap& map) override {
-    return detail::read_machine_state(map, kMachineStateRowKey);
+  Result<AppliedState> load_state(const OrderedMap& map) override {
+    return detail::read_applied_state(map, kAppliedStateRowKey);
   }
   std::vector<std::string> rows_to_prefetch(const std::vector<raft::Entry>&) const override {
     return {row_of(key(2)), row_of(key(3))};

@@ -19,7 +19,8 @@ TEST_CASE("the number of files levels off, whether a node writes between restart
     StoreDatabase database(tests::options_for("/data", env.get()));
     REQUIRE(database.open([](const std::string&) {}));
     if (!writes) continue;
-    rocksdb::ColumnFamilyHandle* log = database.column_families_of(kFirstDataGroup).log_family;
+    rocksdb::ColumnFamilyHandle* log =
+        database.column_families_of(kFirstDataGroup).log_column_family;
     std::string value;
     for (std::size_t earlier = 0; earlier < restart; ++earlier) {
       REQUIRE(database.db().Get({}, log, std::to_string(100 + earlier), &value).ok());

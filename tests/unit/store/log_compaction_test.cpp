@@ -197,8 +197,8 @@ TEST_CASE("a log that begins after what was applied is refused (class 16)", "[st
   const auto env = disk.env();
   std::string bytes;
   SECTION("the state is older than the log") {
-    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey),
-           codec::encode(MachineState{Index{10}, Term{1}}));
+    tamper(*env, store_detail::kFirstShardData, std::string(kAppliedStateRowKey),
+           codec::encode(AppliedState{Index{10}, Term{1}}));
     CHECK_THAT(why_not(disk), ContainsSubstring("begins at entry 16, but the state machine has "
                                                 "applied only entry 10"));
     CHECK_THAT(why_not(disk), ContainsSubstring("let it join again"));

@@ -34,12 +34,12 @@ class PageMachine final : public StateMachine {
       if (*entry.data == "drop") {
         batch.put(collections::row_key_prefix(collections::kGarbageMarkerPrefix, id), "1");
       }
-      batch.put(kMachineStateRowKey, codec::encode(MachineState{entry.index, entry.term}));
+      batch.put(kAppliedStateRowKey, codec::encode(AppliedState{entry.index, entry.term}));
     }
     return std::vector<Outcome>(entries.size());
   }
-  Result<MachineState> load_state(const OrderedMap& map) override {
-    return detail::read_machine_state(map, kMachineStateRowKey);
+  Result<AppliedState> load_state(const OrderedMap& map) override {
+    return detail::read_applied_state(map, kAppliedStateRowKey);
   }
 };
 

@@ -144,7 +144,7 @@ TEST_CASE("a recovered node is the only voter, and commits everything that is in
 
   Node node(disk);
   CHECK(node->identity() == recovered->identity);
-  CHECK(node->identity().origin.founders.size() == 1);
+  CHECK(node->identity().origin.initial_members.size() == 1);
   const ClusterMembership membership = node.system_machine.restored_membership().value();
   CHECK(membership.cluster_id == recovered->identity.cluster_id);
   CHECK(membership.previous_cluster_id == kOldCluster);
@@ -176,7 +176,7 @@ TEST_CASE("the first start after an upgrade records the new version on disk", "[
   NodeIdentity identity = examine(disk)->identity;
   CHECK(identity.last_writer_version == kVersion);
   identity.last_writer_version = "1.0.0";
-  tamper(*disk.env(), store_detail::kDefaultFamily, "identity", codec::encode(identity));
+  tamper(*disk.env(), store_detail::kDefaultColumnFamily, "identity", codec::encode(identity));
   CHECK(examine(disk)->identity.last_writer_version == "1.0.0");
   {
     const Node upgraded(disk);
@@ -188,7 +188,7 @@ TEST_CASE("data from before 1.0 is refused, with the way to upgrade it", "[store
   MemoryDisk disk = survivor();
   NodeIdentity identity = examine(disk)->identity;
   identity.last_writer_version = GENERATE(as<std::string>{}, "", "0.5.0");
-  tamper(*disk.env(), store_detail::kDefaultFamily, "identity", codec::encode(identity));
+  tamper(*disk.env(), store_detail::kDefaultColumnFamily, "identity", codec::encode(identity));
   const auto refused = examine(disk);
   REQUIRE_FALSE(refused);
   CHECK_THAT(refused.error().text, ContainsSubstring("upgrade all nodes to seshat 1.0 first"));

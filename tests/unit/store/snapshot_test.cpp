@@ -488,7 +488,7 @@ TEST_CASE("a snapshot replaces state and log, and applying goes on from it (clas
     node.apply(kData, {log.begin(), log.begin() + 20});
     node->install_snapshot(kData, receive(*node, sent));
     REQUIRE(node.listener.wait_installed(kData, 1));
-    const MachineState state = node.listener.installed(kData).back();
+    const AppliedState state = node.listener.installed(kData).back();
     CHECK(state.applied_index == Index{50});
     CHECK(state.applied_term == Term{7});
     CHECK(state.key_count == 49);

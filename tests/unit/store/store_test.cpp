@@ -153,7 +153,7 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
     return restored ? std::string() : restored.error().text;
   };
   SECTION("identity") {
-    tamper(*env, store_detail::kDefaultFamily, "identity", newer);
+    tamper(*env, store_detail::kDefaultColumnFamily, "identity", newer);
     CHECK_THAT(reason(options_for("/data", env.get())),
                ContainsSubstring("NodeIdentity" + version +
                                  ", but this version of seshat supports only up to " +
@@ -169,8 +169,8 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
                ContainsSubstring("VersionedLogEntry" + version));
   }
   SECTION("applied state") {
-    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey), newer);
-    CHECK_THAT(restore_reason(kData), ContainsSubstring("MachineState" + version));
+    tamper(*env, store_detail::kFirstShardData, std::string(kAppliedStateRowKey), newer);
+    CHECK_THAT(restore_reason(kData), ContainsSubstring("AppliedState" + version));
   }
 }
 
@@ -277,13 +277,13 @@ TEST_CASE("a log with a hole, or behind what was applied, is refused", "[store]"
     expected = "log entry 3 is missing";
   }
   SECTION("applied beyond the end") {
-    bytes = codec::encode(MachineState{Index{3}, Term{1}});
-    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey), bytes);
+    bytes = codec::encode(AppliedState{Index{3}, Term{1}});
+    tamper(*env, store_detail::kFirstShardData, std::string(kAppliedStateRowKey), bytes);
     expected = "has applied entry 3, but the log ends at 2";
   }
   SECTION("applied another entry") {
-    bytes = codec::encode(MachineState{Index{2}, Term{5}});
-    tamper(*env, store_detail::kFirstShardData, std::string(kMachineStateRowKey), bytes);
+    bytes = codec::encode(AppliedState{Index{2}, Term{5}});
+    tamper(*env, store_detail::kFirstShardData, std::string(kAppliedStateRowKey), bytes);
     expected = "applied another entry 2 than the log holds";
   }
   SECTION("a term above the saved one") {
@@ -719,7 +719,7 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
   REQUIRE(eventually([&] { return count() == kMaps; }));
   for (const std::shared_ptr<const OrderedMap>& map : frozen) {
     REQUIRE(map != nullptr);
-    const auto state = detail::read_machine_state(*map, kMachineStateRowKey);
+    const auto state = detail::read_applied_state(*map, kAppliedStateRowKey);
     REQUIRE(state);
     const std::uint64_t applied = state->applied_index.value;
     std::uint64_t rows = 0;

@@ -79,7 +79,7 @@ const kKinds = {
   resumed: {
     title: e => `Node ${e.node} runs again`,
     paper: "5.1",
-    code: "check_message_term",
+    code: "process_message_term",
     why: () => "It still has its old term and role. The first message of a later term changes them.",
   },
   follower: {
@@ -88,7 +88,7 @@ const kKinds = {
         ? `Node ${e.node} follows node ${e.leader} in term ${e.term}`
         : `Node ${e.node} is a follower in term ${e.term} and knows no leader`,
     paper: "5.1",
-    code: "become_follower check_message_term",
+    code: "become_follower process_message_term",
     why: e =>
       /^node/.test(e.why)
         ? "Every node that learns of a higher term, or of the leader of its own term, follows."
@@ -200,7 +200,7 @@ const kKinds = {
   lease: {
     title: e => (e.until ? `Node ${e.node} has a lease` : `Node ${e.node} has no lease any more`),
     paper: "thesis 6.4",
-    code: "count_heartbeat_acks has_lease",
+    code: "process_heartbeat_acks has_lease",
     why: e =>
       e.until
         ? "A majority answered its heartbeat and will vote for nobody else for a while. Until " +
@@ -361,7 +361,7 @@ const kMessages = {
   HeartbeatReply: {
     text: "The follower still follows this leader.",
     paper: "5.2",
-    code: "acknowledge_append count_heartbeat_acks",
+    code: "acknowledge_append process_heartbeat_acks",
   },
   TimeoutNow: {
     text: "The leader hands over: the receiver starts an election at once.",

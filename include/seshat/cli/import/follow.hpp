@@ -140,7 +140,7 @@ class ContinuousImport {
     if (!masters) return {kNotReachable, masters.error().text};
     std::string current_fingerprint;
     for (const MasterConnection& master : *masters)
-      current_fingerprint += master.keyspace_fingerprint;
+      current_fingerprint += master.import_scope_fingerprint;
     if (std::exchange(last_copy_fingerprint_, current_fingerprint) != current_fingerprint &&
         earliest_full_copy_at_ != Deadline{})
       (void)schedule_delayed_full_copy();
@@ -149,7 +149,7 @@ class ContinuousImport {
     has_skipped_keys_ = false;
     for (MasterConnection& master : *masters) {
       warn_if_backlog_is_small(master);
-      const ReplicationPosition start_position{master.keyspace_fingerprint};
+      const ReplicationPosition start_position{master.import_scope_fingerprint};
       replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), start_position));
     }
     ImportProgress import_progress;
@@ -333,8 +333,8 @@ class ContinuousImport {
       return {kDone};
     }
     if (!std::ranges::equal(*masters, replication_positions_, {},
-                            &MasterConnection::keyspace_fingerprint,
-                            &ReplicationPosition::keyspace_fingerprint))
+                            &MasterConnection::import_scope_fingerprint,
+                            &ReplicationPosition::import_scope_fingerprint))
       return masters->front().info_field("cluster_enabled") == "1"
                  ? schedule_delayed_full_copy()
                  : CommandOutcome{kInProgress, "the URL names other databases"};
@@ -534,7 +534,7 @@ inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<MasterConnection>& masters) {
   const auto is_caught_up = [](const ReplicationPosition& position,
                                const MasterConnection& master) {
-    return position.keyspace_fingerprint == master.keyspace_fingerprint &&
+    return position.import_scope_fingerprint == master.import_scope_fingerprint &&
            position.offset == master.replication_offset() && position.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {

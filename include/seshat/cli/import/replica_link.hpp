@@ -154,7 +154,7 @@ class ReplicaLink {
               ? std::min<std::uint64_t>(receive_buffer_.size(),
                                         rdb_size_bytes - rdb_file_.size_bytes())
               : receive_buffer_.size() - std::min(receive_buffer_.size(), eof_delimiter.size());
-      if (!is_ok_or_record_error(
+      if (!check_and_save_error(
               rdb_file_.append(std::string_view(receive_buffer_).substr(0, chunk_bytes)), kRefused))
         return false;
       receive_buffer_.erase(0, chunk_bytes);
@@ -174,8 +174,8 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     if (spool_files_.empty() || spool_files_.back().size_bytes() >= kMaxSpoolFileBytes)
       spool_files_.emplace_back();
-    return is_ok_or_record_error(spool_files_.back().append(std::exchange(receive_buffer_, {})),
-                                 kRefused);
+    return check_and_save_error(spool_files_.back().append(std::exchange(receive_buffer_, {})),
+                                kRefused);
   }
 
   // Reads the next non-empty reply line. The master sends empty lines while it prepares the RDB
@@ -191,8 +191,8 @@ class ReplicaLink {
     receive_buffer_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
     const bool is_permanent = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
-    return is_ok_or_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                                 is_permanent ? kRefused : kNotReachable);
+    return check_and_save_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
+                                is_permanent ? kRefused : kNotReachable);
   }
 
   // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false
@@ -200,12 +200,12 @@ class ReplicaLink {
   [[nodiscard]] bool receive_more_input() {
     const std::size_t previous_size_bytes = receive_buffer_.size();
     if (is_stopping_ ||
-        !is_ok_or_record_error(master_.client->receive_raw_bytes(receive_buffer_, kAckIntervalMs)))
+        !check_and_save_error(master_.client->receive_raw_bytes(receive_buffer_, kAckIntervalMs)))
       return false;
     if (receive_buffer_.size() > previous_size_bytes)
       idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
     return detail::SteadyClock::now() < idle_deadline_ ||
-           is_ok_or_record_error(Error{"it has sent nothing for a minute"});
+           check_and_save_error(Error{"it has sent nothing for a minute"});
   }
 
   [[nodiscard]] bool send_command(std::initializer_list<std::string_view> words) {
@@ -213,13 +213,13 @@ class ReplicaLink {
     resp::append_command(request, words);
     const auto sent =
         master_.client->send_pipeline(request, 0, detail::deadline_after_ms(kIdleTimeoutMs));
-    return sent || is_ok_or_record_error(sent.error());
+    return sent || check_and_save_error(sent.error());
   }
 
   // Returns whether `result` is a success. On failure, stores the error and `exit_code` in
   // `link_error_`.
-  [[nodiscard]] bool is_ok_or_record_error(const Result<void>& result,
-                                           ExitCode exit_code = kNotReachable) {
+  [[nodiscard]] bool check_and_save_error(const Result<void>& result,
+                                          ExitCode exit_code = kNotReachable) {
     if (!result)
       link_error_ = {exit_code, "the replication from " + master_.address_text() +
                                     " has ended: " + result.error().text};

@@ -92,7 +92,7 @@ class ServerKeyScanner final : public backup::RecordSource {
     }
     has_scan_begun_ = false;
     current_database_index_ = 0;
-    if (const Result<bool> end_result = end_or_unsupported_types_error(); !end_result)
+    if (const Result<bool> end_result = end_of_input_result(); !end_result)
       return Error{end_result.error().text + "; nothing was written"};
     report_skipped_keys(err);
     unsupported_key_counts_ = {};
@@ -207,7 +207,7 @@ class ServerKeyScanner final : public backup::RecordSource {
       info_.key_count += database_size.key_count;
     }
     if (const std::string run_id = current_master().info_field("run_id"); !run_id.empty())
-      source_run_id_ += run_id + current_master().keyspace_fingerprint;
+      source_run_id_ += run_id + current_master().import_scope_fingerprint;
     return read_function_libraries();
   }
 
@@ -216,9 +216,10 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<bool> finish_scan() {
     const Result<std::vector<MasterConnection>> current_masters = source_.connect_to_masters();
     if (!current_masters) return current_masters.error();
-    if (std::ranges::equal(*current_masters, masters_, {}, &MasterConnection::keyspace_fingerprint,
-                           &MasterConnection::keyspace_fingerprint))
-      return end_or_unsupported_types_error();
+    if (std::ranges::equal(*current_masters, masters_, {},
+                           &MasterConnection::import_scope_fingerprint,
+                           &MasterConnection::import_scope_fingerprint))
+      return end_of_input_result();
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 

@@ -49,7 +49,7 @@ struct MasterConnection {
   std::string info_reply = {};  // the server's reply to INFO
   // Identifies which slots and databases are imported from this server. A different value at a
   // later time means that slots have moved, or that the URL names another database.
-  std::string keyspace_fingerprint = {};
+  std::string import_scope_fingerprint = {};
   // The first hash slot that this server owns in a Redis Cluster.
   std::int64_t first_slot = 0;
 
@@ -84,8 +84,8 @@ struct MasterConnection {
 
 // How far the import has applied one master's replication stream.
 struct ReplicationPosition {
-  std::string keyspace_fingerprint;  // fingerprint of the master's slots and databases
-  std::string replication_id = {};   // the master's replication id; empty: nothing was copied yet
+  std::string import_scope_fingerprint;  // fingerprint of the master's slots and databases
+  std::string replication_id = {};  // the master's replication id; empty: nothing was copied yet
   std::uint64_t offset = 0;
   std::uint32_t database = 0;  // set by the last replicated SELECT before `offset`
 
@@ -165,7 +165,7 @@ class ImportSource {
                         std::to_string(database_size.database) +
                         ": name the one to copy, as in redis://" + server.address_text() + "/0"};
     }
-    server.keyspace_fingerprint = url.database ? "db" + std::to_string(*url.database) : "all";
+    server.import_scope_fingerprint = url.database ? "db" + std::to_string(*url.database) : "all";
     return server;
   }
 
@@ -310,8 +310,8 @@ class ImportSource {
         slot_owner->first_slot = range.first;
         master = masters.insert(master, *std::move(slot_owner));
       }
-      master->keyspace_fingerprint =
-          to_padded_hex(fnv1a(master->keyspace_fingerprint + std::to_string(range.first) + "-" +
+      master->import_scope_fingerprint =
+          to_padded_hex(fnv1a(master->import_scope_fingerprint + std::to_string(range.first) + "-" +
                               std::to_string(range.second)));
     }
     if (last_slot == kSlotCount - 1) return masters;

@@ -54,8 +54,8 @@ struct ImportProgress {
     std::ostringstream out;
     out << (is_copy_complete ? "following " : "copying ") << batch_id
         << (has_skipped_data ? "+gaps" : "");
-    for (const auto& [keyspace_fingerprint, replication_id, offset, database] : positions)
-      out << ' ' << keyspace_fingerprint << ' ' << replication_id << ' ' << offset << ' '
+    for (const auto& [import_scope_fingerprint, replication_id, offset, database] : positions)
+      out << ' ' << import_scope_fingerprint << ' ' << replication_id << ' ' << offset << ' '
           << database;
     return out.str();
   }
@@ -67,7 +67,7 @@ struct ImportProgress {
          --prefix_word_count)
       in >> word;
     progress.has_skipped_data = word.ends_with("+gaps");
-    for (ReplicationPosition position; in >> position.keyspace_fingerprint >>
+    for (ReplicationPosition position; in >> position.import_scope_fingerprint >>
                                        position.replication_id >> position.offset >>
                                        position.database;)
       progress.positions.push_back(position);
@@ -310,9 +310,9 @@ class ImportTarget {
   [[nodiscard]] Result<void> queue_for_owning_shards(const Command& command, Args args,
                                                      const WriteOrigin& origin) {
     // True for MSETEX.
-    const bool has_counted_key_value_pairs = command.keys.key_step_after_numkeys() == 2;
+    const bool has_pair_count_argument = command.keys.key_step_after_numkeys() == 2;
     const bool is_splittable =
-        command.access_scope == AccessScope::kIndependentKeys || has_counted_key_value_pairs;
+        command.access_scope == AccessScope::kIndependentKeys || has_pair_count_argument;
     std::map<std::size_t, Words> words_by_shard;
     for_each_key_position(command, args, [&](std::size_t key_index) {
       Words& shard_words =
@@ -333,7 +333,7 @@ class ImportTarget {
           "shard"};
     for (auto& [shard_index, shard_words] : words_by_shard) {
       const std::string key_count_text = std::to_string(shard_words.size() / 2);
-      if (has_counted_key_value_pairs) {
+      if (has_pair_count_argument) {
         const Args options = args.subspan(movable_key_positions(command.keys, args).second);
         shard_words.insert(shard_words.begin() + 1, key_count_text);
         shard_words.insert(shard_words.end(), options.begin(), options.end());
@@ -389,7 +389,7 @@ class ImportTarget {
     ReplicationPosition& position = batch.progress.positions[master_index];
     if (batch.command_count < shard.queue.size()) {
       const QueuedCommand& last_command = shard.queue[batch.command_count - 1];
-      position = {reached_position->keyspace_fingerprint, reached_position->replication_id,
+      position = {reached_position->import_scope_fingerprint, reached_position->replication_id,
                   last_command.replication_offset, last_command.database};
     } else if (position.offset <= reached_position->offset) {
       position = *reached_position;

@@ -154,17 +154,17 @@ class KeyspaceComparison {
                                                          backup::Element element) {
     std::string bytes;
     element.score += 0.0;  // normalizes a score of -0 to 0
-    auto stream_part =
-        element.is_stream_part ? backup::parse_stream_part(element.name) : std::nullopt;
-    if (!stream_part) {
+    auto stream_item =
+        element.is_stream_item ? backup::parse_stream_item(element.name) : std::nullopt;
+    if (!stream_item) {
       append_element(type, element, bytes);
       return bytes;
     }
-    if (stream_part->front() == "XGROUP" && (*stream_part)[1] == "CREATECONSUMER") return {};
+    if (stream_item->front() == "XGROUP" && (*stream_item)[1] == "CREATECONSUMER") return {};
     // Ignore the arguments after the stream entry id: Redis does not always replicate them.
-    if (stream_part->front() == "XGROUP" || stream_part->front() == "XCLAIM")
-      stream_part->resize(5);
-    return backup::serialize_stream_part(*stream_part);
+    if (stream_item->front() == "XGROUP" || stream_item->front() == "XCLAIM")
+      stream_item->resize(5);
+    return backup::serialize_stream_item(*stream_item);
   }
 
   // Appends a key's name, expiry time and digest to the bucket that the name's hash selects.

@@ -91,13 +91,13 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
 // `base_bit` is the chunk's bit offset in the string, and `bits` is the range to examine
 // within `data`.
 template <class Visit>
-void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
+void for_each_bit_chunk(String& bitmap, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
   for (std::uint64_t first = range.first; first < range.end;) {
     const std::uint64_t base_bit = first / 8 * 8;
     const std::uint64_t end = std::min(range.end, (first / kChunkBits + 1) * kChunkBits);
-    const std::string_view data = text.read(base_bit / 8, (end - base_bit + 7) / 8);
-    if (text.read_status() != Lookup::kFound ||
+    const std::string_view data = bitmap.read(base_bit / 8, (end - base_bit + 7) / 8);
+    if (bitmap.read_status() != Lookup::kFound ||
         !visit(data, BitRange{first - base_bit, end - base_bit}, base_bit))
       return;
     first = end;
@@ -130,10 +130,10 @@ struct RangeArguments {
   std::optional<std::int64_t> end = {};
   bool is_in_bits = false;
 
-  // Resolves the range arguments to a range of bits in `text`. Negative positions count from the
+  // Resolves the range arguments to a range of bits in `bitmap`. Negative positions count from the
   // end.
-  [[nodiscard]] BitRange to_bit_range(const String& text) const {
-    const auto size = static_cast<std::int64_t>(is_in_bits ? 8 * text.size() : text.size());
+  [[nodiscard]] BitRange to_bit_range(const String& bitmap) const {
+    const auto size = static_cast<std::int64_t>(is_in_bits ? 8 * bitmap.size() : bitmap.size());
     const auto resolve_position = [&](std::int64_t position) {
       return position < 0 ? std::max<std::int64_t>(0, position + size) : position;
     };
@@ -179,8 +179,8 @@ struct BitfieldOperation {
 
   [[nodiscard]] std::uint64_t end_bit() const { return offset_bits + width_bits; }
   // Returns the bytes that contain the field, or fewer if the string ends earlier.
-  [[nodiscard]] std::string_view read_bytes_containing_field(String& text) const {
-    return text.read(offset_bits / 8, (offset_bits % 8 + width_bits + 7) / 8);
+  [[nodiscard]] std::string_view read_bytes_containing_field(String& bitmap) const {
+    return bitmap.read(offset_bits / 8, (offset_bits % 8 + width_bits + 7) / 8);
   }
 };
 
@@ -258,8 +258,8 @@ inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
 // An integer that can hold any signed or unsigned 64-bit number, and the sum of two such numbers.
 __extension__ using Int128 = __int128;
 
-inline Int128 read_bitfield(String& text, const BitfieldOperation& field) {
-  const std::string_view data = field.read_bytes_containing_field(text);
+inline Int128 read_bitfield(String& bitmap, const BitfieldOperation& field) {
+  const std::string_view data = field.read_bytes_containing_field(bitmap);
   std::uint64_t bits = 0;
   for (unsigned bit = 0; bit < field.width_bits; ++bit) {
     bits = bits << 1 | (bit_at(data, field.offset_bits % 8 + bit) ? 1U : 0U);
@@ -269,13 +269,13 @@ inline Int128 read_bitfield(String& text, const BitfieldOperation& field) {
 }
 
 // Writes `value` to the bit field. The string must already be long enough.
-inline void write_bitfield(String& text, const BitfieldOperation& field, Int128 value) {
-  std::string data(field.read_bytes_containing_field(text));
-  if (text.read_status() != Lookup::kFound) return;
+inline void write_bitfield(String& bitmap, const BitfieldOperation& field, Int128 value) {
+  std::string data(field.read_bytes_containing_field(bitmap));
+  if (bitmap.read_status() != Lookup::kFound) return;
   for (unsigned bit = field.width_bits; bit-- > 0; value >>= 1) {
     set_bit(data, field.offset_bits % 8 + bit, (value & 1) != 0);
   }
-  text.write(field.offset_bits / 8, data);
+  bitmap.write(field.offset_bits / 8, data);
 }
 
 // Makes `value` fit in the field by wrapping or saturating it. With OVERFLOW FAIL, returns nullopt
@@ -294,8 +294,9 @@ inline std::optional<Int128> apply_overflow_policy(const BitfieldOperation& fiel
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
 // SET. Returns nullopt if OVERFLOW FAIL prevented the write.
-inline std::optional<Int128> run_bitfield_operation(const BitfieldOperation& field, String& text) {
-  const Int128 old_value = read_bitfield(text, field);
+inline std::optional<Int128> run_bitfield_operation(const BitfieldOperation& field,
+                                                    String& bitmap) {
+  const Int128 old_value = read_bitfield(bitmap, field);
   if (field.kind == BitfieldOperation::Kind::kGet) return old_value;
   // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
   Int128 new_value =
@@ -303,7 +304,8 @@ inline std::optional<Int128> run_bitfield_operation(const BitfieldOperation& fie
   const bool is_increment = field.kind == BitfieldOperation::Kind::kIncrement;
   if (is_increment) new_value = old_value + field.value;
   const std::optional<Int128> value_to_store = apply_overflow_policy(field, new_value);
-  if (value_to_store && *value_to_store != old_value) write_bitfield(text, field, *value_to_store);
+  if (value_to_store && *value_to_store != old_value)
+    write_bitfield(bitmap, field, *value_to_store);
   return is_increment || !value_to_store ? value_to_store : old_value;
 }
 
@@ -371,9 +373,9 @@ inline bool is_read_only_bitfield(Args args) {
 inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
   const auto bit_offset = parse_bit_offset(call.args[2], reply);
   if (!bit_offset) return Lookup::kFound;
-  return answer_from_string(call, reply, [&](String* text) {
-    reply.integer(text != nullptr && bit_at(text->read(*bit_offset / 8, 1), *bit_offset % 8) ? 1
-                                                                                             : 0);
+  return answer_from_string(call, reply, [&](String* bitmap) {
+    reply.integer(
+        bitmap != nullptr && bit_at(bitmap->read(*bit_offset / 8, 1), *bit_offset % 8) ? 1 : 0);
   });
 }
 
@@ -385,10 +387,10 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   if (!range) return Lookup::kFound;
   const bool is_start_after_end =
       range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
-  return answer_from_string(call, reply, [&](String* text) {
-    if (text == nullptr || is_start_after_end) return reply.integer(0);
+  return answer_from_string(call, reply, [&](String* bitmap) {
+    if (bitmap == nullptr || is_start_after_end) return reply.integer(0);
     std::int64_t count = 0;
-    for_each_bit_chunk(*text, range->to_bit_range(*text),
+    for_each_bit_chunk(*bitmap, range->to_bit_range(*bitmap),
                        [&](std::string_view data, BitRange bits, std::uint64_t) {
                          count += count_ones(data, bits);
                          return true;
@@ -405,13 +407,14 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   if (!wanted_bit || *wanted_bit < 0 || *wanted_bit > 1) return Lookup::kFound;
   const auto range = parse_range_arguments(call.args.subspan(3), reply);
   if (!range) return Lookup::kFound;
-  return answer_from_string(call, reply, [&](String* text) {
-    if (text == nullptr) return reply.integer(*wanted_bit == 1 ? -1 : 0);
-    const BitRange search_range = range->to_bit_range(*text);
-    const bool matches_padding =
+  return answer_from_string(call, reply, [&](String* bitmap) {
+    if (bitmap == nullptr) return reply.integer(*wanted_bit == 1 ? -1 : 0);
+    const BitRange search_range = range->to_bit_range(*bitmap);
+    const bool can_match_zero_padding =
         *wanted_bit == 0 && !range->end && search_range.first < search_range.end;
-    std::int64_t position = matches_padding ? static_cast<std::int64_t>(search_range.end) : -1;
-    for_each_bit_chunk(*text, search_range,
+    std::int64_t position =
+        can_match_zero_padding ? static_cast<std::int64_t>(search_range.end) : -1;
+    for_each_bit_chunk(*bitmap, search_range,
                        [&](std::string_view data, BitRange bits, std::uint64_t base_bit) {
                          const auto found = find_bit(data, bits, *wanted_bit == 1);
                          if (found) position = static_cast<std::int64_t>(base_bit + *found);
@@ -429,11 +432,11 @@ inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
     reply.error("ERR BITFIELD_RO only supports the GET subcommand");
     return Lookup::kFound;
   }
-  return answer_from_string(call, reply, [&](String* text) {
+  return answer_from_string(call, reply, [&](String* bitmap) {
     reply.array(operations->size());
     for (const BitfieldOperation& operation : *operations)
-      reply.integer(text != nullptr ? static_cast<std::int64_t>(read_bitfield(*text, operation))
-                                    : 0);
+      reply.integer(bitmap != nullptr ? static_cast<std::int64_t>(read_bitfield(*bitmap, operation))
+                                      : 0);
   });
 }
 
@@ -447,16 +450,16 @@ inline void setbit(WriteCall& call) {
     return call.reply.error("ERR bit is not an integer or out of range");
   }
   if (call.is_validation_only()) return;
-  WritableString text(call);
-  if (text.failed_to_open()) return;
+  WritableString bitmap(call);
+  if (bitmap.failed_to_open()) return;
   const BitfieldOperation field{.width_bits = 1, .offset_bits = *bit_offset};
   const std::uint64_t required_bytes = *bit_offset / 8 + 1;
-  const bool old_bit = read_bitfield(*text, field) != 0;
-  if (text->size() < required_bytes || old_bit != new_bit) {
+  const bool old_bit = read_bitfield(*bitmap, field) != 0;
+  if (bitmap->size() < required_bytes || old_bit != new_bit) {
     if (!check_value_size_or_reply(call, required_bytes)) return;
-    text->zero_pad_to(required_bytes);
-    write_bitfield(*text, field, new_bit ? 1 : 0);
-    text.save();
+    bitmap->zero_pad_to(required_bytes);
+    write_bitfield(*bitmap, field, new_bit ? 1 : 0);
+    bitmap.save();
   }
   call.reply.integer(old_bit ? 1 : 0);
 }
@@ -466,21 +469,21 @@ inline void setbit(WriteCall& call) {
 inline void bitfield(WriteCall& call) {
   const auto operations = parse_bitfield_operations(call.args.subspan(2), call.reply);
   if (!operations || call.is_validation_only()) return;
-  WritableString text(call);
-  if (text.failed_to_open()) return;
+  WritableString bitmap(call);
+  if (bitmap.failed_to_open()) return;
   std::uint64_t required_bytes = 0;
   for (const BitfieldOperation& operation : *operations) {
     if (operation.kind == BitfieldOperation::Kind::kGet) continue;
     required_bytes = std::max(required_bytes, (operation.end_bit() + 7) / 8);
   }
-  if (required_bytes > text->size() && !check_value_size_or_reply(call, required_bytes)) return;
-  text->zero_pad_to(required_bytes);
+  if (required_bytes > bitmap->size() && !check_value_size_or_reply(call, required_bytes)) return;
+  bitmap->zero_pad_to(required_bytes);
   call.reply.array(operations->size());
   for (const BitfieldOperation& operation : *operations) {
-    const auto result = run_bitfield_operation(operation, *text);
+    const auto result = run_bitfield_operation(operation, *bitmap);
     result ? call.reply.integer(static_cast<std::int64_t>(*result)) : call.reply.null();
   }
-  if (text->is_changed()) text.save();
+  if (bitmap->is_changed()) bitmap.save();
 }
 
 inline void bitop(WriteCall& call) {
@@ -521,7 +524,7 @@ inline void bitop(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("bitmap", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("bitmap", std::to_array<Command>({
     {.name = "bitcount", .read = &bitcount, .arity = -2, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the range",

@@ -143,7 +143,7 @@ inline void bzmpop(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("list", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<Command>({
     {.name = "blmove", .write = &blmove, .arity = 6,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "6.2.0", .complexity = "O(1)",

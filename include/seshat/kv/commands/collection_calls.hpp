@@ -274,7 +274,7 @@ class WritableCollection {
   }
   // Marks the current log entry as failed if a part of the collection could not be read. The check
   // is needed here because some commands never call save().
-  ~WritableCollection() { check_reads_succeeded(); }
+  ~WritableCollection() { verify_reads_or_mark_failed(); }
   WritableCollection(const WritableCollection&) = delete;
   WritableCollection& operator=(const WritableCollection&) = delete;
 
@@ -301,7 +301,7 @@ class WritableCollection {
     } else {
       data = collection.encoded();
     }
-    if (!check_reads_succeeded()) return;
+    if (!verify_reads_or_mark_failed()) return;
     call_.keyspace->add_copied_bytes(collection.bytes_read() + collection.bytes_written());
     if (collection_calls_detail::should_keep_key(*contents_)) {
       call_.keyspace->put(key_, data, expires_at_ms_, kType);
@@ -330,7 +330,7 @@ class WritableCollection {
   }
   // Returns whether all reads of the collection have succeeded. If not, marks the log entry as
   // failed.
-  bool check_reads_succeeded() {
+  bool verify_reads_or_mark_failed() {
     if (contents_ == nullptr) return true;
     const bool failed = contents_->failed();
     if (failed) call_.keyspace->mark_read_failed();
@@ -350,7 +350,7 @@ void erase_elements(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableCollection<kType> contents(call, call.args[1]);
   if (contents.failed_to_open()) return;
-  const std::uint64_t erased_count = contents->erase_all(call.args.subspan(2));
+  const std::uint64_t erased_count = contents->erase_many(call.args.subspan(2));
   if (erased_count > 0) contents.save();
   call.reply.integer(static_cast<std::int64_t>(erased_count));
 }

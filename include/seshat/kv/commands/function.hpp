@@ -486,9 +486,9 @@ inline void apply_fcall(WriteCall& call) {
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
 inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   using script_commands::reply_with_error;
-  const script_commands::RepeatableReadMap map(call);
+  const script_commands::RepeatableReadMap repeatable_rows(call);
   FoundFunction function;
-  const Lookup lookup = find_function(map, call.args[1], function);
+  const Lookup lookup = find_function(repeatable_rows, call.args[1], function);
   if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
   if (lookup != Lookup::kFound) return lookup;
   std::string_view error_text = fcall_numkeys_error(call.args);
@@ -501,8 +501,9 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
       code_lookup != Lookup::kFound) {
     return code_lookup == Lookup::kAbsent ? Lookup::kNotInMemory : code_lookup;
   }
-  return script_commands::run_script_as_read(
-      call, map, make_fcall_script_call(call.args, function, code), function.is_read_only(), reply);
+  return script_commands::run_script_as_read(call, repeatable_rows,
+                                             make_fcall_script_call(call.args, function, code),
+                                             function.is_read_only(), reply);
 }
 
 #else
@@ -564,7 +565,7 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
      .since = "7.0.0", .complexity = "O(1)", .summary = "Counts libraries and functions"},
 }));
 
-inline constexpr auto kTable = with_default_docs_group("scripting", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "fcall", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "7.0.0", .complexity = "Depends on the function.", .summary = "Calls a function",

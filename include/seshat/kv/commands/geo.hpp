@@ -29,10 +29,10 @@
 namespace seshat::geo_commands {
 
 inline std::string format_fixed_point(double number, int decimal_places) {
-  std::array<char, 400> bytes;  // large enough for any double
-  char* const end = bytes.data() + bytes.size();
-  return {bytes.data(),
-          std::to_chars(bytes.data(), end, number, std::chars_format::fixed, decimal_places).ptr};
+  std::array<char, 400> buffer;  // large enough for any double
+  char* const end = buffer.data() + buffer.size();
+  return {buffer.data(),
+          std::to_chars(buffer.data(), end, number, std::chars_format::fixed, decimal_places).ptr};
 }
 
 // Formats a longitude or latitude for a reply: 17 decimals, without trailing zeros.
@@ -529,7 +529,7 @@ inline void geoadd(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("geo", std::to_array<Command>({
     {.name = "geoadd", .write = &geoadd, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",

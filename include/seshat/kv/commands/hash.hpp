@@ -57,7 +57,7 @@ inline std::optional<std::int64_t> try_store_field_value_pairs(WriteCall& call) 
   for (std::size_t i = 2; i < call.args.size(); i += 2) {
     elements.push_back({call.args[i], call.args[i + 1]});
   }
-  const std::uint64_t added_count = hash->put_all(elements);
+  const std::uint64_t added_count = hash->put_many(elements);
   hash.save();
   return static_cast<std::int64_t>(added_count);
 }
@@ -182,7 +182,7 @@ inline void hincrbyfloat(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("hash", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("hash", std::to_array<Command>({
     {.name = "hdel", .write = &erase_elements<ValueType::kHash>, .arity = -3,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Removes fields from a hash",

@@ -165,7 +165,7 @@ class FieldExpiryUpdate {
   int apply_to_field(std::string_view field) {
     if (!expires_at_ms_ && !hash_->field_expires_at_ms(field)) return kNoExpiryCode;
     has_hash_changed_ = true;
-    is_expiry_in_past() ? (void)hash_->erase_all({&field, 1})
+    is_expiry_in_past() ? (void)hash_->erase_many({&field, 1})
                         : hash_->set_field_expiry(field, expires_at_ms_);
     return is_expiry_in_past() ? kFieldDeletedCode : 1;
   }
@@ -293,7 +293,7 @@ inline void hsetex(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kExpiryTable = with_default_docs_group("hash", std::to_array<Command>({
+inline constexpr auto kHashExpiryCommands = with_default_docs_group("hash", std::to_array<Command>({
     {.name = "hexpire", .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kSeconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",

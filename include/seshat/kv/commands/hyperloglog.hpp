@@ -578,7 +578,7 @@ inline void pfdebug(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("hyperloglog", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("hyperloglog", std::to_array<Command>({
     {.name = "pfadd", .write = &pfadd, .arity = -2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.8.9", .complexity = "O(1) for each element",
      .summary = "Adds elements to a HyperLogLog, which estimates how many different ones there are",

@@ -151,7 +151,7 @@ inline constexpr auto kImportSubcommands = with_default_docs_group("server", std
      .summary = "Returns how far `seshat import --follow` has come in a shard",
      .syntax = "slot", .access_scope = AccessScope::kSlot},
 }));
-inline constexpr auto kTable = with_default_docs_group("server", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("server", std::to_array<Command>({
     {.name = "seshat.import", .arity = -2, .since = "1.0.0",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands that import keys", .subcommands = kImportSubcommands},

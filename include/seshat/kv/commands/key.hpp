@@ -136,11 +136,11 @@ inline bool copy_key_if_exists(Keyspace& keyspace, std::string_view source_key,
   auto tree_header =
       type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
   if (type == ValueType::kPagedString) {
-    collections::String text(keyspace.rows(), data, true);
-    const std::uint64_t min_written_bytes = keyspace.written_bytes() + text.size();
-    data = text.copy_pages_to(keyspace.rows(), keyspace.new_collection_id(target_key));
+    collections::String paged_string(keyspace.rows(), data, true);
+    const std::uint64_t min_written_bytes = keyspace.written_bytes() + paged_string.size();
+    data = paged_string.copy_pages_to(keyspace.rows(), keyspace.new_collection_id(target_key));
     keyspace.raise_written_bytes_to(min_written_bytes);  // count the string's full size as written
-    if (text.read_status() != Lookup::kFound) keyspace.mark_read_failed();
+    if (paged_string.read_status() != Lookup::kFound) keyspace.mark_read_failed();
   } else if (tree_header) {
     if (copy_pages(keyspace.rows(), *tree_header, keyspace.new_collection_id(target_key)) !=
         Lookup::kFound) {
@@ -170,7 +170,7 @@ inline bool database_exists(const WriteCall& call, std::int64_t database) {
 
 inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
   std::int64_t existing_count = 0;
-  const Lookup lookup = call.get_all(call.args.subspan(1), [&](const StoredValue* value) {
+  const Lookup lookup = call.get_many(call.args.subspan(1), [&](const StoredValue* value) {
     existing_count += value != nullptr ? 1 : 0;
     return true;
   });
@@ -192,8 +192,8 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
   if (call.key_count) {
     count = *call.key_count;
   } else {
-    MachineState state;
-    const Lookup lookup = read_machine_state(call.rows, call.scratch.encoded_row, state);
+    AppliedState state;
+    const Lookup lookup = read_applied_state(call.rows, call.scratch.encoded_row, state);
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
     count = database_state_of(state, call.database).key_count;
   }
@@ -530,7 +530,7 @@ inline constexpr auto kObjectSubcommands = with_default_docs_group("generic", st
 }));
 
 // The commands that work on keys of any type.
-inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "copy", .write = &copy, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "RW access"}, .since = "6.2.0",
      .complexity = "O(N) where N is the size of the value",
@@ -544,7 +544,7 @@ inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<
     {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Deletes keys and returns how many existed", .syntax = "key ...",
-     .compact_log_type = OperationType::kDelete, .access_scope = AccessScope::kIndependentKeys,
+     .compact_operation_type = OperationType::kDelete, .access_scope = AccessScope::kIndependentKeys,
      .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
@@ -630,7 +630,7 @@ inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<
     {.name = "unlink", .write = &del, .arity = -2, .flags = kWrite | kFast,
      .keys = {1, -1, 1, "RM delete"}, .since = "4.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
-     .syntax = "key ...", .compact_log_type = OperationType::kDelete,
+     .syntax = "key ...", .compact_operation_type = OperationType::kDelete,
      .access_scope = AccessScope::kIndependentKeys, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "watch", .read = &watch, .arity = -2,
      .flags = kReadOnly | kNoTouch | kNoScript | kLoading | kStale | kFast | kAllowBusy |

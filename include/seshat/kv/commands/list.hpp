@@ -69,7 +69,7 @@ inline void push_and_reply(WriteCall& call, ListEnd end, MissingKeyPolicy missin
     return call.reply.integer(0);
   std::vector<std::string_view> values(call.args.begin() + 2, call.args.end());
   if (end == ListEnd::kLeft) std::ranges::reverse(values);
-  list->insert_all_at(end == ListEnd::kLeft ? 0 : list->size(), values);
+  list->insert_many_at(end == ListEnd::kLeft ? 0 : list->size(), values);
   list.save();
   call.reply.integer(static_cast<std::int64_t>(list->size()));
 }
@@ -346,7 +346,7 @@ inline void ltrim(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("list", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<Command>({
     {.name = "lindex", .read = &lindex, .arity = 3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(log N) where N is the size of the list",

@@ -133,14 +133,14 @@ class DatabaseRowFilter {
     key_parts = *parsed_key;
     const bool uses_database_prefix = *database_storage_number_ != 0;
     if (row_key.starts_with(kDatabaseValueRowPrefix) != uses_database_prefix) return RowKind::kEnd;
-    if (key_parts.slot_copy == 0 && key_parts.storage_number == *database_storage_number_) {
+    if (key_parts.reserved_field == 0 && key_parts.storage_number == *database_storage_number_) {
       return key_parts.slot_and_hash < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
     // This row does not belong to the scanned database. Seek to the next position where the scanned
     // database can have keys. Within a slot, rows are sorted by storage number.
     const std::uint64_t slot = key_parts.slot_and_hash >> 48;
     const bool is_database_later_in_slot =
-        key_parts.slot_copy == 0 && key_parts.storage_number < *database_storage_number_;
+        key_parts.reserved_field == 0 && key_parts.storage_number < *database_storage_number_;
     const std::uint64_t next_position = is_database_later_in_slot ? slot << 48 : (slot + 1) << 48;
     if (next_position >= end_position_) return RowKind::kEnd;
     next_row_key = value_row_key_lower_bound(*database_storage_number_,
@@ -162,13 +162,13 @@ class DatabaseRowFilter {
   }
 
  private:
-  // Handles the first row of the scan: reads the database's storage number from the MachineState.
-  // If no MachineState is stored yet, the database still has its initial number.
+  // Handles the first row of the scan: reads the database's storage number from the AppliedState.
+  // If no AppliedState is stored yet, the database still has its initial number.
   [[nodiscard]] RowKind load_storage_number(std::string_view row_key, std::string_view row_value,
                                             std::string& next_row_key) {
     database_storage_number_ = DatabaseStates::initial_storage_number(database_index_);
-    if (row_key == kMachineStateRowKey) {
-      const Result<MachineState> state = codec::decode_machine_state(row_value);
+    if (row_key == kAppliedStateRowKey) {
+      const Result<AppliedState> state = codec::decode_applied_state(row_value);
       if (!state) return RowKind::kDamaged;
       database_storage_number_ = state->databases.storage_number(database_index_);
     }
@@ -223,12 +223,11 @@ class ScanWorkMeter {
   std::uint64_t current_slot_;
 };
 
-// Calls visit(position, key, key_exists) for the keys of the selected database, until it returns
+// Calls visit(position, key, is_eligible) for the keys of the selected database, until it returns
 // false. Only keys whose position (slot and hash) is in [first_position, end_position) are visited.
-// `key_exists` is false if the key has expired or does not match `type`. Skipping many deleted rows
-// can take long. During such a stretch, `visit` may be called with an empty key and `key_exists`
-// false, so that the caller can stop the scan.
-// Returns kFailed if a row is damaged.
+// `is_eligible` is false if the key has expired or does not match `type`. Skipping many deleted
+// rows can take long. During such a stretch, `visit` may be called with an empty key and
+// `is_eligible` false, so that the caller can stop the scan. Returns kFailed if a row is damaged.
 template <class Visit>
 Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
                              std::uint64_t end_position, Visit visit,
@@ -244,7 +243,7 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
   const std::string first_row_key =
       call.is_in_transaction_or_script
           ? row_filter.begin_scan_with_storage_number(call.database_storage_number)
-          : std::string(kMachineStateRowKey);
+          : std::string(kAppliedStateRowKey);
   const Lookup lookup = call.rows.scan_with_tombstone_limit(
       first_row_key, std::string(1, kDatabaseValueRowPrefix + 1),
       [&](std::string_view row_key, std::string_view row_value, std::string& next_row_key) {
@@ -264,11 +263,12 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
         const auto value = codec::decode_stored_value(row_value);
         found_damaged_row = !value;
         if (found_damaged_row) return false;
-        const bool key_exists = (!type || value_type_name(value->type) == value_type_name(*type)) &&
-                                check_expiry(*value, expiry_check_times) == Lookup::kFound;
+        const bool is_eligible =
+            (!type || value_type_name(value->type) == value_type_name(*type)) &&
+            check_expiry(*value, expiry_check_times) == Lookup::kFound;
         should_continue =
             work_meter.charge_row(key_parts.slot_and_hash, key_parts.key, row_value) &&
-            visit(key_parts.slot_and_hash, key_parts.key, key_exists);
+            visit(key_parts.slot_and_hash, key_parts.key, is_eligible);
         return should_continue;
       },
       [&](std::string_view row_key) {
@@ -374,7 +374,7 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
   const std::uint64_t start_position = decode_cursor(std::exchange(page.cursor, 0)).scan_position;
   return for_each_key_in_range(
       call, start_position, kEndScanPosition,
-      [&](std::uint64_t position, std::string_view key, bool key_exists) {
+      [&](std::uint64_t position, std::string_view key, bool is_eligible) {
         if (const std::uint64_t key_bucket_index = position / kPositionsPerBucket;
             key_bucket_index != bucket_index) {
           bucket_index = key_bucket_index;
@@ -389,7 +389,7 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
           must_split_bucket = is_bucket_too_large && earlier_buckets_key_count == 0;
           return false;
         }
-        if (key_exists && options.matches_key(key))
+        if (is_eligible && options.matches_key(key))
           reply_bytes += page.keys.emplace_back(key).size();
         return true;
       },
@@ -406,8 +406,8 @@ inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanP
                              : encode_cursor(bucket_index, decoded_cursor.part_index + 1);
   return for_each_key_in_range(
       call, bucket_index * kPositionsPerBucket, (bucket_index + 1) * kPositionsPerBucket,
-      [&](std::uint64_t, std::string_view key, bool key_exists) {
-        if (key_exists && bucket_part_of_key(key) == decoded_cursor.part_index &&
+      [&](std::uint64_t, std::string_view key, bool is_eligible) {
+        if (is_eligible && bucket_part_of_key(key) == decoded_cursor.part_index &&
             options.matches_key(key)) {
           page.keys.emplace_back(key);
         }
@@ -429,8 +429,8 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> matching_keys;
   std::size_t buffered_bytes = 0;
   KeyPatternFilter pattern_filter(call.args[1]);
-  const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
-    if (!key_exists || !pattern_filter.matches(key))
+  const auto collect_key = [&](std::uint64_t, std::string_view key, bool is_eligible) {
+    if (!is_eligible || !pattern_filter.matches(key))
       return !pattern_filter.has_exceeded_work_limit();
     matching_keys.emplace_back(key);
     buffered_bytes += key.size() + sizeof(std::string);
@@ -477,9 +477,9 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
       (call.random_seed != 0 ? call.random_seed : random_generator()) %
       (std::uint64_t{kSlotCount} << kKeyHashBits);
   std::optional<std::string> random_key;
-  const auto take_first_existing_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
-    if (key_exists) random_key = std::string(key);
-    return !key_exists;
+  const auto take_first_existing_key = [&](std::uint64_t, std::string_view key, bool is_eligible) {
+    if (is_eligible) random_key = std::string(key);
+    return !is_eligible;
   };
   Lookup lookup =
       for_each_key_in_range(call, start_position, kEndScanPosition, take_first_existing_key);
@@ -500,8 +500,8 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   if (!slot) return Lookup::kFound;
   std::int64_t key_count = 0;
   const Lookup lookup = for_each_key_in_range(
-      call, *slot << 48, (*slot + 1) << 48, [&](std::uint64_t, std::string_view, bool key_exists) {
-        key_count += key_exists ? 1 : 0;
+      call, *slot << 48, (*slot + 1) << 48, [&](std::uint64_t, std::string_view, bool is_eligible) {
+        key_count += is_eligible ? 1 : 0;
         return true;
       });
   if (lookup == Lookup::kFound) reply.integer(key_count);
@@ -519,10 +519,10 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> slot_keys;
   const Lookup lookup =
       for_each_key_in_range(call, *slot << 48, (*slot + 1) << 48,
-                            [&](std::uint64_t, std::string_view key, bool key_exists) {
+                            [&](std::uint64_t, std::string_view key, bool is_eligible) {
                               if (slot_keys.size() >= static_cast<std::uint64_t>(*max_keys))
                                 return false;
-                              if (key_exists) slot_keys.emplace_back(key);
+                              if (is_eligible) slot_keys.emplace_back(key);
                               return true;
                             });
   if (lookup == Lookup::kFound) reply_keys(slot_keys, reply);
@@ -532,7 +532,7 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kScanTable = with_default_docs_group("generic", std::to_array<Command>({
+inline constexpr auto kScanCommands = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .syntax = "pattern",

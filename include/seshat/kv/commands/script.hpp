@@ -109,10 +109,10 @@ inline void apply_eval(WriteCall& call) {
   if (!shebang.error.empty()) return call.reply.error(shebang.error);
   const std::string_view numkeys_error = validate_numkeys(call.args);
   if (!numkeys_error.empty()) return call.reply.error(numkeys_error);
-  const bool is_compiled = run_script_for_log_entry(
+  const bool compiled_ok = run_script_for_log_entry(
       *call.command_to_apply, make_script_call(call.args, sha1, shebang.source_after_shebang),
       shebang.flags | (is_read_only_variant(call.name) ? script::kNoWritesFlag : 0));
-  if (!is_compiled || is_evalsha(call.name)) return;
+  if (!compiled_ok || is_evalsha(call.name)) return;
   ScriptStore script_store(call.keyspace->rows());
   script_store.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kEval);
   if (script_store.failed()) call.keyspace->mark_read_failed();
@@ -132,12 +132,12 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
     return false;
   }
   sha1 = sha1_hex(body);
-  const bool is_compiled = thread_local_interpreter(call.keyspace->cluster_version())
+  const bool compiled_ok = thread_local_interpreter(call.keyspace->cluster_version())
                                .compile({sha1, shebang.source_after_shebang}, call.reply);
   const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
       thread_local_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
-  return call.keyspace->rows().try_charge_work(work_units) && is_compiled;
+  return call.keyspace->rows().try_charge_work(work_units) && compiled_ok;
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
@@ -280,7 +280,7 @@ inline constexpr auto kScriptSubcommands = with_default_docs_group("scripting", 
      .access_scope = AccessScope::kStoredScripts},
 }));
 
-inline constexpr auto kTable = with_default_docs_group("scripting", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "eval", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a script",

@@ -119,7 +119,7 @@ std::uint64_t add_members(Collection& set, const MemberRange& members) {
   std::vector<Element> elements;
   elements.reserve(members.size());
   for (const std::string_view member : members) elements.push_back({member, {}});
-  return set.put_all(elements);
+  return set.put_many(elements);
 }
 
 // Implements SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
@@ -165,7 +165,7 @@ inline Members pop_random_members(const WriteCall& call, Collection& set, std::u
       if (!set.visit(rank, 1, Direction::kForward, collect_member)) break;
     }
   }
-  set.erase_all(std::vector<std::string_view>(popped_members.begin(), popped_members.end()));
+  set.erase_many(std::vector<std::string_view>(popped_members.begin(), popped_members.end()));
   return popped_members;
 }
 
@@ -278,7 +278,7 @@ inline void smove(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("set", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<Command>({
     {.name = "sadd", .write = &sadd, .arity = -3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members",

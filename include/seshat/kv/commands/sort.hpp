@@ -239,7 +239,7 @@ inline void sort(WriteCall& call) {
   std::vector<std::string_view> values;
   values.reserve(sorted_values->size());
   for (const auto& value : *sorted_values) values.push_back(value ? std::string_view(*value) : "");
-  list->insert_all_at(0, values);
+  list->insert_many_at(0, values);
   list.save();
   call.reply.integer(static_cast<std::int64_t>(sorted_values->size()));
 }
@@ -247,7 +247,7 @@ inline void sort(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "sort", .write = &sort, .arity = -2, .flags = kWrite | kDangerous | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 2}, .since = "1.0.0",
      .complexity = "O(N log N) where N is the number of elements",

@@ -324,8 +324,8 @@ struct ZaddOptions {
   bool xx = false;
   bool gt = false;
   bool lt = false;
-  bool reply_counts_updates = false;  // CH: the reply also counts updated members
-  bool increments_score = false;      // INCR: add to the score instead of replacing it
+  bool counts_changed_members = false;  // CH: the reply also counts updated members
+  bool increments_score = false;        // INCR: add to the score instead of replacing it
 };
 
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
@@ -338,7 +338,7 @@ inline std::size_t parse_zadd_options(Args args, ZaddOptions& options, bool is_g
     } else if (equals_ignoring_case(args[arg_index], "xx")) {
       options.xx = true;
     } else if (equals_ignoring_case(args[arg_index], "ch")) {
-      options.reply_counts_updates = true;
+      options.counts_changed_members = true;
     } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "incr")) {
       options.increments_score = true;
     } else if (!is_geoadd && equals_ignoring_case(args[arg_index], "gt")) {
@@ -377,7 +377,7 @@ struct ZaddOutcome {
 
 // Adds or updates one member as `options` allow. If `new_members` is not null, a new member goes
 // into that vector instead of `set`. The caller then inserts the new members with
-// SortedSet::add_all().
+// SortedSet::add_many().
 inline ZaddOutcome add_or_update_member(SortedSet& set, std::string_view member, double score,
                                         const ZaddOptions& options,
                                         std::vector<SortedSet::ScoredMember>* new_members) {
@@ -396,7 +396,7 @@ inline ZaddOutcome add_or_update_member(SortedSet& set, std::string_view member,
   return {!old_score, has_score_changed, score};
 }
 
-// Returns whether to insert `score_member_pairs` in bulk with SortedSet::add_all().
+// Returns whether to insert `score_member_pairs` in bulk with SortedSet::add_many().
 // Bulk insertion is faster only for many members, and requires distinct members.
 inline bool should_add_in_bulk(Args score_member_pairs) {
   constexpr std::size_t kMinMembersForBulkAdd = 32;
@@ -424,10 +424,10 @@ inline void add_members_and_reply(WriteCall& call, Args score_member_pairs,
     added_count += last_outcome.is_new ? 1 : 0;
     changed_count += last_outcome.has_score_changed ? 1 : 0;
   }
-  set->add_all(new_members);
+  set->add_many(new_members);
   if (added_count + changed_count > 0) set.save();
   if (!options.increments_score) {
-    call.reply.integer(options.reply_counts_updates ? added_count + changed_count : added_count);
+    call.reply.integer(options.counts_changed_members ? added_count + changed_count : added_count);
   } else if (last_outcome.resulting_score) {
     call.reply.double_number(*last_outcome.resulting_score);
   } else {
@@ -491,7 +491,7 @@ inline void store_members_and_reply(WriteCall& call, std::string_view key,
   member_views.reserve(members.size());
   for (const ScoredMember& scored_member : members)
     member_views.push_back({scored_member.member, scored_member.score});
-  set->add_all(member_views);
+  set->add_many(member_views);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
 }
@@ -636,7 +636,7 @@ inline void zrangestore(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("sorted-set", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("sorted-set", std::to_array<Command>({
     {.name = "zadd", .write = &zadd, .arity = -4, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",

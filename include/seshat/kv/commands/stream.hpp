@@ -518,7 +518,7 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction d
 // ---- XREAD
 
 // Returns the range of up to `count` entries after `id`. A `count` of 0 means no limit.
-inline Stream::Range entries_after(Stream& stream, const StreamId& id, std::uint64_t count) {
+inline Stream::Range range_after(Stream& stream, const StreamId& id, std::uint64_t count) {
   const std::optional<StreamId> first_id = next_stream_id(id);
   Stream::Range range =
       first_id ? stream.range_between(*first_id, collections::kMaxStreamId) : Stream::Range{};
@@ -584,7 +584,7 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
       start_ids.push_back(*start_id);
       if (stream == nullptr) continue;
       const Stream::Range range =
-          entries_after(*stream, *start_id, xread_arguments->max_entries_per_stream);
+          range_after(*stream, *start_id, xread_arguments->max_entries_per_stream);
       if (range.count > 0) streams_with_entries.push_back({key, stream, range});
     }
     if (streams_with_entries.empty()) {
@@ -729,7 +729,7 @@ inline void xsetid(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xadd", .write = &xadd, .arity = -5, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(log N) where N is the number of entries",

@@ -272,7 +272,7 @@ inline std::optional<ConsumerGroup> open_group_for_read(
 // Parses an id argument of XREADGROUP, and returns the id after which to redeliver pending entries.
 // Returns nullopt for ">", which requests new entries instead. As in Redis, the highest possible id
 // means the same as ">".
-inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
+inline std::optional<StreamId> redelivery_after_id(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
   return id == kMaxStreamId ? std::nullopt : id;
 }
@@ -294,8 +294,8 @@ inline void deliver_new_entries(WriteCall& call,
                                 const stream_arguments::XreadArguments& xread_arguments,
                                 Stream& stream, ConsumerGroup& group,
                                 ArrayReplyBuffer& entries_reply) {
-  const Stream::Range range = stream_commands::entries_after(
-      stream, group.last_delivered_id(), xread_arguments.max_entries_per_stream);
+  const Stream::Range range = stream_commands::range_after(stream, group.last_delivered_id(),
+                                                           xread_arguments.max_entries_per_stream);
   std::vector<StreamId> ids;
   stream.visit(range, Direction::kForward,
                [&](const StreamId& id, std::string_view encoded_fields) {
@@ -362,7 +362,7 @@ inline void xreadgroup(WriteCall& call) {
     if (!group) return;
     ArrayReplyBuffer entries_reply(call.reply);
     add_or_touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer_name);
-    const std::optional<StreamId> after_id = redelivery_start_id(xread_arguments->id_args[i]);
+    const std::optional<StreamId> after_id = redelivery_after_id(xread_arguments->id_args[i]);
     if (after_id) {
       redeliver_pending_entries(call, *xread_arguments, *after_id, *stream, *group, entries_reply);
     } else {
@@ -401,8 +401,8 @@ inline void xack(WriteCall& call) {
 
 struct ClaimOptions {
   std::uint64_t min_idle_ms = 0;
-  bool returns_only_ids = false;    // true if JUSTID was given
-  bool claims_non_pending = false;  // FORCE: also claim entries that are not pending
+  bool returns_only_ids = false;  // true if JUSTID was given
+  bool is_forced = false;         // FORCE: also claim entries that are not pending
   std::optional<std::uint64_t> delivery_time_ms = {};  // delivery time to set (IDLE or TIME)
   std::optional<std::uint64_t> delivery_count = {};    // delivery count to set (RETRYCOUNT)
 };
@@ -431,7 +431,7 @@ class PendingEntryClaimer {
       return ClaimOutcome::kDeleted;
     }
     const std::uint64_t now_ms = call_.keyspace->now_ms();
-    if (!pending_entry && !options_.claims_non_pending) return ClaimOutcome::kSkipped;
+    if (!pending_entry && !options_.is_forced) return ClaimOutcome::kSkipped;
     if (pending_entry &&
         elapsed_ms(pending_entry->delivered_at_ms, now_ms) < options_.min_idle_ms) {
       return ClaimOutcome::kSkipped;
@@ -497,8 +497,7 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& arg_index,
   };
   const bool has_option_value = arg_index < call.args.size();
   if (option_name_is("force") || option_name_is("justid")) {
-    (option_name_is("force") ? parsed.options.claims_non_pending
-                             : parsed.options.returns_only_ids) = true;
+    (option_name_is("force") ? parsed.options.is_forced : parsed.options.returns_only_ids) = true;
     return true;
   }
   if (has_option_value && option_name_is("lastid")) {
@@ -688,7 +687,7 @@ inline constexpr auto kXgroupSubcommands = with_default_docs_group("stream", std
      .syntax = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
 }));
 
-inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xack", .write = &xack, .arity = -4, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",

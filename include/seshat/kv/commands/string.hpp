@@ -57,7 +57,7 @@ class LongestCommonSubsequence {
   // Returns whether computing the LCS takes less than a millisecond.
   [[nodiscard]] static bool is_quick_to_compute(std::string_view first_text,
                                                 std::string_view second_text) {
-    return table_bytes(first_text, second_text) <= kMaxTableBytesForQuickLcs;
+    return table_bytes(first_text, second_text) <= kMaxQuickTableBytes;
   }
   // Returns the size of the dynamic programming table for the LCS of the two strings.
   [[nodiscard]] static std::size_t table_bytes(std::string_view first_text,
@@ -132,7 +132,7 @@ class LongestCommonSubsequence {
   using Word = std::uint64_t;
   static constexpr std::size_t kWordBits = 64;
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
-  static constexpr std::size_t kMaxTableBytesForQuickLcs = 512U << 10;
+  static constexpr std::size_t kMaxQuickTableBytes = 512U << 10;
   [[nodiscard]] static std::size_t bitmap_word_count(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
@@ -187,7 +187,7 @@ inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGe
     const bool has_option_value = i + 1 < args.size();
     const bool has_no_condition =
         !options.nx && !options.xx && !options.if_equal_to && !options.if_not_equal_to;
-    const bool has_no_keepttl_or_persist = !options.keep_ttl && !options.removes_expiry;
+    const bool allows_expire_time = !options.keep_ttl && !options.removes_expiry;
     const std::optional<ExpireTimeArgument::Kind> expire_time_kind =
         parse_expire_option(option_name);
     if (is_set && equals_ignoring_case(option_name, "nx") && (options.nx || has_no_condition)) {
@@ -207,7 +207,7 @@ inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGe
       options.keep_ttl = true;
     } else if (!is_set && equals_ignoring_case(option_name, "persist") && !options.expire_time) {
       options.removes_expiry = true;
-    } else if (expire_time_kind && has_option_value && has_no_keepttl_or_persist &&
+    } else if (expire_time_kind && has_option_value && allows_expire_time &&
                (!options.expire_time || options.expire_time->kind == *expire_time_kind)) {
       options.expire_time = ExpireTimeArgument{*expire_time_kind, args[++i]};
     } else {
@@ -268,8 +268,9 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kFound && value.type != ValueType::kString)
-    return answer_from_string(call, reply, value,
-                              [&](String* text) { reply.bulk(text->read_prefix(text->size())); });
+    return answer_from_string(call, reply, value, [&](String* stored_string) {
+      reply.bulk(stored_string->read_prefix(stored_string->size()));
+    });
   if (lookup == Lookup::kFound) reply.bulk(value.data);
   if (lookup == Lookup::kAbsent) reply.null();
   return call.treat_absent_as_found(lookup);
@@ -296,8 +297,8 @@ inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup strlen(const ReadCall& call, resp::Writer& reply) {
-  return answer_from_string(call, reply, [&](const String* text) {
-    reply.integer(text != nullptr ? static_cast<std::int64_t>(text->size()) : 0);
+  return answer_from_string(call, reply, [&](const String* stored_string) {
+    reply.integer(stored_string != nullptr ? static_cast<std::int64_t>(stored_string->size()) : 0);
   });
 }
 
@@ -308,8 +309,9 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
     reply.error(kNotAnIntegerError);
     return Lookup::kFound;
   }
-  return answer_from_string(call, reply, [&](String* text) {
-    const auto size = text != nullptr ? static_cast<std::int64_t>(text->size()) : 0;
+  return answer_from_string(call, reply, [&](String* stored_string) {
+    const auto size =
+        stored_string != nullptr ? static_cast<std::int64_t>(stored_string->size()) : 0;
     std::int64_t begin = *start_index;
     std::int64_t end = *end_index;
     const bool is_reversed_range = begin < 0 && end < 0 && begin > end;
@@ -317,8 +319,8 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
     if (end < 0) end = std::max<std::int64_t>(0, end + size);
     end = std::min(end, size - 1);
     if (is_reversed_range || begin > end || size == 0) return reply.bulk("");
-    reply.bulk(
-        text->read(static_cast<std::uint64_t>(begin), static_cast<std::uint64_t>(end - begin + 1)));
+    reply.bulk(stored_string->read(static_cast<std::uint64_t>(begin),
+                                   static_cast<std::uint64_t>(end - begin + 1)));
   });
 }
 
@@ -485,12 +487,13 @@ inline void msetnx(WriteCall& call) {
 
 inline void append(WriteCall& call) {
   if (call.is_validation_only()) return;
-  WritableString text(call);
-  if (text.failed_to_open() || !check_value_size_or_reply(call, text->size() + call.args[2].size()))
+  WritableString stored_string(call);
+  if (stored_string.failed_to_open() ||
+      !check_value_size_or_reply(call, stored_string->size() + call.args[2].size()))
     return;
-  text->write(text->size(), call.args[2]);
-  call.reply.integer(static_cast<std::int64_t>(text->size()));
-  text.save();
+  stored_string->write(stored_string->size(), call.args[2]);
+  call.reply.integer(static_cast<std::int64_t>(stored_string->size()));
+  stored_string.save();
 }
 
 inline void setrange(WriteCall& call) {
@@ -499,14 +502,15 @@ inline void setrange(WriteCall& call) {
   if (*offset < 0) return call.reply.error("ERR offset is out of range");
   if (call.is_validation_only()) return;
   const std::string_view new_bytes = call.args[3];
-  WritableString text(call);
-  if (text.failed_to_open()) return;
-  if (new_bytes.empty()) return call.reply.integer(static_cast<std::int64_t>(text->size()));
+  WritableString stored_string(call);
+  if (stored_string.failed_to_open()) return;
+  if (new_bytes.empty())
+    return call.reply.integer(static_cast<std::int64_t>(stored_string->size()));
   const auto offset_bytes = static_cast<std::uint64_t>(*offset);
   if (!check_value_size_or_reply(call, offset_bytes + new_bytes.size())) return;
-  text->write(offset_bytes, new_bytes);
-  call.reply.integer(static_cast<std::int64_t>(text->size()));
-  text.save();
+  stored_string->write(offset_bytes, new_bytes);
+  call.reply.integer(static_cast<std::int64_t>(stored_string->size()));
+  stored_string.save();
 }
 
 // ---- Counting -----------------------------------------------------------------------------------
@@ -649,7 +653,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_docs_group("string", std::to_array<Command>({
+inline constexpr auto kCommands = with_default_docs_group("string", std::to_array<Command>({
     {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Appends to a value", .syntax = "key value"},
@@ -733,7 +737,7 @@ inline constexpr auto kTable = with_default_docs_group("string", std::to_array<C
      .syntax = "key value [condition@2.6.12: NX | XX | IFEQ@8.4.0 ifeq-value | IFNE@8.4.0 "
          "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
-     .compact_log_type = OperationType::kSet},
+     .compact_operation_type = OperationType::kSet},
     {.name = "setex",
      .write = &bound_write_handler<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",

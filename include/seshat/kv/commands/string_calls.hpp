@@ -3,13 +3,13 @@
 //
 // A large string may be stored in chunks, called pages. These helpers hide that from a command.
 //
-//   read a part     answer_from_string(call, reply, [&](String* text) { ... });
-//                   (`text` is null if the key does not exist)
+//   read a part     answer_from_string(call, reply, [&](String* stored_string) { ... });
+//                   (`stored_string` is null if the key does not exist)
 //   read all        visit_string_values(call, keys, visit), or Keyspace::get_string()
-//   change a part   WritableString text(call);
-//                   if (text.failed_to_open()) return;   (the key has the wrong type)
-//                   text->write(offset, bytes);
-//                   text.save();
+//   change a part   WritableString stored_string(call);
+//                   if (stored_string.failed_to_open()) return;   (the key has the wrong type)
+//                   stored_string->write(offset, bytes);
+//                   stored_string.save();
 //
 // Guarantees: A command sees all its keys at one point in time. If a key changes while its pages
 //             are being read, the result is kNotInMemory and the command runs again (DiskReadKind).
@@ -48,9 +48,10 @@ namespace string_calls_detail {
 // Checks that `key` did not change while its pages were being read, and returns kFound if so.
 // `mod_index` is the version that the key had at the start.
 [[nodiscard]] inline Lookup verify_key_unchanged(const ReadCall& call, std::string_view key,
-                                                 Index mod_index, const String& text) {
-  call.scratch.read_bytes += text.bytes_read();
-  if (text.read_status() != Lookup::kFound || text.bytes_read() == 0) return text.read_status();
+                                                 Index mod_index, const String& stored_string) {
+  call.scratch.read_bytes += stored_string.bytes_read();
+  if (stored_string.read_status() != Lookup::kFound || stored_string.bytes_read() == 0)
+    return stored_string.read_status();
   StoredValue value;
   return read_if_unchanged(call, key, mod_index, value);
 }
@@ -61,9 +62,9 @@ namespace string_calls_detail {
                                               Index mod_index, StoredValue& value) {
   Lookup lookup = read_if_unchanged(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
-  String text(call.rows, value.data, true);
-  std::string bytes = text.read_prefix(text.size());
-  lookup = verify_key_unchanged(call, key, mod_index, text);
+  String paged_string(call.rows, value.data, true);
+  std::string bytes = paged_string.read_prefix(paged_string.size());
+  lookup = verify_key_unchanged(call, key, mod_index, paged_string);
   value.type = ValueType::kString;
   value.data = call.scratch.encoded_row = std::move(bytes);
   return lookup;
@@ -81,10 +82,10 @@ template <class WriteReply>
     return Lookup::kFound;
   }
   const std::size_t reply_start_offset = reply.size();
-  String text(call.rows, value.data, value.type == ValueType::kPagedString);
-  write_reply(&text);
+  String stored_string(call.rows, value.data, value.type == ValueType::kPagedString);
+  write_reply(&stored_string);
   const Lookup lookup =
-      string_calls_detail::verify_key_unchanged(call, call.args[1], value.mod_index, text);
+      string_calls_detail::verify_key_unchanged(call, call.args[1], value.mod_index, stored_string);
   if (lookup != Lookup::kFound) reply.cut_back(reply_start_offset);
   return lookup;
 }
@@ -100,17 +101,17 @@ template <class WriteReply>
   return call.treat_absent_as_found(lookup);
 }
 
-// Calls visit() with the value of each key, as ReadCall::get_all() does. A large string that is
+// Calls visit() with the value of each key, as ReadCall::get_many() does. A large string that is
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // A large string's pages can't be read inside get_all(). So when such a string appears, stop
+  // A large string's pages can't be read inside get_many(). So when such a string appears, stop
   // visiting, and only record the version of that key and of each later key. The loop below then
   // reads and visits the recorded keys.
   std::size_t next_key_index = 0;
   // Each key's mod_index; nullopt: the key is absent.
   std::vector<std::optional<Index>> deferred_mod_indexes;
-  Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
+  Lookup lookup = call.get_many(keys, [&](const StoredValue* value) -> bool {
     if (deferred_mod_indexes.empty() &&
         (value == nullptr || value->type != ValueType::kPagedString)) {
       ++next_key_index;
@@ -164,13 +165,13 @@ class WritableString {
 
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
-    const std::uint64_t written_bytes_with_growth =
+    const std::uint64_t min_written_bytes =
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string encoded_value = string_->write_pages_and_encode(keyspace_.rows());
     // Charge all growth of the string to the log entry's memory limit, even pages of zeros. Such
     // pages take no storage, but they do take space in backups. Without the charge, one script
     // could add terabytes to a backup.
-    if (string_->is_paged()) keyspace_.raise_written_bytes_to(written_bytes_with_growth);
+    if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
     keyspace_.put(key_, encoded_value, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }

@@ -73,7 +73,7 @@ struct CommitStepApplier {
   static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
   Keyspace& keyspace;
-  MachineState& state;
+  AppliedState& state;
   AccessStateWriter& access_state_writer;  // the shard's key locks and key ownership
   std::function<Result<Outcome>(const Operation&, const DecodedTransaction&, Keyspace&)>
       run_commands;
@@ -93,8 +93,8 @@ struct CommitStepApplier {
     if (!shard_transaction) return damaged_step_error();
     if (keyspace.is_locked_by_import() && !step->is_broadcast &&
         read_write_set_of(operation).may_write)
-      return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::ReadOnlyDuringImport{}};
-    if (!preconditions_hold(*step, *shard_transaction)) return Outcome{Outcome::Kind::kNone};
+      return Outcome{.kind = Outcome::Kind::kAborted, .detail = Outcome::ReadOnlyDuringImport{}};
+    if (!preconditions_hold(*step, *shard_transaction)) return Outcome{Outcome::Kind::kAborted};
     // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
     if (state.removal_tracking_start_index == Index{} && !shard_transaction->commands.empty() &&
         !read_write_set_of(operation).may_write)
@@ -177,7 +177,7 @@ struct CommitStepApplier {
                       !access_state_writer->is_locked(read_write_set_of(operation)),
                   "a transaction is prepared on locked keys");
     DryRunBatch dry_run_batch(keyspace.unbudgeted_rows());
-    MachineState dry_run_state = state;
+    AppliedState dry_run_state = state;
     Keyspace::ScratchBuffers scratch;
     Keyspace dry_run_keyspace(dry_run_batch, dry_run_state, keyspace.entry_index(), scratch,
                               keyspace.rows().budget());

@@ -14,9 +14,9 @@
 // 2. Keys are closed only while their move is undecided, and never while they are locked.
 // 3. Only kFinish changes which shard serves a key.
 //
-// Outcomes: kOk:    the step was applied, now or earlier.
-//           kNone:  the move can't succeed.
-//           kRetry: the step must be sent again later.
+// Outcomes: kOk:      the step was applied, now or earlier.
+//           kAborted: the move can't succeed.
+//           kRetry:   the step must be sent again later.
 //           kFinish returns the counts of moved keys, and whether rows remain to be deleted.
 // Threads:  the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_MOVE_STEPS_HPP
@@ -34,10 +34,10 @@ namespace seshat {
 // Applies one log entry of a move of keys between shards.
 class MoveStepApplier {
  public:
-  MoveStepApplier(Keyspace& keyspace, MachineState& state, AccessStateWriter& access_state_writer)
+  MoveStepApplier(Keyspace& keyspace, AppliedState& state, AccessStateWriter& access_state_writer)
       : keyspace_(keyspace),
         rows_(keyspace.unbudgeted_rows()),
-        machine_state_(state),
+        applied_state_(state),
         access_state_writer_(access_state_writer),
         ownership_(*access_state_writer->ownership) {}
 
@@ -67,7 +67,7 @@ class MoveStepApplier {
   using UnownedRowsState = Outcome::UnownedRowsState;
   static constexpr Outcome::Kind kStepDone = Outcome::Kind::kOk;
   // The outcome of a move step that is refused, for example because it is out of sequence.
-  static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kNone;
+  static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kAborted;
 
   [[nodiscard]] Outcome::Kind apply_non_finish_step(const MoveStep& step) {
     const bool is_first_step = step.kind == Kind::kSend || step.kind == Kind::kReceive;
@@ -88,14 +88,14 @@ class MoveStepApplier {
     // Do not complete the move while this shard has prepared a FLUSHALL but not yet run it. The
     // source shard may have flushed already and then accepted new keys. Those keys have been copied
     // here, and the pending flush would wrongly delete them.
-    if (step.kind == Kind::kComplete && machine_state_.cluster_version >= ClusterVersion::k1_1 &&
+    if (step.kind == Kind::kComplete && applied_state_.cluster_version >= ClusterVersion::k1_1 &&
         access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.last_step_sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Advance to the source shard's time. Otherwise keys that have expired in the source would
     // reappear.
-    machine_state_.time_ms = std::max(machine_state_.time_ms, step.time_ms);
+    applied_state_.time_ms = std::max(applied_state_.time_ms, step.time_ms);
     for_each_row_in_step(step, [this](MovedRow& row) { apply_received_row(row); });
     return kStepDone;
   }
@@ -103,7 +103,7 @@ class MoveStepApplier {
   // Makes this shard the source or the target of a key move. Returns kRetry if the shard is busy
   // with another move or an import.
   [[nodiscard]] Outcome::Kind begin_move(const MoveStep& step) {
-    if (ownership_.role != Role::kIdle || machine_state_.is_importing) return Outcome::Kind::kRetry;
+    if (ownership_.role != Role::kIdle || applied_state_.is_importing) return Outcome::Kind::kRetry;
     ownership_.move_number = step.move_number;
     ownership_.keys = step.keys;
     ownership_.sender_token = step.sender_token;
@@ -123,7 +123,7 @@ class MoveStepApplier {
   [[nodiscard]] std::uint64_t hash_moving_storage_numbers() const {
     std::uint64_t hash = 0;
     for (const auto& [storage_number, database] :
-         databases_containing(ownership_.keys, machine_state_))
+         databases_containing(ownership_.keys, applied_state_))
       hash = hash * kSplitmix64Step + storage_number;
     return hash;
   }
@@ -152,7 +152,7 @@ class MoveStepApplier {
   // Writes or erases a row that the source shard has sent. Shards have different storage numbers
   // for the same database, so the number in the row key is replaced by this shard's.
   void apply_received_row(MovedRow& row) {
-    const std::uint32_t storage_number = machine_state_.databases.storage_number(row.database);
+    const std::uint32_t storage_number = applied_state_.databases.storage_number(row.database);
     if (const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row.key)) {
       return apply_received_value_row(
           value_row_key_lower_bound(storage_number, key_parts->slot_and_hash)
@@ -165,7 +165,7 @@ class MoveStepApplier {
       if (scripts.failed()) keyspace_.mark_read_failed();
       return;
     }
-    if (is_collection_row(row.key))
+    if (is_page_or_garbage_row(row.key))
       row.key.replace(kStorageNumberOffsetInPageKey, 4, to_big_endian(storage_number).data() + 4,
                       4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
@@ -177,7 +177,7 @@ class MoveStepApplier {
     KeyCount& moved_count = moved_key_count_for(row.database);
     StoredValue value;
     const Lookup old_row_lookup =
-        keyspace_detail::read_and_decode_row(rows_, row_key, encoded_value_buffer_, value);
+        values_detail::read_and_decode_row(rows_, row_key, encoded_value_buffer_, value);
     if (old_row_lookup != Lookup::kFound && old_row_lookup != Lookup::kAbsent)
       return keyspace_.mark_read_failed();
     if (old_row_lookup == Lookup::kFound)
@@ -185,9 +185,9 @@ class MoveStepApplier {
     if (!row.value) return rows_.erase(row_key);
     if (decode_value_row(*row.value, value) != Lookup::kFound) return keyspace_.mark_read_failed();
     update_counts_and_expiry_index(row_key, value, 1, moved_count);
-    const std::optional<std::string> data_with_local_number =
-        data_with_storage_number(value, storage_number);
-    if (data_with_local_number) value.data = *data_with_local_number;
+    const std::optional<std::string> renumbered_data =
+        replace_storage_number(value, storage_number);
+    if (renumbered_data) value.data = *renumbered_data;
     value.mod_index = keyspace_.entry_index();
     codec::encode(value, encoded_value_buffer_);
     rows_.put(row_key, encoded_value_buffer_);
@@ -205,7 +205,7 @@ class MoveStepApplier {
   }
   // Copies the value's data and replaces the database number in its collection headers.
   // Returns nullopt for a plain string, which has no header.
-  [[nodiscard]] static std::optional<std::string> data_with_storage_number(
+  [[nodiscard]] static std::optional<std::string> replace_storage_number(
       const StoredValue& value, std::uint32_t storage_number) {
     if (value.type == ValueType::kString) return std::nullopt;
     std::string_view remaining_data = value.data;
@@ -230,7 +230,7 @@ class MoveStepApplier {
       ownership_.counts.clear();
     }
     if (step.move_number > ownership_.move_number && !ownership_.has_undecided_move() &&
-        machine_state_.cluster_version >= ClusterVersion::k1_1)
+        applied_state_.cluster_version >= ClusterVersion::k1_1)
       return {.kind = Outcome::Kind::kReply, .detail = UnownedRowsState::kPurging};
     if (step.move_number != ownership_.move_number) return {kStepRefused};
     if (ownership_.has_undecided_move()) {
@@ -263,7 +263,7 @@ class MoveStepApplier {
     }
     for (const KeyCount& moved_count : ownership_.counts) {
       const DatabaseState database_state_before =
-          database_state_of(machine_state_, moved_count.database);
+          database_state_of(applied_state_, moved_count.database);
       keyspace_.select(moved_count.database);
       keyspace_.adjust_key_count(is_source
                                      ? -static_cast<std::int64_t>(std::min(
@@ -279,8 +279,8 @@ class MoveStepApplier {
     keyspace_.schedule_expiry_scan(0);
     // Invalidate earlier WATCHes of absent keys. Such a key may have been created and deleted in
     // the source shard, and EXEC could not detect that here.
-    if (machine_state_.removal_tracking_start_index != Index{})
-      machine_state_.removal_tracking_start_index = keyspace_.entry_index();
+    if (applied_state_.removal_tracking_start_index != Index{})
+      applied_state_.removal_tracking_start_index = keyspace_.entry_index();
   }
   // Starts deleting the rows that this shard has kept after their keys moved to another shard.
   [[nodiscard]] Outcome::Kind start_deleting_retained_rows() {
@@ -294,11 +294,11 @@ class MoveStepApplier {
   // empty is simply flushed. Other databases are purged row by row.
   void start_deleting_unowned_rows() {
     for (const KeyCount& moved_count : ownership_.counts) {
-      if (database_state_of(machine_state_, moved_count.database).key_count != 0) {
+      if (database_state_of(applied_state_, moved_count.database).key_count != 0) {
         ownership_.role = Role::kPurging;
         continue;
       }
-      machine_state_.purged_row_count += moved_count.key_count;
+      applied_state_.purged_row_count += moved_count.key_count;
       keyspace_.select(moved_count.database);
       keyspace_.assign_new_storage_number();
     }
@@ -308,7 +308,7 @@ class MoveStepApplier {
     if (ownership_.role != Role::kPurging) return kStepRefused;
     for_each_row_in_step(step, [this](const MovedRow& row) {
       rows_.erase(row.key);
-      ++machine_state_.purged_row_count;
+      ++applied_state_.purged_row_count;
     });
     if (step.kind == Kind::kPurged) ownership_.role = Role::kIdle;
     return kStepDone;
@@ -316,7 +316,7 @@ class MoveStepApplier {
 
   Keyspace& keyspace_;
   Batch& rows_;
-  MachineState& machine_state_;
+  AppliedState& applied_state_;
   AccessStateWriter& access_state_writer_;
   Ownership ownership_;
   std::string encoded_value_buffer_;

@@ -65,7 +65,7 @@ using DatabaseByStorageNumber = std::map<std::uint32_t, std::uint32_t>;
 
 // Returns the databases that contain `keys`, as a map from storage number to SELECT index.
 [[nodiscard]] inline DatabaseByStorageNumber databases_containing(const KeySet& keys,
-                                                                  const MachineState& state) {
+                                                                  const AppliedState& state) {
   DatabaseByStorageNumber databases;
   if (!keys.slots.empty()) databases[state.databases.storage_number(0)] = 0;
   for (const std::uint32_t database : keys.databases)
@@ -76,7 +76,7 @@ using DatabaseByStorageNumber = std::map<std::uint32_t, std::uint32_t>;
 // The byte offset of the database number within the row key of a collection's page.
 inline constexpr std::size_t kStorageNumberOffsetInPageKey = 3;
 
-[[nodiscard]] inline bool is_collection_row(std::string_view row_key) {
+[[nodiscard]] inline bool is_page_or_garbage_row(std::string_view row_key) {
   return row_key.size() >= collections::kRowKeyPrefixBytes &&
          (row_key[0] == collections::kPageRowPrefix ||
           row_key[0] == collections::kGarbageMarkerPrefix);
@@ -130,8 +130,8 @@ class MovedRowScanner {
   [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t target_bytes,
                                      MovedRows& rows) {
     std::string row_buffer;
-    MachineState state;
-    if (read_machine_state(map, row_buffer, state) != Lookup::kFound) return false;
+    AppliedState state;
+    if (read_applied_state(map, row_buffer, state) != Lookup::kFound) return false;
     last_seen_applied_index_ = state.applied_index;
     if (moving_databases_.empty()) moving_databases_ = databases_containing(moving_keys_, state);
     was_database_flushed_ = moving_databases_ != databases_containing(moving_keys_, state);
@@ -144,13 +144,13 @@ class MovedRowScanner {
     }
     return true;
   }
-  // Appends to `rows` the deletion lists of the collections in `pages`. A deletion list names the
-  // obsolete pages of a collection. Returns false if `map` can't be read.
-  [[nodiscard]] bool read_page_deletion_lists(const OrderedMap& map, const MovedRows& pages,
-                                              MovedRows& rows) {
+  // Appends to `rows` the garbage markers of the collections in `pages`. A garbage marker names
+  // pages that await deletion (collections/page_rows.hpp). Returns false if `map` can't be read.
+  [[nodiscard]] bool read_garbage_markers(const OrderedMap& map, const MovedRows& pages,
+                                          MovedRows& rows) {
     std::string last_prefix;
     for (const MovedRow& page : pages) {
-      if (!is_collection_row(page.key)) continue;
+      if (!is_page_or_garbage_row(page.key)) continue;
       const std::string prefix = collections::kGarbageMarkerPrefix +
                                  page.key.substr(1, collections::kRowKeyPrefixBytes - 1);
       if (std::exchange(last_prefix, prefix) == prefix) continue;
@@ -276,18 +276,17 @@ class LeftoverRowScanner {
           parse_value_row_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
       if (is_value_row && expiry_index_time_ms(value) != 0)
         build_expiry_row_key(expiry_index_time_ms(value), row.key, rows.emplace_back().key);
-      (is_value_row ? value_rows_to_delete_last_ : rows).push_back({std::move(row.key)});
+      (is_value_row ? deferred_value_rows_ : rows).push_back({std::move(row.key)});
     }
     if (!scanner_.has_read_all_pages()) return true;
-    for (MovedRow& row : std::exchange(value_rows_to_delete_last_, {}))
-      rows.push_back(std::move(row));
+    for (MovedRow& row : std::exchange(deferred_value_rows_, {})) rows.push_back(std::move(row));
     return true;
   }
 
  private:
   MovedRowScanner scanner_;
   // The main rows of keys. Each is deleted only after the pages of its value.
-  MovedRows value_rows_to_delete_last_;
+  MovedRows deferred_value_rows_;
 };
 
 // Reads the stored scripts and functions, to send them to another shard. A repeated scan returns
@@ -297,16 +296,14 @@ class ScriptAndFunctionScanner {
   explicit ScriptAndFunctionScanner(bool with_functions) : includes_functions_(with_functions) {}
 
   // Starts another scan, to find the scripts and functions that were added since the last one.
-  void restart_scan() { has_listed_rows_to_send_ = false; }
-  [[nodiscard]] bool is_finished() const {
-    return has_listed_rows_to_send_ && remaining_rows_.empty();
-  }
+  void restart_scan() { has_listed_rows_ = false; }
+  [[nodiscard]] bool is_finished() const { return has_listed_rows_ && remaining_rows_.empty(); }
 
   // Reads about `target_bytes` of the remaining rows from `map`, and appends them to `rows`.
   // Returns false if `map` can't be read.
   [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t target_bytes,
                                      MovedRows& rows) {
-    if (!std::exchange(has_listed_rows_to_send_, true)) list_rows_to_send(map);
+    if (!std::exchange(has_listed_rows_, true)) list_rows_to_send(map);
     for (; !remaining_rows_.empty() && target_bytes != 0; remaining_rows_.pop_front()) {
       MovedRow& row = remaining_rows_.front();
       if (sent_row_ids_.contains({row.key, row.database})) continue;
@@ -351,7 +348,7 @@ class ScriptAndFunctionScanner {
   MovedRows remaining_rows_;  // rows that this scan has yet to read; their values are not set
   std::set<std::pair<std::string, std::uint32_t>> sent_row_ids_;
   // Whether the current scan has already filled `remaining_rows_`.
-  bool has_listed_rows_to_send_ = false;
+  bool has_listed_rows_ = false;
   bool all_reads_ok_ = true;
 };
 
@@ -373,7 +370,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   // ---- Called on the event loop
   // Starts recording changes for move `move_number`, or stops if that is 0. Must be called before
   // proposing the log entry that starts the move.
-  void set_move_to_record(std::uint64_t move_number) {
+  void set_recorded_move(std::uint64_t move_number) {
     const std::lock_guard lock(mutex_);
     restart_recording(move_number);
   }
@@ -391,10 +388,9 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   }
 
   // ---- Called on the thread that applies entries
-  void begin_log_entry(Batch& batch, const Ownership& ownership, const MachineState& state) {
+  void begin_log_entry(Batch& batch, const Ownership& ownership, const AppliedState& state) {
     wrapped_batch_ = &batch;
-    if (std::exchange(move_number_of_batch_, ownership.move_number) == ownership.move_number)
-      return;
+    if (std::exchange(batch_move_number_, ownership.move_number) == ownership.move_number) return;
     moving_keys_ = ownership.keys;
     moving_databases_ = databases_containing(moving_keys_, state);
     roll_back();
@@ -404,7 +400,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     if (unpublished_rows_.empty()) return;
     const std::lock_guard lock(mutex_);
     if (published_bytes_ > kMaxRecordedBytes || has_batch_overflowed_) restart_recording(0);
-    if (recorded_move_number_ != move_number_of_batch_) return roll_back();
+    if (recorded_move_number_ != batch_move_number_) return roll_back();
     for (MovedRow& row : unpublished_rows_) {
       const auto [row_entry, is_new] = published_changes_.rows.try_emplace(row.key);
       published_bytes_ +=
@@ -473,7 +469,8 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
       return moving_keys_.contains(outbox::key_unit_of_progress_key(row_key)) ? std::optional(0U)
                                                                               : std::nullopt;
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
-    if (!is_current_key_moving_ || (!key_parts && !is_collection_row(row_key))) return std::nullopt;
+    if (!is_current_key_moving_ || (!key_parts && !is_page_or_garbage_row(row_key)))
+      return std::nullopt;
     const auto found = moving_databases_.find(key_parts ? key_parts->storage_number
                                                         : storage_number_of_page(row_key));
     return found == moving_databases_.end() ? std::nullopt : std::optional(found->second);
@@ -482,7 +479,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   // The state of the batch that is being applied
   Batch* wrapped_batch_ = nullptr;
   // Identifies the key move to which `unpublished_rows_` belong.
-  std::uint64_t move_number_of_batch_ = 0;
+  std::uint64_t batch_move_number_ = 0;
   // The slots and databases that are moving to another shard.
   KeySet moving_keys_;
   DatabaseByStorageNumber moving_databases_;

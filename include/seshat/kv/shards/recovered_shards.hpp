@@ -72,7 +72,7 @@ class ShardReconciler {
       if (Result<void> replayed = replay_log_entries(machine, entries, state.applied_index, rows);
           !replayed)
         return replayed;
-      const Result<MachineState> new_state = detail::read_machine_state(rows, kMachineStateRowKey);
+      const Result<AppliedState> new_state = detail::read_applied_state(rows, kAppliedStateRowKey);
       if (!new_state) return new_state.error();
       state = *new_state;
       ownership = *machine.access_state().current()->ownership;
@@ -81,7 +81,7 @@ class ShardReconciler {
 
     DryRunBatch rows;
     KeyValueStateMachine machine;
-    MachineState state;
+    AppliedState state;
     Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
     std::uint64_t log_start_time_ms = 0;
@@ -171,13 +171,12 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
   transaction.participating_shards.insert(
       {id, step->decision_shard == GroupId{} ? id : step->decision_shard});
   transaction.participating_shards.insert(step->other_shards.begin(), step->other_shards.end());
-  std::vector<std::string>& first_key_if_any = transaction.first_key_by_surviving_shard[id];
+  std::vector<std::string>& first_key = transaction.first_key_by_surviving_shard[id];
   const auto shard_transaction = decode_transaction(Args(operation.arguments).subspan(1));
   if (!shard_transaction || !read_write_set_of(operation).may_write) return;
   for (const auto& command : shard_transaction->commands) {
     const std::vector<std::string_view> command_keys = kv::keys_of(command.args);
-    if (first_key_if_any.empty() && !command_keys.empty())
-      first_key_if_any.emplace_back(command_keys.front());
+    if (first_key.empty() && !command_keys.empty()) first_key.emplace_back(command_keys.front());
   }
 }
 
@@ -342,7 +341,7 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
                                         return shard_entry.second.ownership.move_number != 0;
                                       });
   if (must_rewrite_ownership) {
-    shard_map_.founding_shard_count = initial_shard_count(shard_map_);
+    shard_map_.initial_shard_count = initial_shard_count(shard_map_);
     shard_map_.routing_epoch = shard_map_.key_scope_epoch = shard_map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
@@ -368,7 +367,7 @@ inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingC
     if (!scanner.read_next_chunk(shard.rows, 1 << 20, rows)) return unreadable_keys_error();
     for (const MovedRow& row : rows) shard.rows.erase(row.key);
   }
-  MachineState& state = shard.state;
+  AppliedState& state = shard.state;
   for (const std::uint32_t database :
        KeySet::from_bitset(shard.stored_units & (~shard.assigned_units | lost_units)).databases)
     state.databases[database].storage_number = state.next_storage_number++;
@@ -393,7 +392,7 @@ inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingC
 
 inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
   std::map<std::uint32_t, KeyCount> counts_by_database;
-  MachineState& state = shard.state;
+  AppliedState& state = shard.state;
   state.databases.for_each(
       [&](std::uint32_t database, const DatabaseState&) { counts_by_database[database]; });
   bool ok = true;

@@ -66,7 +66,7 @@ class SplitTransaction {
         refusal.reply += kImportInProgressReply;
       return refusal;
     }
-    return {is_msetnx_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
+    return {is_msetnx_ ? Outcome::Kind::kInteger : Outcome::Kind::kAborted};
   }
   // Returns the merged replies of all commands. Every shard must have replied.
   [[nodiscard]] Outcome merged_outcome() const {

@@ -29,7 +29,7 @@ namespace seshat::versioned_read {
     version = splitmix64(version);
   };
   ReadScratch scratch;
-  std::optional<MachineState> state;
+  std::optional<AppliedState> state;
   mix_into_version(call.database_storage_number);
   for (const std::string_view key : call.args.subspan(2)) {
     StoredValue value;
@@ -40,7 +40,7 @@ namespace seshat::versioned_read {
       lookup = check_expiry(value, call.expiry_check_times());
     if (lookup == Lookup::kFound) continue;
     if (lookup == Lookup::kAbsent && !state)
-      lookup = read_machine_state(call.rows, scratch.encoded_row, state.emplace());
+      lookup = read_applied_state(call.rows, scratch.encoded_row, state.emplace());
     if (ReadCall::treat_absent_as_found(lookup) == Lookup::kFound)
       lookup = call.rows.get(last_removal_row_key(call.database_storage_number, scratch.row_key),
                              scratch.encoded_row);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/acl.hpp - ACL: users, and what they may do.
 //
-//   ACL SETUSER, DELUSER ──> try_build_user_change_args() ──> RequestExecutor ──> Raft log entry
+//   ACL SETUSER, DELUSER ──> build_user_change_args() ──> RequestExecutor ──> Raft log entry
 //   other subcommands    ──> answered from this node's copy of the users
 //
 // Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
@@ -46,8 +46,8 @@ inline void reject_user_change(const LocalCall& call) {
 // The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
 // changes to the user may be applied first.
-inline std::string try_build_user_change_args(Args args, const Users& users, CommandTable commands,
-                                              std::vector<std::string>& log_entry_args) {
+inline std::string build_user_change_args(Args args, const Users& users, CommandTable commands,
+                                          std::vector<std::string>& log_entry_args) {
   const Args user_args = args.subspan(2);
   const bool is_setuser = equals_ignoring_case(args[1], "setuser");
   if (is_setuser && acl::has_whitespace_or_nul(user_args[0])) {
@@ -378,7 +378,7 @@ inline constexpr auto kAclSubcommands = std::to_array<Command>({
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Returns the user of this connection"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "acl", .arity = -2, .group = "server", .since = "6.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about users",
      .subcommands = kAclSubcommands},

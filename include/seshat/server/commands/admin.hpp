@@ -162,7 +162,7 @@ inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Inde
 inline std::string_view group_kind_name(const RoutingTable& routing, GroupId id) {
   const GroupInfo* group = routing.find_group(id);
   if (group == nullptr || (group->owns_keys() && !routing.is_unsharded_cluster())) return "shard";
-  if (group->is_on_selected_nodes) return "spare";
+  if (group->is_partially_replicated) return "spare";
   return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
 }
 
@@ -331,9 +331,8 @@ namespace detail {
 
 // Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `allows_force` is set. Returns
 // an error text, or nullopt on success.
-inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAction action,
-                                                             bool allows_force,
-                                                             AdminRequest& request) {
+inline std::optional<std::string> parse_node_request(Args args, AdminAction action,
+                                                     bool allows_force, AdminRequest& request) {
   request.action = action;
   const auto id = resp::parse_integer(args[1]);
   if (!id || *id < 1) {
@@ -356,22 +355,21 @@ inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAct
 // Each function below parses one command, such as SESHAT.LEAVE, into `request`. Each returns an
 // error text, or nullopt on success.
 inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
-  return detail::parse_request_with_node_id(args, AdminAction::kLeave, true, request);
+  return detail::parse_node_request(args, AdminAction::kLeave, true, request);
 }
 
 inline std::optional<std::string> parse_promote(Args args, AdminRequest& request) {
-  return detail::parse_request_with_node_id(args, AdminAction::kPromote, true, request);
+  return detail::parse_node_request(args, AdminAction::kPromote, true, request);
 }
 
 inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
-    return detail::parse_request_with_node_id(args, AdminAction::kTransferLeader, false, request);
+    return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
   const bool has_shard_option = args.size() == 4 && equals_ignoring_case(args[2], "shard");
   const auto shard = has_shard_option ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
   if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
   request.shard = GroupId{*shard};
-  return detail::parse_request_with_node_id(args.first(2), AdminAction::kPreferLeader, false,
-                                            request);
+  return detail::parse_node_request(args.first(2), AdminAction::kPreferLeader, false, request);
 }
 
 inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request) {
@@ -514,13 +512,13 @@ inline void write_admin_reply(const CallReply& reply, resp::Writer& writer) {
 
 namespace detail {
 
-inline void write_trace_step(const TraceStep& step, resp::Writer& reply) {
+inline void write_trace_span(const TraceSpan& span, resp::Writer& reply) {
   reply.map(5);
-  reply.field("name", step.name);
-  reply.field("node", step.node.value);
-  reply.field("depth", step.depth);
-  reply.field("begin-us", step.begin_us);
-  reply.field("took-us", step.took_us);
+  reply.field("name", span.name);
+  reply.field("node", span.node.value);
+  reply.field("depth", span.depth);
+  reply.field("begin-us", span.begin_us);
+  reply.field("took-us", span.took_us);
 }
 
 inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
@@ -531,10 +529,10 @@ inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
   reply.bulk("failed");
   reply.boolean(trace.has_failed);
   reply.field("group", trace.group.value);
-  reply.field("index", trace.index.value);
+  reply.field("index", trace.log_index.value);
   reply.bulk("steps");
-  reply.array(trace.steps.size());
-  for (const TraceStep& step : trace.steps) write_trace_step(step, reply);
+  reply.array(trace.spans.size());
+  for (const TraceSpan& span : trace.spans) write_trace_span(span, reply);
 }
 
 }  // namespace detail
@@ -582,7 +580,7 @@ inline constexpr auto kTraceSubcommands = std::to_array<Command>({
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "seshat.backup", .local = &reply_backup_syntax_error, .arity = 2,
      .flags = kClusterAdminFlags | kNoMulti, .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",

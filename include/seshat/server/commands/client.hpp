@@ -380,10 +380,10 @@ inline std::string_view check_tracking_options(const TrackingOptions& options,
   if (options.has_optin_option && options.has_optout_option) {
     return "ERR You can't specify both OPTIN mode and OPTOUT mode";
   }
-  const bool switches_opt_mode =
+  const bool switches_optin_optout =
       (options.has_optin_option && current_tracking.mode == Mode::kOptOut) ||
       (options.has_optout_option && current_tracking.mode == Mode::kOptIn);
-  return switches_opt_mode
+  return switches_optin_optout
              ? "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this "
                "client, and then re-enabling it with a different mode."
              : "";
@@ -555,7 +555,7 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
      .group = "connection", .since = "6.2.0",
      .complexity = "O(N) where N is the number of connections", .summary = "Ends a pause"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "client", .arity = -2, .group = "connection", .since = "2.4.0",
      .complexity = "Depends on subcommand.", .summary = "A container for connection commands",
      .subcommands = kClientSubcommands},

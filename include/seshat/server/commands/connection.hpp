@@ -363,7 +363,7 @@ inline constexpr std::uint32_t kNoAuthCommandFlags =
     kNoScript | kConnectionCommandFlags | kFast | kNoAuth | kAllowBusy;
 
 // clang-format off
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "asking", .local = &asking, .arity = 1, .flags = kFast | kConnectionCategory,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Announces that the next command follows an ASK"},

@@ -173,7 +173,7 @@ inline constexpr auto kCommandSubcommands = std::to_array<Command>({
      .summary = "Lists the names of the commands",
      .syntax = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "command", .local = &run_command_info_handler<command_info::write_all_command_info>,
      .arity = -1, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",

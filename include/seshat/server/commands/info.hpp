@@ -238,8 +238,9 @@ inline std::string format_cluster_nodes_line(const Topology& topology, const Clu
                                              const Session& session) {
   const ClusterShard* shard = first_shard_on_node(topology, node.id);
   const std::string slot_ranges_text = format_slots_led_by(topology, node.id);
-  const bool is_master = !slot_ranges_text.empty() ||
-                         std::ranges::any_of(topology.shards, &ClusterShard::is_on_selected_nodes);
+  const bool is_master =
+      !slot_ranges_text.empty() ||
+      std::ranges::any_of(topology.shards, &ClusterShard::is_partially_replicated);
   const bool is_self = node.id == topology.self;
   const bool is_up = is_self || node.connected;
   std::string line = redis_cluster_node_name(node.id) + " " + node.host + ":" +
@@ -337,7 +338,7 @@ inline void cluster_slots(const LocalCall& call) {
     // List the master again as a replica, because phpredis waits forever if it finds no replica to
     // read from. The duplicate confuses node-redis, so it is left out for newer libraries. These
     // are recognized by the name that they send with CLIENT SETINFO.
-    if (shard->is_on_selected_nodes && call.session.lib_name.empty())
+    if (shard->is_partially_replicated && call.session.lib_name.empty())
       nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);
@@ -410,7 +411,7 @@ inline constexpr auto kClusterSubcommands = std::to_array<Command>({
      .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Maps slot ranges to nodes"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "cluster", .arity = -2, .group = "cluster", .since = "3.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for cluster commands",
      .subcommands = kClusterSubcommands},

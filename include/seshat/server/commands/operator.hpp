@@ -240,7 +240,7 @@ inline void time(const LocalCall& call) {
 // shards are included. For a shard that another node leads, this node does not know the exact
 // count. It then uses the minimum that a commit guarantees: the number of followers needed for a
 // majority. Returns nullopt on a follower of an unsharded cluster.
-inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
+inline std::optional<std::size_t> min_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> min_replica_count;
   const std::uint64_t written_shards_mask =
@@ -262,7 +262,7 @@ inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call
 // every committed entry. This function never blocks. It runs after the client's earlier writes were
 // acknowledged, so a majority already has these writes on disk.
 inline void wait(const LocalCall& call) {
-  const std::optional<std::size_t> replica_count = count_caught_up_replicas(call);
+  const std::optional<std::size_t> replica_count = min_caught_up_replicas(call);
   if (!replica_count) {
     return call.reply().error(
         "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "
@@ -291,7 +291,7 @@ inline void wait_aof(const LocalCall& call) {
   const auto timeout_ms = resp::parse_integer(call.args[3]);
   if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
   if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
-  const std::optional<std::size_t> replica_count = count_caught_up_replicas(call);
+  const std::optional<std::size_t> replica_count = min_caught_up_replicas(call);
   if (!replica_count) return reply.error("ERR WAITAOF cannot be used with replica instances.");
   reply.array(2);
   reply.integer(1);
@@ -433,7 +433,7 @@ inline constexpr auto kSlowLogSubcommands = std::to_array<Command>({
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
      .summary = "Empties the slow log"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "bgsave", .local = &save_in_background, .arity = -1, .flags = kAdmin | kNoScript,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, in the background",

@@ -43,7 +43,8 @@ namespace detail {
 
 // Returns the subscription count for a reply to SUBSCRIBE or UNSUBSCRIBE. Channels and patterns are
 // counted together, shard channels separately.
-inline std::int64_t subscription_count(const Subscriber& subscriber, SubscriptionKind kind) {
+inline std::int64_t reported_subscription_count(const Subscriber& subscriber,
+                                                SubscriptionKind kind) {
   const std::size_t count = kind == SubscriptionKind::kShardChannel
                                 ? subscriber.subscription_count(SubscriptionKind::kShardChannel)
                                 : subscriber.subscription_count(SubscriptionKind::kChannel) +
@@ -59,7 +60,7 @@ inline void write_subscription_reply(const LocalCall& call, SubscriptionKind kin
   reply.push(3);
   reply.bulk(call.command.name);
   channel_or_pattern ? reply.bulk(*channel_or_pattern) : reply.null();
-  reply.integer(subscription_count(call.session.subscriber, kind));
+  reply.integer(reported_subscription_count(call.session.subscriber, kind));
 }
 
 // Returns whether all names hash to the same slot, as Redis Cluster requires within a request.
@@ -305,7 +306,7 @@ inline constexpr auto kPubSubSubcommands = std::to_array<Command>({
      .summary = "Counts the subscribers of shard channels", .syntax = "[shardchannel ...]",
      .kind = CommandKind::kCountSubscribers},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "psubscribe", .local = &psubscribe, .arity = -2, .flags = kSubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
      .summary = "Receives the messages of all channels whose names match patterns",

@@ -309,7 +309,7 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
      .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .syntax = "master-name"},
 });
-inline constexpr auto kTable = std::to_array<Command>({
+inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "role", .local = &role, .arity = 1,
      .flags = kNoScriptLoadingStaleFlags | kFast | kDangerous, .group = "server", .since = "2.8.12",
      .complexity = "O(1)",

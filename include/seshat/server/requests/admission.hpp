@@ -142,7 +142,7 @@ class AdmissionControl {
         ((may_write || access_control_.should_wait_for_leader) &&
          must_wait_for_raft_group(command, args, may_write)) ||
         ((command.has_flag(kScripting) || session_.transaction.is_in_multi()) &&
-         store_.pause_if_version_bump_pending()) ||
+         store_.should_wait_for_upgrade()) ||
         (command.has_flag(kPublishes) && !server_.can_publish_now()) ||
         (adds_subscription(command) && !server_.try_subscribe_to_peers()) ||
         (command.has_flag(kNeedsChangeReports) && !try_start_key_tracking());

@@ -124,7 +124,7 @@ class RequestExecutor {
           return run_backup_subcommand(command, *subcommand);
         break;
       case CommandKind::kRdbSync:
-        if (session.wants_rdb_only) return run_sync_command(command);
+        if (session.wants_rdb_only) return run_rdb_sync_command(command);
         break;
       case CommandKind::kCountSubscribers:
         if (pubsub_commands::is_subscriber_count_query(args) && requests_.should_forward()) {
@@ -156,8 +156,8 @@ class RequestExecutor {
       stats.record_refused_request(refused_command == nullptr ? std::string_view()
                                                               : refused_command->name);
       if (refused_command != nullptr)
-        requests_.host.control().record_limit_error(requests_.session, refused_command->name,
-                                                    reply);
+        requests_.host.control().record_if_limit_error(requests_.session, refused_command->name,
+                                                       reply);
     }
     if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
       return requests_.add_complete_reply([&](std::string& out) { out += reply; });
@@ -349,7 +349,7 @@ class RequestExecutor {
     const Users& users = requests_.host.control().access.users;
     std::vector<std::string> user_change_args;
     const std::string error_text =
-        acl_commands::try_build_user_change_args(args, users, all_commands(), user_change_args);
+        acl_commands::build_user_change_args(args, users, all_commands(), user_change_args);
     if (!error_text.empty()) return requests_.reply_error(error_text);
     Operation operation;
     operation.type = OperationType::kChangeAclUsers;
@@ -369,7 +369,7 @@ class RequestExecutor {
                                    [this, &request] { requests_.finish(request); });
   }
   // Executes the Redis command SYNC, which sends the client an RDB file.
-  void run_sync_command(const Command& command) {
+  void run_rdb_sync_command(const Command& command) {
     Request& request = requests_.add(&command, 0);
     backup_session_.begin_rdb_transfer(request, [this, &request] { requests_.finish(request); });
   }

@@ -69,7 +69,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     run();
   }
   void on_done(const Outcome& outcome) override {
-    if (outcome.kind == Outcome::Kind::kTooLarge) fits_in_log_entry_ = false;
+    if (outcome.kind == Outcome::Kind::kLimitExceeded) fits_in_log_entry_ = false;
     finish_read_through_log(*this, outcome);
   }
   void on_failed(Refusal refusal) override {
@@ -145,7 +145,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   }
   // Returns the Raft groups to which the request is broadcast.
   [[nodiscard]] std::vector<GroupId> broadcast_groups() const;
-  [[nodiscard]] std::vector<GroupId> groups_yet_to_execute() const;
+  [[nodiscard]] std::vector<GroupId> remaining_groups() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
   [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit first_slot) const;
   // Drops the keys beyond the current slot range from a SCAN reply, and corrects its cursor.
@@ -176,7 +176,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
   // The keys that each shard owned when it executed this write.
-  std::map<GroupId, KeySet> owned_keys_by_written_shard_;
+  std::map<GroupId, KeySet> covered_keys_by_shard_;
   std::size_t pending_sub_request_count_ = 0;
   std::size_t total_shard_reply_bytes_ = 0;
   KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
@@ -192,7 +192,7 @@ inline void MultiShardRequest::begin(Args command_args, Request* replaced_reques
     replaced_request_ = replaced_request;
 
     protocol = replaced_request->protocol;
-    reply_receiver = this;
+    sub_request_receiver = this;
   }
   // The request may use a shard several times, and a later request must not come in between.
   requests.delay_later_requests(*this);
@@ -218,7 +218,7 @@ inline void MultiShardRequest::run() {
   } else {
     const std::vector<GroupId> groups = command->reply_merge_policy == ReplyMergePolicy::kCursor
                                             ? choose_shard_to_scan()
-                                            : groups_yet_to_execute();
+                                            : remaining_groups();
     split_command_.emplace(*command, make_arg_views(), groups);
   }
   for (const auto& [group, shard_args] : split_command_->commands_by_shard()) {
@@ -255,13 +255,12 @@ inline void MultiShardRequest::run_sub_requests() {
 
 // Returns the shards that still have to execute the request. A retried write skips the shards that
 // have already executed it, unless keys have moved into such a shard since then.
-inline std::vector<GroupId> MultiShardRequest::groups_yet_to_execute() const {
+inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
-    return owned_keys_by_written_shard_.contains(group) &&
+    return covered_keys_by_shard_.contains(group) &&
            (command->has_flag(kScripting) ||
-            (routing().find_group(group)->owned_keys() - owned_keys_by_written_shard_.at(group))
-                .empty());
+            (routing().find_group(group)->owned_keys() - covered_keys_by_shard_.at(group)).empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -342,7 +341,7 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 inline void MultiShardRequest::record_shard_reply(SubRequest& sub_request,
                                                   std::string shard_reply) {
   if (command->is_write() && !shard_reply.starts_with('-'))
-    owned_keys_by_written_shard_[sub_request.group] = sub_request.owned_keys;
+    covered_keys_by_shard_[sub_request.group] = sub_request.owned_keys;
   total_shard_reply_bytes_ += shard_reply.size();
   if (total_shard_reply_bytes_ <= requests.host.max_reply_bytes()) {
     sub_request.reply = std::move(shard_reply);
@@ -386,8 +385,7 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_sub_reque
   if (worst_sub_request.refusal == Refusal::kNotLeader &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
-  refuse(owned_keys_by_written_shard_.empty() ? *worst_sub_request.refusal
-                                              : Refusal::kOutcomeUnknown);
+  refuse(covered_keys_by_shard_.empty() ? *worst_sub_request.refusal : Refusal::kOutcomeUnknown);
 }
 
 // Continues a read such as MGET after all shards have replied. The read has two rounds:
@@ -433,9 +431,9 @@ inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
     clamp_scan_to_slot_range();
   if (command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
       SplitCommand::is_library_not_found_reply(reply) &&
-      (!requests.should_forward() || !owned_keys_by_written_shard_.empty()))
+      (!requests.should_forward() || !covered_keys_by_shard_.empty()))
     reply = "+OK\r\n";
-  if (reply.starts_with('-') && !owned_keys_by_written_shard_.empty())
+  if (reply.starts_with('-') && !covered_keys_by_shard_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();

@@ -73,10 +73,10 @@ struct RemoteReply {
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
-// `call_report` comes from ScriptCallRecorder. `writing_session` is the client's session if the
+// `call_report` comes from ScriptCallRecorder. `audited_session` is the client's session if the
 // script may write.
 inline void record_script_calls(ServerControl& server, std::string_view call_report,
-                                const Session* writing_session = nullptr) {
+                                const Session* audited_session = nullptr) {
   const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_stats) {
     if (call_stats.command == ScriptCallRecorder::kCrossSlotMarker)
       ++server.stats.cross_slot_commands;
@@ -87,8 +87,8 @@ inline void record_script_calls(ServerControl& server, std::string_view call_rep
     if (command == nullptr) return;
     server.stats.record_nested_calls(command->name, call_stats.call_count,
                                      call_stats.failure_count);
-    if (writing_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
-      log_if_audited(server, *writing_session, writing_session->database, *command, {});
+    if (audited_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
+      log_if_audited(server, *audited_session, audited_session->database, *command, {});
   };
   ScriptCallRecorder::parse_report(
       call_report, record_call_stats, [&](std::uint32_t database, std::string_view arguments) {
@@ -165,7 +165,7 @@ class ReadRequest : public Request {
   // out, a follower asks the leader for a read index. A node without a replica forwards the read
   // instead.
   void wait_until_readable() {
-    seen_leader_served_read_count_ = requests.leader_served_read_count(route.group);
+    leader_read_count_baseline_ = requests.leader_served_read_count(route.group);
     if (replica_generation() == 0) return read_remotely();
     const bool allows_follower_read =
         requests.session.read_only ||
@@ -245,7 +245,7 @@ class ReadRequest : public Request {
   }
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
-  [[nodiscard]] bool check_keys_available();
+  [[nodiscard]] bool check_keys_or_retry();
   // Handles a read whose keys are locked or moving: retries it later, or runs it through the Raft
   // log.
   void wait_for_available_keys();
@@ -283,7 +283,7 @@ class ReadRequest : public Request {
     TransactionQueue& transaction = requests.session.transaction;
     // A WATCH over several shards needs no work here in two cases: it already has its OK reply, or
     // it is a refused sub-request. The MultiShardRequest handles both.
-    if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
+    if (reply.starts_with('+') || (sub_request_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
     for (WatchedKey& watched_key : parse_watch_tokens_reply(args, reply, route.database)) {
       watched_key.group = route.group;
@@ -299,7 +299,7 @@ class ReadRequest : public Request {
   // replica_generation() from the start of that read.
   std::uint64_t replica_generation_at_read_ = 0;
   // InFlightRequests::leader_served_read_count(), as this read has last seen it.
-  std::uint64_t seen_leader_served_read_count_ = 0;
+  std::uint64_t leader_read_count_baseline_ = 0;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
@@ -560,13 +560,13 @@ inline void ReadRequest::on_read_allowed() {
   if (replica_generation() == 0) return read_remotely();
   // The leader may have shown an earlier read newer data than the local replica has. So ask the
   // leader again how recent the replica must be.
-  if (seen_leader_served_read_count_ != requests.leader_served_read_count(route.group))
+  if (leader_read_count_baseline_ != requests.leader_served_read_count(route.group))
     return wait_until_readable();
   if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
-  if (!check_keys_available()) return;
+  if (!check_keys_or_retry()) return;
   if (command->kind == CommandKind::kScan) return read_from_disk(DiskReadKind::kSnapshotScan);
   requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> arg_views(args.begin(), args.end());
@@ -594,7 +594,7 @@ inline void ReadRequest::on_read_allowed() {
 // Returns whether the read may run now. Its keys must be available, and no earlier request of the
 // connection may be waiting for a retry. The second rule keeps the read from overtaking a write
 // that was refused, for example during a leadership transfer.
-inline bool ReadRequest::check_keys_available() {
+inline bool ReadRequest::check_keys_or_retry() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
     retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
@@ -710,7 +710,7 @@ inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
 //  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   if (replica_generation() == 0) return read_remotely();
-  if (access_state_ == nullptr && !check_keys_available()) return;
+  if (access_state_ == nullptr && !check_keys_or_retry()) return;
   if (replica_generation_at_read_ == 0) replica_generation_at_read_ = replica_generation();
   requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();

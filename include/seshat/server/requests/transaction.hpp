@@ -65,7 +65,7 @@ class TransactionRequest final : public ReplicatedRequest {
   }
   // Retries the transaction, or aborts it if a watched key has moved to another shard.
   void restart() override {
-    if (has_watched_key_moved()) return finish_with_outcome({Outcome::Kind::kNone});
+    if (has_watched_key_moved()) return finish_with_outcome({Outcome::Kind::kAborted});
     ReplicatedRequest::restart();
   }
 
@@ -192,7 +192,7 @@ class TransactionExecutor {
     }
     if (!error_text.empty()) {
       if (!transaction.must_abort())
-        requests_.host.control().record_limit_error(requests_.session, command.name, error_text);
+        requests_.host.control().record_if_limit_error(requests_.session, command.name, error_text);
       transaction.mark_for_abort();
       return requests_.reply_error(error_text);
     }
@@ -212,7 +212,7 @@ class TransactionExecutor {
                                  std::ranges::any_of(transaction.commands(), accesses_keys);
     std::vector<std::string> number_arg_storage;
     Operation operation = build_log_operation(transaction, *route, number_arg_storage);
-    if (needs_log_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
+    if (needs_log_entry && !requests_.check_lua_or_reply_error(operation.type)) return;
     const std::size_t queued_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
     // Must precede take_commands().
@@ -223,7 +223,8 @@ class TransactionExecutor {
     request.route = *route;
     if (!needs_log_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
     request.record_watched_key_shards(transaction.watched_keys());
-    if (request.has_watched_key_moved()) return request.finish_with_outcome({Outcome::Kind::kNone});
+    if (request.has_watched_key_moved())
+      return request.finish_with_outcome({Outcome::Kind::kAborted});
     for (const auto& [queued_command, queued_args] : request.commands()) {
       const std::vector<std::string_view> args(queued_args.begin(), queued_args.end());
       if (queued_command->accesses_keys()) requests_.track_read_keys(*queued_command, args);
@@ -245,7 +246,7 @@ class TransactionExecutor {
     script_transaction.queue_command(command, args);
     std::vector<std::string> number_arg_storage;
     Operation operation = build_log_operation(script_transaction, route, number_arg_storage);
-    if (!requests_.require_lua_on_all_nodes(operation.type)) return;
+    if (!requests_.check_lua_or_reply_error(operation.type)) return;
     auto& request =
         requests_.add<WriteRequest>(&command, script_transaction.queued_commands_bytes(), 1);
     request.route = route;

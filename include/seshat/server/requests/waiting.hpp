@@ -42,14 +42,14 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
   // Registers the request with BlockedClients. Call it before the first attempt.
   void register_awaited_keys(std::uint64_t timeout_ms) {
     const std::vector<std::string_view> arg_views(args.begin(), args.end());
-    AwaitedKeys awaited_keys{route.group, route.database, keys_to_block_on(*command, arg_views)};
-    if (timeout_ms != 0) awaited_keys.deadline_ms = requests.host.control().now_ms() + timeout_ms;
-    awaited_keys.takes_elements = !this->is_read();
-    awaited_keys.wait_queue_name = command->group;
+    WaitSpec wait_spec{route.group, route.database, keys_to_block_on(*command, arg_views)};
+    if (timeout_ms != 0) wait_spec.deadline_ms = requests.host.control().now_ms() + timeout_ms;
+    wait_spec.takes_elements = !this->is_read();
+    wait_spec.wait_queue_name = command->group;
     if (command->consumer_group_of != nullptr)
-      awaited_keys.wait_queue_name += command->consumer_group_of(arg_views);
-    if (pushes_to_destination(*command)) awaited_keys.destination_key = arg_views[2];
-    blocked_client_id_ = blocked_clients().add(*this, std::move(awaited_keys));
+      wait_spec.wait_queue_name += command->consumer_group_of(arg_views);
+    if (pushes_to_destination(*command)) wait_spec.destination_key = arg_views[2];
+    blocked_request_id_ = blocked_clients().add(*this, std::move(wait_spec));
     requests.blocking_request = this;
     if (requests.has_input_ended) unblock_as_timed_out();
   }
@@ -58,7 +58,7 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
   void on_finish() override {
     requests.blocking_request = nullptr;
     requests.session.is_blocked = false;
-    blocked_clients().remove(blocked_client_id_, this->reply, may_have_missed_key_change());
+    blocked_clients().remove(blocked_request_id_, this->reply, may_have_missed_key_change());
     if (this->is_read()) prevent_client_caching();
     BaseRequest::on_finish();
   }
@@ -69,7 +69,7 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
     has_ever_blocked_ = requests.session.is_blocked = true;
     this->set_state(Request::State::kBlocked);
     requests.schedule_queued_retries();
-    blocked_clients().on_attempt_found_nothing(blocked_client_id_, may_have_missed_key_change());
+    blocked_clients().on_attempt_found_nothing(blocked_request_id_, may_have_missed_key_change());
   }
   // Keeps a blocked request waiting after a transient refusal, and schedules a retry. Returns false
   // if the caller must handle the refusal instead.
@@ -82,15 +82,15 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
       return false;
     this->set_state(Request::State::kBlocked);
     requests.schedule_queued_retries();
-    blocked_clients().retry_at(blocked_client_id_,
+    blocked_clients().retry_at(blocked_request_id_,
                                requests.host.control().now_ms() + kRetryDelayMs);
     return true;
   }
   void on_rerouted() override {
-    blocked_clients().set_request_raft_group(blocked_client_id_, route.group);
+    blocked_clients().set_raft_group(blocked_request_id_, route.group);
   }
   void unblock_as_timed_out() override {
-    blocked_clients().unblock_request(blocked_client_id_, UnblockReason::kTimeout);
+    blocked_clients().unblock_request(blocked_request_id_, UnblockReason::kTimeout);
   }
 
  private:
@@ -147,7 +147,7 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
   // Sends invalidations right after the reply, so that a tracking client does not cache the reply.
   void prevent_client_caching();
 
-  BlockedClients::Id blocked_client_id_ = 0;
+  BlockedClients::Id blocked_request_id_ = 0;
   bool has_ever_blocked_ = false;
 };
 

@@ -70,7 +70,7 @@ class ReplicatedRequest : public Request {
       record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
     const bool has_reply = outcome.kind == Outcome::Kind::kReply;
     const bool had_no_effect =
-        outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
+        outcome.kind == Outcome::Kind::kAborted || outcome.kind == Outcome::Kind::kLimitExceeded;
     if (outcome.detail_as<Index>() != Index{})
       requests.host.control().record_script_publish(route.group, outcome.detail_as<Index>());
     if (!had_no_effect && (requests.is_disconnected || !has_reply)) on_replies_discarded();
@@ -137,10 +137,10 @@ class ReplicatedRequest : public Request {
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     // Wait for room in the log, as a new write does (admission.hpp). A blocked command such as
     // BLPOP needs no such wait, because it stays blocked and tries again after a refusal.
-    const auto is_full = [this](GroupId group) {
+    const auto is_log_full = [this](GroupId group) {
       return requests.host.store().pause_if_backlog_full(group);
     };
-    if (!has_ever_blocked() && route.any_group_matches(is_full))
+    if (!has_ever_blocked() && route.any_group_matches(is_log_full))
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kLogFull);
     if (has_scripts(operation.type)) operation.scope = route.scope;
     if (is_blocking_command())
@@ -180,12 +180,12 @@ class ReplicatedRequest : public Request {
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kChangeAclUsers) return true;
     const bool is_first_in_pipeline =
-        reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
+        sub_request_receiver != nullptr || requests.is_oldest_in_flight(*this);
     if (requests.has_earlier_queued_request(*this) ||
         (route.multi_shard_mask != 0 && !is_first_in_pipeline))
       return false;
     operation.routing_epoch = route.routing_epoch;
-    operation.awaits_locks = is_retried_alone() || reply_receiver != nullptr;
+    operation.awaits_locks = is_retried_alone() || sub_request_receiver != nullptr;
     operation.order_check_from_index =
         is_first_in_pipeline ? Index{} : requests.last_refused_index_by_shard[route.group] + 1;
     operation.connection_bucket =

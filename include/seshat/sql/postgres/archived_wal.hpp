@@ -32,8 +32,8 @@ namespace seshat::postgres {
 [[nodiscard]] inline std::optional<Lsn> parse_segment_start_lsn(std::string_view name) {
   if (name.size() != 24 || name.find_first_not_of("0123456789ABCDEF") != name.npos)
     return std::nullopt;
-  return (parse_hex_prefix(name.substr(8, 8)) << 32) +
-         parse_hex_prefix(name.substr(16)) * kWalSegmentBytes;
+  return (parse_leading_hex(name.substr(8, 8)) << 32) +
+         parse_leading_hex(name.substr(16)) * kWalSegmentBytes;
 }
 
 // Returns the paths of the per-node folders in the archive's `history_folder`.
@@ -160,7 +160,7 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
     const auto file_names = backup::list_folder(folder);
     if (!file_names) return file_names.error();
     for (const std::string& name : *file_names) {
-      const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
+      const auto timeline = static_cast<std::uint32_t>(parse_leading_hex(name.substr(0, 8)));
       if (const auto start_lsn = parse_segment_start_lsn(name)) {
         reader.segment_start_lsns_.insert(*start_lsn);
         timelines.insert(timeline);

@@ -63,7 +63,7 @@ class BaseBackup {
     auto backup =
         std::make_unique<BaseBackup>(*std::move(primary_connection), FileHandle(socket_fds[0]));
     const FileHandle child_socket(socket_fds[1]);
-    backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot_row)[1].substr(0, 8)));
+    backup->timeline_ = static_cast<std::uint32_t>(parse_leading_hex((*slot_row)[1].substr(0, 8)));
     backup->next_segment_start_lsn_ =
         parse_lsn((*slot_row)[0]) / kWalSegmentBytes * kWalSegmentBytes;
     backup->set_pending_output(backup::encode_tar_member(

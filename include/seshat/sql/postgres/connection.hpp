@@ -41,14 +41,14 @@ inline constexpr std::string_view kSuperuserName = "seshat_admin";
   return text.data();
 }
 // Parses the hex digits at the beginning of `text`. Returns 0 if there are none.
-[[nodiscard]] inline std::uint64_t parse_hex_prefix(std::string_view text) {
+[[nodiscard]] inline std::uint64_t parse_leading_hex(std::string_view text) {
   std::uint64_t number = 0;
   std::from_chars(text.data(), text.data() + text.size(), number, 16);
   return number;
 }
 // Parses a WAL position such as "16/B374D848".
 [[nodiscard]] inline sql::Lsn parse_lsn(std::string_view text) {
-  return parse_hex_prefix(text) << 32 | parse_hex_prefix(text.substr(text.find('/') + 1));
+  return parse_leading_hex(text) << 32 | parse_leading_hex(text.substr(text.find('/') + 1));
 }
 
 // Quotes `text` as an SQL string literal, or as an identifier if `quote` is '"'.

@@ -185,7 +185,7 @@ class DataDirectoryBuilder {
                                              .append(kCreateRolesSql)
                                              .append(schema_sql)
                                              .append(kCreateInitialDatabasesSql)
-                                             .append(global_upgrade_epilogue_sql()));
+                                             .append(finish_global_upgrade_sql()));
     return result ? run_single_user_sql("template0", schema_sql) : result;
   }
   [[nodiscard]] Result<void> run_single_user_sql(const std::string& database,
@@ -215,7 +215,7 @@ class DataDirectoryBuilder {
     const auto row = source_connection_->query_row(
         "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
     if (!row) return row.error();
-    if (parse_hex_prefix((*row)[0].substr(0, 8)) != copy_plan_.timeline.number)
+    if (parse_leading_hex((*row)[0].substr(0, 8)) != copy_plan_.timeline.number)
       return Error{"the primary has changed"};
     source_lsn_at_copy_start_ = parse_lsn((*row)[1]);
     return {};

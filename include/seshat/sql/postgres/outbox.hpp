@@ -75,13 +75,13 @@ class Outbox {
     Xid xid = 0;
     Pid pid = 0;
     // Whether COMMIT waits for the command (the setting seshat.wait).
-    bool should_commit_wait = true;
+    bool delays_commit_reply = true;
   };
 
   Outbox(Environment environment, const std::set<Oid>& database_oids)
       : environment_(std::move(environment)),
         unscanned_databases_(database_oids),
-        scan_thread_([this] { scan_for_pending_commands(); }) {}
+        scan_thread_([this] { run_initial_scan(); }) {}
   ~Outbox() { stop(); }
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
@@ -143,7 +143,7 @@ class Outbox {
   [[nodiscard]] std::uint64_t pending_transaction_count() const {
     const std::lock_guard lock(mutex_);
     std::uint64_t count = 0;
-    for (const auto& [database_oid, worker] : workers_) count += worker->committed_xids.size();
+    for (const auto& [database_oid, worker] : workers_) count += worker->undelivered_xids.size();
     return count;
   }
   // Returns the error of any failing worker, or "" if none is failing.
@@ -185,7 +185,7 @@ class Outbox {
     }
 
     std::set<Xid> open_xids;  // transactions that have called at_commit and may still be running
-    std::set<Xid> committed_xids;  // ended transactions that still have commands to run
+    std::set<Xid> undelivered_xids;  // ended transactions that still have commands to run
     std::map<Pid, SessionState> sessions;
     // For each committed transaction, the shards that still have to execute some of its commands.
     std::map<Xid, std::set<raft::GroupId>> pending_shards_by_xid;
@@ -207,7 +207,7 @@ class Outbox {
     std::thread thread;
   };
 
-  void scan_for_pending_commands();
+  void run_initial_scan();
   // Starts a worker for the database `database_oid` if it has none, and waits until the worker is
   // connected. Also registers `call` with the worker, unless `call` is null.
   [[nodiscard]] Result<void> ensure_worker_connected(Lock& lock, Oid database_oid,
@@ -267,7 +267,7 @@ inline void Outbox::stop() {
 
 // Starts a worker for each database, to deliver the commands that the previous primary has left in
 // the outbox. Keeps retrying any database that can't be opened.
-inline void Outbox::scan_for_pending_commands() {
+inline void Outbox::run_initial_scan() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
     for (const Oid database_oid : std::set(unscanned_databases_)) {
@@ -290,7 +290,7 @@ inline Result<void> Outbox::register_call(const AtCommitCall& call) {
     const auto found = workers_.find(call.database_oid);
     return is_stopping_ || (found == workers_.end()
                                 ? workers_.size() < environment_.max_workers
-                                : found->second->committed_xids.size() < kMaxPendingTransactions);
+                                : found->second->undelivered_xids.size() < kMaxPendingTransactions);
   };
   if (!state_changed_.wait_for(lock, kWorkerWaitTimeout, has_room))
     return Error{"too many commands wait for their shards"};
@@ -316,7 +316,7 @@ inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid database_oid
     worker->last_used_at_ms = clock_.now_ms();
     worker->open_xids.insert(call->xid);
     SessionState& session = worker->sessions[call->pid];
-    session.should_wait_by_xid[call->xid] |= call->should_commit_wait;
+    session.should_wait_by_xid[call->xid] |= call->delays_commit_reply;
   }
   const std::uint64_t failure_count = worker->failure_count;
   state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
@@ -338,14 +338,14 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
   const std::shared_ptr<Worker> worker = found->second;
   if (pid != 0 && !worker->sessions.contains(pid)) return "";
   SessionState awaited_session = pid != 0 ? worker->sessions[pid] : SessionState();
-  for (const auto* xids : {&worker->open_xids, &worker->committed_xids}) {
+  for (const auto* xids : {&worker->open_xids, &worker->undelivered_xids}) {
     for (auto it = xids->begin(); pid == 0 && it != xids->end(); ++it)
       awaited_session.should_wait_by_xid[*it] = true;
   }
   worker->wakeup->wake();
   const std::uint64_t snapshot_count_at_call = worker->requested_snapshot_count;
   const auto is_pending = [&](const auto& entry) {
-    return entry.second && (worker->committed_xids.contains(entry.first) ||
+    return entry.second && (worker->undelivered_xids.contains(entry.first) ||
                             (worker->processed_snapshot_count <= snapshot_count_at_call &&
                              worker->open_xids.contains(entry.first)));
   };
@@ -428,7 +428,7 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
   if (!pending_xids) worker.may_have_batch_in_flight = may_have_had_batch;
   if (!pending_xids) return pending_xids.error();
   worker.open_xids.merge(*pending_xids);
-  worker.open_xids.insert(worker.committed_xids.begin(), worker.committed_xids.end());
+  worker.open_xids.insert(worker.undelivered_xids.begin(), worker.undelivered_xids.end());
   while (!is_stopping_) {
     if (Result<void> result = queue_ended_transactions(lock, worker, delivery); !result)
       return result;
@@ -440,7 +440,7 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
     worker.may_have_batch_in_flight = delivery.has_unfinished_batch();
     record_progress(worker, *progress);
     state_changed_.notify_all();
-    if (worker.open_xids.empty() && worker.committed_xids.empty() &&
+    if (worker.open_xids.empty() && worker.undelivered_xids.empty() &&
         clock_.now_ms() > worker.last_used_at_ms + kWorkerIdleTimeoutMs)
       break;
     lock.unlock();
@@ -465,7 +465,7 @@ inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
     if (snapshot->has_transaction_ended(xid)) ended_xids.push_back(xid);
     return snapshot->has_transaction_ended(xid);
   });
-  worker.committed_xids.insert(ended_xids.begin(), ended_xids.end());
+  worker.undelivered_xids.insert(ended_xids.begin(), ended_xids.end());
   worker.processed_snapshot_count = worker.requested_snapshot_count;
   return run_unlocked(lock, [&] { return delivery.enqueue_transactions(ended_xids); });
 }
@@ -491,7 +491,7 @@ inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progre
     }
   }
   for (const Xid xid : progress.finished_xids) {
-    worker.committed_xids.erase(xid);
+    worker.undelivered_xids.erase(xid);
     worker.pending_shards_by_xid.erase(xid);
     for (auto& [pid, session] : worker.sessions) session.should_wait_by_xid.erase(xid);
   }

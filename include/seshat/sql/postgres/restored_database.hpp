@@ -219,10 +219,10 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   if (last_commit_at_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
   const std::string last_commit_text =
       last_commit_at_us == 0 ? "it adds no commit to this backup"
-                             : "its last commit is from " + format_iso_time(last_commit_at_us);
+                             : "its last commit is from " + format_iso_time_us(last_commit_at_us);
   if (!has_gap)
-    return Error{"the archive ends before " + format_iso_time(until_us) + "; " + last_commit_text +
-                 ". Use --until latest"};
+    return Error{"the archive ends before " + format_iso_time_us(until_us) + "; " +
+                 last_commit_text + ". Use --until latest"};
   return Error{"the archive has a gap: " + archive_reader_->segment_name_at(position) +
                " is missing or damaged in the folder of every node. Before the gap, " +
                last_commit_text +
@@ -300,7 +300,7 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
     if (line[0] == '1' && (force || target_commit_.committed_at_us == 0)) continue;
     if (line[0] == '1')
       return Error{
-          "at " + format_iso_time(target_commit_.committed_at_us) + ", DROP DATABASE " + name +
+          "at " + format_iso_time_us(target_commit_.committed_at_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string error_detail;  // PostgreSQL's DETAIL line, which names a missing locale
     const Result<void> open_result =

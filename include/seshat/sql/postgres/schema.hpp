@@ -284,7 +284,7 @@ inline constexpr std::string_view kGlobalObjectsVersionQuery =
 //  - The placeholder database `keys` refuses connections, so that tools skip it.
 //  - Users may create nothing in the database `postgres`. Operators have their full privileges
 //    there, and a malicious object could run code with those privileges.
-[[nodiscard]] inline std::string global_upgrade_epilogue_sql() {
+[[nodiscard]] inline std::string finish_global_upgrade_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
          "'" +

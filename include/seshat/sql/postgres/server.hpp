@@ -276,13 +276,13 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
 }
 
 inline Server::Status Server::poll() {
-  const bool should_run = state_ != LifecycleState::kStopping;
-  std::optional<Lsn> copied_to_lsn;
+  const bool is_expected_to_run = state_ != LifecycleState::kStopping;
+  std::optional<Lsn> copy_end_lsn;
   if (const auto build_result =
           data_dir_builder_ ? data_dir_builder_->take_result() : std::nullopt) {
     data_dir_builder_.reset();
-    if (should_run && *build_result) copied_to_lsn = **build_result;
-    if (should_run && !*build_result) unreported_failure_ = build_result->error();
+    if (is_expected_to_run && *build_result) copy_end_lsn = **build_result;
+    if (is_expected_to_run && !*build_result) unreported_failure_ = build_result->error();
   }
   if (const auto exit_result =
           postgres_process_ ? postgres_process_->wait_for_exit({}) : std::nullopt) {
@@ -292,16 +292,16 @@ inline Server::Status Server::poll() {
     postgres_process_.reset();
     checkpoint_connection_.reset();
     const bool is_clean_shutdown = state_ == LifecycleState::kShuttingDown && *exit_result;
-    if (should_run && !is_clean_shutdown)
+    if (is_expected_to_run && !is_clean_shutdown)
       unreported_failure_ =
           *exit_result ? Error{"something has stopped PostgreSQL"} : exit_result->error();
   }
   if (!data_dir_builder_ && !postgres_process_) {
     state_ = LifecycleState::kStopped;
-    return {state_, std::exchange(unreported_failure_, std::nullopt), copied_to_lsn};
+    return {state_, std::exchange(unreported_failure_, std::nullopt), copy_end_lsn};
   }
   if (state_ == LifecycleState::kStarting) poll_startup();
-  if (!should_run && postgres_process_ && clock_.now_ms() >= sigkill_deadline_ms_)
+  if (!is_expected_to_run && postgres_process_ && clock_.now_ms() >= sigkill_deadline_ms_)
     postgres_process_->send_signal(SIGKILL);
   return {state_};
 }
@@ -484,7 +484,7 @@ inline Result<Server::PrimaryWalState> Server::primary_wal_state() {
       3);
   if (!row) return row.error();
   PrimaryWalState wal_state;
-  wal_state.timeline = static_cast<std::uint32_t>(parse_hex_prefix((*row)[0].substr(0, 8)));
+  wal_state.timeline = static_cast<std::uint32_t>(parse_leading_hex((*row)[0].substr(0, 8)));
   wal_state.flushed_lsn = parse_lsn((*row)[1]);
   wal_state.redo_lsn = parse_lsn((*row)[2]);
   wal_state.timeline_history =

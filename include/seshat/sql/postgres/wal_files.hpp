@@ -168,7 +168,7 @@ class WalFiles {
   // a different fork.
   void remove_aborted_timelines() const {
     for (const std::string& file_name : base_directory_.list(wal_subdirectory_)) {
-      const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(file_name.substr(0, 8)));
+      const auto timeline = static_cast<std::uint32_t>(parse_leading_hex(file_name.substr(0, 8)));
       if (file_name.size() != 24 || timeline <= 1) continue;
       if (!base_directory_.contains(wal_subdirectory_ + history_file_name(timeline))) {
         base_directory_.remove_all(wal_subdirectory_ + file_name);

@@ -36,7 +36,7 @@ class ReplyGate {
   // false if the reply must never be sent.
   [[nodiscard]] bool await_safe_to_reply(sql::Term term,
                                          const std::atomic<bool>& has_session_ended) {
-    return !has_session_ended && await_early_commits_in_log() &&
+    return !has_session_ended && await_early_commits_replicated() &&
            confirm_leadership(term, has_session_ended);
   }
 
@@ -44,7 +44,7 @@ class ReplyGate {
   [[nodiscard]] bool is_safe_to_reply(sql::Term term) {
     const std::optional<std::uint64_t> early_commit_count =
         early_commit_counter_.drain_log_and_count();
-    return early_commit_count && *early_commit_count <= logged_early_commit_count_ &&
+    return early_commit_count && *early_commit_count <= replicated_early_commit_count_ &&
            group_.has_lease(term);
   }
 
@@ -68,16 +68,16 @@ class ReplyGate {
  private:
   // Waits until all early commits are in the Raft log. An early commit is one that PostgreSQL made
   // visible before it was replicated. Returns false on failure.
-  [[nodiscard]] bool await_early_commits_in_log() {
+  [[nodiscard]] bool await_early_commits_replicated() {
     const std::optional<std::uint64_t> early_commit_count =
         early_commit_counter_.drain_log_and_count();
-    if (!early_commit_count || *early_commit_count <= logged_early_commit_count_)
+    if (!early_commit_count || *early_commit_count <= replicated_early_commit_count_)
       return early_commit_count.has_value();
     const std::lock_guard lock(wal_wait_mutex_);
-    if (*early_commit_count <= logged_early_commit_count_) return true;
+    if (*early_commit_count <= replicated_early_commit_count_) return true;
     const auto connection = postgres::Connection::open(home_, {});
     if (!connection || !(*connection)->await_wal_in_raft_log()) return false;
-    logged_early_commit_count_ = *early_commit_count;
+    replicated_early_commit_count_ = *early_commit_count;
     return true;
   }
 
@@ -88,7 +88,7 @@ class ReplyGate {
   std::mutex wal_wait_mutex_;
   // How many early commits are known to be in the Raft log. An early commit is one that PostgreSQL
   // has made visible without waiting for replication.
-  std::atomic<std::uint64_t> logged_early_commit_count_{0};
+  std::atomic<std::uint64_t> replicated_early_commit_count_{0};
 };
 
 }  // namespace seshat::sql_server

@@ -79,8 +79,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     });
   }
   [[nodiscard]] sql::Metrics metrics() const override;
-  [[nodiscard]] bool try_prepare_shutdown() override;
-  void set_tls(std::shared_ptr<const tls::Context> tls) override {
+  [[nodiscard]] bool poll_shutdown_preparation() override;
+  void set_tls_context(std::shared_ptr<const tls::Context> tls) override {
     session_registry_.set_tls_context(std::move(tls));
   }
 
@@ -180,7 +180,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   std::atomic<bool> is_clone_requested_{false};
   std::atomic<bool> should_restart_primary_{false};
   std::atomic<bool> is_preparing_to_stop_{false};
-  // Used only by try_prepare_shutdown().
+  // Used only by poll_shutdown_preparation().
   std::uint64_t leader_transfer_deadline_ms_ = 0;
   RelayEventLoopPool relay_loop_pool_;
   const Session::Environment session_environment_{
@@ -245,7 +245,7 @@ inline Service::~Service() {
   admin_thread_pool_.stop();
 }
 
-inline bool Service::try_prepare_shutdown() {
+inline bool Service::poll_shutdown_preparation() {
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_to_stop_.exchange(true)) {
     const SharedStatus::StatusPtr status = shared_status_.current();
@@ -256,7 +256,7 @@ inline bool Service::try_prepare_shutdown() {
         std::ranges::none_of(status->group_view.voters, can_take_over))
       return true;
     leader_transfer_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
-    environment_.group.request_transfer(NodeId{});
+    environment_.group.request_leadership_transfer(NodeId{});
     on_view_changed();
   }
   return !environment_.group.view().transfer_target ||
@@ -471,12 +471,12 @@ inline void Service::log_status_changes(const sql::PostgresReport& report,
     logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
   }
   last_logged_problem_ = report.problem;
-  const bool is_minor_state = report.state == sql::PostgresState::kWaiting ||
-                              report.state == sql::PostgresState::kStarting ||
-                              report.state == sql::PostgresState::kUnusable;
+  const bool should_log_as_debug = report.state == sql::PostgresState::kWaiting ||
+                                   report.state == sql::PostgresState::kStarting ||
+                                   report.state == sql::PostgresState::kUnusable;
   if (report.state != last_sent_report_.state) {
-    logger_.log(is_minor_state ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
-                {{"state", name_of(report.state)}});
+    logger_.log(should_log_as_debug ? LogLevel::kDebug : LogLevel::kInfo,
+                "PostgreSQL has a new state", {{"state", name_of(report.state)}});
   }
   if (status.is_accepting_clients() && !std::exchange(has_logged_readiness_, true)) {
     logger_.info("ready for SQL clients", {{"address", environment_.config.sql.addr}});
@@ -486,7 +486,7 @@ inline void Service::log_status_changes(const sql::PostgresReport& report,
 inline sql::Metrics Service::metrics() const {
   const SharedStatus::StatusPtr status = shared_status_.current();
   const sql::WalMetadata& wal_metadata = status->group_view.wal_metadata;
-  const auto has_copy = [&](const sql::PostgresReport& report) {
+  const auto has_database_copy = [&](const sql::PostgresReport& report) {
     return report.database_id != 0 && report.database_id == wal_metadata.database.random_id;
   };
   sql::Metrics metrics;
@@ -506,9 +506,9 @@ inline sql::Metrics Service::metrics() const {
   metrics.archive_gap_count = wal_archiver_.wal_gap_count();
   metrics.outbox_pending_transaction_count =
       status->primary_services ? status->primary_services->outbox.pending_transaction_count() : 0;
-  metrics.has_copy = has_copy(status->own_report());
+  metrics.has_database_copy = has_database_copy(status->own_report());
   for (const auto& [node, report] : status->reports)
-    metrics.nodes_with_copy_count += has_copy(report) ? 1 : 0;
+    metrics.database_copy_count += has_database_copy(report) ? 1 : 0;
   metrics.wal_end_bytes = wal_metadata.end_lsn;
   metrics.retained_wal_bytes = wal_metadata.retained_bytes();
   metrics.replay_lag_bytes = status->own_report().replay_lag_bytes;

@@ -117,10 +117,10 @@ class Session {
     const bool has_server_lost_role =
         (server_route_ == ServerRoute::kPrimary &&
          (status.primary_services != primary_services_ ||
-          status.own_report().primary_term != route_term_)) ||
+          status.own_report().primary_term != term_at_connect_)) ||
         (server_route_ == ServerRoute::kCloneSource &&
-         status.own_report().clone_source_term != route_term_) ||
-        (server_route_ == ServerRoute::kTunnel && status.group_view.term > route_term_) ||
+         status.own_report().clone_source_term != term_at_connect_) ||
+        (server_route_ == ServerRoute::kTunnel && status.group_view.term > term_at_connect_) ||
         (server_route_ == ServerRoute::kReplica &&
          (status.group_view.is_caught_up_leader ||
           status.own_report().state != sql::PostgresState::kReplica));
@@ -191,11 +191,11 @@ class Session {
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
   [[nodiscard]] RedisQueryHandler make_redis_query_handler(
-      RedisQueryHandler::AtCommitCallback register_call,
+      RedisQueryHandler::AtCommitCallback register_at_commit,
       std::function<bool()> may_use_redis_keys = {}) const {
     const std::size_t max_query_bytes = 3 * environment_.config.limits.max_request_size_bytes;
     return RedisQueryHandler({environment_.redis_bridge, max_query_bytes, has_ended_,
-                              std::move(register_call), std::move(may_use_redis_keys)});
+                              std::move(register_at_commit), std::move(may_use_redis_keys)});
   }
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
@@ -237,7 +237,7 @@ class Session {
   [[nodiscard]] MaybeFatalError relay_until_closed();
   // The next three functions decide whether the Relay may forward bytes. Only
   // await_replies_approved() may block.
-  [[nodiscard]] bool can_forward_request_now(std::string_view bytes);
+  [[nodiscard]] bool try_approve_request(std::string_view bytes);
   [[nodiscard]] bool try_approve_replies(std::string_view bytes);
   // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if the bytes must
   // never be sent.
@@ -287,7 +287,7 @@ class Session {
   std::atomic<bool> has_ended_{false};
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   ServerRoute server_route_ = ServerRoute::kNone;
-  Term route_term_;
+  Term term_at_connect_;
   std::shared_ptr<PrimaryServices> primary_services_;  // set only for ServerRoute::kPrimary
   std::shared_ptr<Pipe> server_pipe_;
   std::uint64_t disconnect_deadline_ms_;  // when close_if_stale() disconnects the client; 0: never
@@ -315,14 +315,14 @@ inline Session::MaybeFatalError Session::serve_connection() {
 }
 
 inline Session::MaybeFatalError Session::serve_sql_functions() {
-  const auto register_call = [this](const postgres::Outbox::AtCommitCall& call) {
+  const auto register_at_commit = [this](const postgres::Outbox::AtCommitCall& call) {
     const std::shared_ptr<PrimaryServices> primary_services =
         environment_.shared_status.current()->primary_services;
     return primary_services ? primary_services->outbox.register_call(call)
                             : Error{"this node has no primary"};
   };
   if (client_pipe_->write(RedisQueryHandler::login_accepted_messages()))
-    make_redis_query_handler(register_call).serve_client(*client_pipe_, unprocessed_input_);
+    make_redis_query_handler(register_at_commit).serve_client(*client_pipe_, unprocessed_input_);
   return std::nullopt;
 }
 
@@ -341,7 +341,7 @@ inline Session::MaybeFatalError Session::pause_outbox_for_backup() {
   const bool is_paused = primary_services_->outbox.pause_and_await_batches();
   if (is_paused && client_pipe_->write(RedisQueryHandler::login_accepted_messages()) &&
       !client_pipe_->read().empty() &&
-      environment_.reply_gate.await_safe_to_reply(route_term_, has_ended_)) {
+      environment_.reply_gate.await_safe_to_reply(term_at_connect_, has_ended_)) {
     (void)client_pipe_->write(pgwire::MessageBuilder().add_bytes("I").to_message('Z'));
   }
   primary_services_->outbox.resume();
@@ -478,7 +478,7 @@ inline Session::MaybeFatalError Session::connect_to_server() {
   }
   const std::lock_guard lock(mutex_);
   server_route_ = route;
-  route_term_ = latest_status->group_view.term;
+  term_at_connect_ = latest_status->group_view.term;
   server_pipe_ = std::move(server_pipe);
   if (route == ServerRoute::kPrimary) primary_services_ = latest_status->primary_services;
   return has_ended_ ? MaybeFatalError(make_cannot_connect_error(
@@ -512,7 +512,7 @@ inline Session::MaybeFatalError Session::prepare_startup_parameters() {
     parameters["default_transaction_read_only"] = "on";
   }
   const Result<bool> has_passwords =
-      environment_.login_authorizer.any_user_has_password(route_term_);
+      environment_.login_authorizer.any_user_has_password(term_at_connect_);
   if (!has_passwords) return make_cannot_connect_error(has_passwords.error().text);
   if (*has_passwords) return std::nullopt;
   if (client_kind_ != ClientKind::kLocalClient) {
@@ -666,7 +666,7 @@ inline Session::MaybeFatalError Session::authorize() {
 // until the Outbox has scanned all databases for pending Redis commands. It is enough to search the
 // request for the word "database": DROP DATABASE and CREATE DATABASE can't be hidden in a function,
 // because PostgreSQL does not allow them there.
-inline bool Session::can_forward_request_now(std::string_view bytes) {
+inline bool Session::try_approve_request(std::string_view bytes) {
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";
   if (!primary_services_ || primary_services_->outbox.is_initial_scan_done()) return true;
@@ -679,7 +679,7 @@ inline bool Session::can_forward_request_now(std::string_view bytes) {
 inline Session::MaybeFatalError Session::relay_until_closed() {
   Relay relay(
       environment_.relay_loop_pool.next_loop(), *client_pipe_, *server_pipe_,
-      {std::bind_front(&Session::can_forward_request_now, this),
+      {std::bind_front(&Session::try_approve_request, this),
        [this](std::string_view&) { return primary_services_->outbox.await_initial_scan(); }},
       {std::bind_front(&Session::try_approve_replies, this),
        std::bind_front(&Session::await_replies_approved, this)});
@@ -724,7 +724,8 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
         !primary_services_->outbox.are_session_commands_done(database_oid_, backend_pid_))
       return false;
   }
-  if (primary_services_ && (has_ended_ || !environment_.reply_gate.is_safe_to_reply(route_term_)))
+  if (primary_services_ &&
+      (has_ended_ || !environment_.reply_gate.is_safe_to_reply(term_at_connect_)))
     return false;
   reply_scanner_ = std::move(scanner);
   update_can_send_own_error();
@@ -783,8 +784,8 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
   ReplyGate& gate = environment_.reply_gate;
   if (primary_services_ && !bytes.empty() &&
       !(client_kind_ == ClientKind::kInternalClient
-            ? gate.confirm_leadership(route_term_, has_ended_)
-            : gate.await_safe_to_reply(route_term_, has_ended_))) {
+            ? gate.confirm_leadership(term_at_connect_, has_ended_)
+            : gate.await_safe_to_reply(term_at_connect_, has_ended_))) {
     has_ended_ = true;
     return false;
   }

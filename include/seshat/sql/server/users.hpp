@@ -61,7 +61,7 @@ class UserAdministration {
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
   [[nodiscard]] Result<std::string> set_user_locked(const std::string& name, bool is_locked);
   // Removes the user `name`, and the roles that this user has created.
-  [[nodiscard]] Result<std::string> remove_user(const std::string& name, bool should_drop_data);
+  [[nodiscard]] Result<std::string> remove_user(const std::string& name, bool is_forced);
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
   [[nodiscard]] Result<Connection::Rows> list_users_and_groups() {
@@ -211,22 +211,22 @@ inline Result<std::string> UserAdministration::upsert_database_owner(const std::
                                                                      const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "user");
   if (!is_new) return is_new.error();
-  const std::string local_role(postgres::kPasswordlessLocalRole);
+  const std::string passwordless_role(postgres::kPasswordlessLocalRole);
   const Result<std::string> owner = database_owner_of(name);
-  const Result<std::string> local_role_kind = role_kind_of(local_role);
-  if (!owner || !local_role_kind) return owner ? local_role_kind : owner;
-  const bool should_rename_local_role =
-      name == postgres::kDefaultDatabase && *local_role_kind == "user";
+  const Result<std::string> passwordless_role_kind = role_kind_of(passwordless_role);
+  if (!owner || !passwordless_role_kind) return owner ? passwordless_role_kind : owner;
+  const bool should_rename_passwordless_role =
+      name == postgres::kDefaultDatabase && *passwordless_role_kind == "user";
   const bool has_other_owner =
-      !owner->empty() && *owner != (should_rename_local_role ? local_role : name);
+      !owner->empty() && *owner != (should_rename_passwordless_role ? passwordless_role : name);
   const std::string other_owner_message = "the database " + name + " belongs to " + *owner;
   if (*is_new && has_other_owner)
     return Error{other_owner_message +
                  ": choose another name, or rename that database; nothing was done"};
   const std::string quoted_role = quote_identifier(name);
   const std::string create_role_sql =
-      (should_rename_local_role
-           ? "ALTER ROLE " + local_role + " RENAME TO " + quoted_role
+      (should_rename_passwordless_role
+           ? "ALTER ROLE " + passwordless_role + " RENAME TO " + quoted_role
            : "CREATE ROLE " + quoted_role + " IN ROLE seshat_users ADMIN seshat_operator") +
       "; ALTER ROLE " + quoted_role + " LOGIN CREATEDB" +
       (postgres_major_version_ >= 16 ? " CREATEROLE" : "");
@@ -494,7 +494,7 @@ inline Result<void> UserAdministration::lock_and_disconnect(const std::string& n
 // Removes a user and the roles that it has created. The user's objects are dropped, not reassigned,
 // because reassigned functions would run with the rights of their new owner.
 inline Result<std::string> UserAdministration::remove_user(const std::string& name,
-                                                           bool should_drop_data) {
+                                                           bool is_forced) {
   Result<std::string> role_oids = user_and_dependent_role_oids(name);
   if (!role_oids) return role_oids;
   Result<std::string> databases_with_data = query_single_value(
@@ -502,7 +502,7 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
       " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " + *role_oids +
       ")");
   if (!databases_with_data) return databases_with_data;
-  if (!databases_with_data->empty() && !should_drop_data) {
+  if (!databases_with_data->empty() && !is_forced) {
     return Error{name + " owns data in " + *databases_with_data +
                  ": `seshat sql lock` keeps it, and --force deletes it; nothing was done"};
   }
@@ -511,7 +511,7 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
       "member <> 'seshat_operator'::regrole AND roleid = " +
       role_oid_sql(name) + " AND member NOT IN " + *role_oids);
   if (!member_names) return member_names;
-  if (!member_names->empty() && !should_drop_data)
+  if (!member_names->empty() && !is_forced)
     return Error{name + " has the members " + *member_names +
                  ": --force takes its rights from them; nothing was done"};
   if (Result<void> locked = lock_and_disconnect(name); !locked) return locked.error();

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/founding.hpp - how a node began: alone, as a founder of a cluster, or by joining
-// one.
+// seshat/cluster/origin.hpp - how a node began: alone, as an initial member of a cluster, or by
+// joining one.
 //
 //   first start    settings ──────────────> NodeOrigin, written to disk before a port is opened
 //   later starts   NodeOrigin + settings ─> reconcile_origin_with_settings():
 //                                           the same NodeOrigin, a warning, or an error
 //
-// A node may be restarted with different settings. For example, a founder (one of a cluster's
-// initial members) may restart without cluster.initial_members, or a joining node without
-// cluster.join_addr. Without the stored NodeOrigin, such a node would create a second cluster.
+// A node may be restarted with different settings. For example, an initial member may restart
+// without cluster.initial_members, or a joining node without cluster.join_addr. Without the stored
+// NodeOrigin, such a node would create a second cluster.
 // Guarantees: one cluster never becomes two, whatever the settings of a later start are.
 // Threads:    none inside.
 // Needs:      format/records.hpp, base/result.hpp. No I/O, so the simulator runs the same code.
-#ifndef SESHAT_CLUSTER_FOUNDING_HPP
-#define SESHAT_CLUSTER_FOUNDING_HPP
+#ifndef SESHAT_CLUSTER_ORIGIN_HPP
+#define SESHAT_CLUSTER_ORIGIN_HPP
 
 #include <algorithm>
 #include <cstddef>
@@ -34,8 +34,8 @@
 
 namespace seshat {
 
-// The settings that decide whether a node founds a cluster or joins one.
-struct FoundingSettings {
+// The settings that decide whether a node creates a cluster or joins one.
+struct BootstrapSettings {
   NodeId id;
   std::string addr;                               // the address for peers; empty: no peer port
   std::map<NodeId, std::string> initial_members;  // empty if the setting is absent
@@ -44,8 +44,8 @@ struct FoundingSettings {
   // Whether a node without data decides by itself to create a cluster or to join one.
   bool auto_join = false;
 };
-[[nodiscard]] inline FoundingSettings make_founding_settings(const Config& config) {
-  FoundingSettings settings;
+[[nodiscard]] inline BootstrapSettings make_bootstrap_settings(const Config& config) {
+  BootstrapSettings settings;
   settings.id = NodeId{config.node.id};
   settings.addr = config.node.advertise_addr;
   settings.join_addr = config.cluster.join_addr;
@@ -58,12 +58,12 @@ struct FoundingSettings {
 }
 
 // What the data directory records about the node's earlier runs.
-struct StoredFoundingState {
+struct StoredBootstrapState {
   NodeOrigin origin;                                   // how the node was first started
   std::string cluster_id;                              // empty: not in a cluster yet
   std::optional<ClusterMembership> membership_record;  // the system group's membership record
   bool is_empty = true;                                // the node has no log and no vote
-  std::size_t founding_shard_count = 1;  // the cluster's initial shard count; 0: unknown
+  std::size_t bootstrap_shard_count = 1;  // the cluster's initial shard count; 0: unknown
 
   [[nodiscard]] bool belongs_to_cluster() const { return !cluster_id.empty() || membership_record; }
 };
@@ -74,20 +74,20 @@ struct ReconciledOrigin {
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// Returns a hash of the founding settings. Until their cluster has an id, founders recognize each
-// other by this hash. The hash is FNV-1a over "id=addr," for each founder, then over `shard_count`
-// if that exceeds 1.
-[[nodiscard]] inline std::uint64_t hash_founding_settings(
-    const std::map<NodeId, std::string>& founders, std::uint32_t shard_count) {
+// Returns a hash of the bootstrap settings. Until their cluster has an id, the initial members
+// recognize each other by this hash. The hash is FNV-1a over "id=addr," for each initial member,
+// then over `shard_count` if that exceeds 1.
+[[nodiscard]] inline std::uint64_t hash_bootstrap_settings(
+    const std::map<NodeId, std::string>& initial_members, std::uint32_t shard_count) {
   std::uint64_t hash = kFnv1aOffsetBasis;
-  for (const auto& [id, addr] : founders)
+  for (const auto& [id, addr] : initial_members)
     hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", hash);
   return shard_count <= 1 ? hash : fnv1a("shards=" + std::to_string(shard_count), hash);
 }
 
-// Returns the NodeOrigin for a new data directory: whether the node founds a cluster or joins one.
-// With auto_join, a node counts as joining until it becomes a founder.
-[[nodiscard]] inline NodeOrigin origin_from_settings(const FoundingSettings& settings) {
+// Returns the NodeOrigin for a new data directory: whether the node creates a cluster or joins one.
+// With auto_join, a node counts as joining until it decides to bootstrap.
+[[nodiscard]] inline NodeOrigin origin_from_settings(const BootstrapSettings& settings) {
   if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
@@ -97,16 +97,16 @@ struct ReconciledOrigin {
 // New addresses are taken from `settings`. Settings that contradict the first start cause a warning
 // if the node already belongs to a cluster, and an error otherwise.
 [[nodiscard]] Result<ReconciledOrigin> reconcile_origin_with_settings(
-    const StoredFoundingState& stored, const FoundingSettings& settings);
+    const StoredBootstrapState& stored, const BootstrapSettings& settings);
 
-namespace founding_detail {
+namespace bootstrap_detail {
 
-using FounderAddrs = std::map<NodeId, std::string>;
+using InitialMemberAddrs = std::map<NodeId, std::string>;
 
-// Formats the founders as on the command line: "1=a:7379,2=b:7379".
-inline std::string to_text(const FounderAddrs& founders) {
+// Formats the initial members as on the command line: "1=a:7379,2=b:7379".
+inline std::string to_text(const InitialMemberAddrs& initial_members) {
   std::string text;
-  for (const auto& [id, addr] : founders) {
+  for (const auto& [id, addr] : initial_members) {
     text += (text.empty() ? "" : ",") + std::to_string(id.value) + "=" + addr;
   }
   return text;
@@ -114,24 +114,25 @@ inline std::string to_text(const FounderAddrs& founders) {
 
 inline std::string to_text(const NodeOrigin& origin) {
   if (origin.has_join_address()) return "it was started to join the cluster of " + origin.join_addr;
-  if (origin.founders.size() == 1) return "it was started as the only member of a cluster";
-  return "it was started with cluster.initial_members " + to_text(origin.founders);
+  if (origin.initial_members.size() == 1) return "it was started as the only member of a cluster";
+  return "it was started with cluster.initial_members " + to_text(origin.initial_members);
 }
 
 // Returns whether `settings` contradict how the node was first started. The only member of a
 // cluster may change its address, because it has no peers that use the address.
 inline bool settings_contradict_first_start(const NodeOrigin& origin,
-                                            const FoundingSettings& settings) {
+                                            const BootstrapSettings& settings) {
   if (!settings.join_addr.empty()) return !origin.has_join_address();
   if (settings.initial_members.empty()) return false;
   if (origin.has_join_address()) return true;
-  const bool is_single_node = origin.founders.size() == 1 && settings.initial_members.size() == 1;
-  return !is_single_node && settings.initial_members != origin.founders;
+  const bool is_single_node =
+      origin.initial_members.size() == 1 && settings.initial_members.size() == 1;
+  return !is_single_node && settings.initial_members != origin.initial_members;
 }
 
 // Returns the error for cluster settings that contradict how this node was first started.
-inline Error conflicting_settings_error(const StoredFoundingState& stored,
-                                        const FoundingSettings& settings) {
+inline Error conflicting_settings_error(const StoredBootstrapState& stored,
+                                        const BootstrapSettings& settings) {
   const std::string setting_name =
       settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr";
   const std::string configured_value =
@@ -151,62 +152,63 @@ inline Error conflicting_settings_error(const StoredFoundingState& stored,
 }
 
 inline std::string ignored_setting_warning(const NodeOrigin& origin,
-                                           const FoundingSettings& settings) {
+                                           const BootstrapSettings& settings) {
   return std::string(settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr") +
          " is ignored, because this node already belongs to a cluster: " + to_text(origin) +
          ". You can remove the setting: it counts only with an empty data directory "
          "(node.data_dir)";
 }
 
-inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
-                                             const FoundingSettings& settings) {
+inline std::string shard_count_mismatch_text(const StoredBootstrapState& stored,
+                                             const BootstrapSettings& settings) {
   const std::string setting_text = "cluster.shards = " + std::to_string(settings.shards);
   if (stored.belongs_to_cluster()) {
-    return setting_text + " is ignored, because this cluster was founded with " +
-           format_shard_count(stored.founding_shard_count) + ". To change that, use seshat reshard";
+    return setting_text + " is ignored, because this cluster was created with " +
+           format_shard_count(stored.bootstrap_shard_count) +
+           ". To change that, use seshat reshard";
   }
   return setting_text + " contradicts how this node was first started: with " +
-         format_shard_count(stored.founding_shard_count) +
+         format_shard_count(stored.bootstrap_shard_count) +
          ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
 }
 
-}  // namespace founding_detail
+}  // namespace bootstrap_detail
 
-inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredFoundingState& stored,
-                                                               const FoundingSettings& settings) {
-  if (!stored.origin.has_founded_or_joined()) return Error{std::string(kDataTooOldError)};
+inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredBootstrapState& stored,
+                                                               const BootstrapSettings& settings) {
+  if (!stored.origin.has_bootstrapped_or_joined()) return Error{std::string(kDataTooOldError)};
   ReconciledOrigin reconciled{stored.origin, {}};
-  if (settings.shards != 1 && stored.founding_shard_count != 0 &&
-      settings.shards != stored.founding_shard_count) {
-    const std::string problem = founding_detail::shard_count_mismatch_text(stored, settings);
+  if (settings.shards != 1 && stored.bootstrap_shard_count != 0 &&
+      settings.shards != stored.bootstrap_shard_count) {
+    const std::string problem = bootstrap_detail::shard_count_mismatch_text(stored, settings);
     if (!stored.belongs_to_cluster()) return Error{problem};
     reconciled.warning = problem;
   }
-  if (settings.auto_join && stored.origin.founders.size() == 1 &&
+  if (settings.auto_join && stored.origin.initial_members.size() == 1 &&
       !settings.initial_members.contains(settings.id)) {
     return Error{
         "this node began its cluster alone, as after a recovery, but it is not in "
-        "cluster.initial_members. Empty nodes would not find it, and would found a second cluster. "
+        "cluster.initial_members. Empty nodes would not find it, and would start a second cluster. "
         "Add node " +
         std::to_string(settings.id.value) + " to that list on ALL nodes, before you start them"};
   }
   const bool ignores_initial_members =
       settings.auto_join && (stored.origin.has_join_address() || stored.belongs_to_cluster());
   if (!ignores_initial_members &&
-      founding_detail::settings_contradict_first_start(stored.origin, settings)) {
+      bootstrap_detail::settings_contradict_first_start(stored.origin, settings)) {
     if (!stored.belongs_to_cluster())
-      return founding_detail::conflicting_settings_error(stored, settings);
-    reconciled.warning = founding_detail::ignored_setting_warning(stored.origin, settings);
+      return bootstrap_detail::conflicting_settings_error(stored, settings);
+    reconciled.warning = bootstrap_detail::ignored_setting_warning(stored.origin, settings);
     return reconciled;
   }
   NodeOrigin& origin = reconciled.origin;
   // Use the new join address, because the node at the old one may no longer exist.
   if (origin.has_join_address() && !settings.join_addr.empty())
     origin.join_addr = settings.join_addr;
-  if (origin.founders.size() == 1) origin.founders = {{settings.id, settings.addr}};
+  if (origin.initial_members.size() == 1) origin.initial_members = {{settings.id, settings.addr}};
   return reconciled;
 }
 
 }  // namespace seshat
 
-#endif  // SESHAT_CLUSTER_FOUNDING_HPP
+#endif  // SESHAT_CLUSTER_ORIGIN_HPP

@@ -1,12 +1,12 @@
 // What a start with other settings makes of a node: never a second cluster.
-#include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/origin.hpp"
 
 #include <map>
 #include <string>
 
 #include "support/catch.hpp"
 
-namespace seshat::founding_test {
+namespace seshat::origin_test {
 namespace {
 
 using Founders = std::map<NodeId, std::string>;
@@ -16,12 +16,12 @@ const NodeOrigin kFounder{kThree, {}};
 const NodeOrigin kAlone{{{{1}, ""}}, {}};
 const NodeOrigin kJoiner{{}, "b:7379"};
 
-FoundingSettings settings(Founders members = {}, std::string join_addr = {}) {
+BootstrapSettings settings(Founders members = {}, std::string join_addr = {}) {
   return {{1}, "a:7379", std::move(members), std::move(join_addr)};
 }
 
 // Before there is a cluster.
-StoredFoundingState past(const NodeOrigin& origin) { return {origin, {}, {}, true}; }
+StoredBootstrapState past(const NodeOrigin& origin) { return {origin, {}, {}, true}; }
 
 }  // namespace
 
@@ -33,8 +33,8 @@ TEST_CASE("a new node founds a cluster, alone or with others, or joins one", "[f
 
 TEST_CASE("with auto_join, a recovered node must be among those that empty nodes ask",
           "[founding]") {
-  const StoredFoundingState recovered{{{{{4}, "d:7379"}}, {}}, "cluster", {}, false};
-  FoundingSettings now{{4}, "d:7379", kThree, {}, 1, true};
+  const StoredBootstrapState recovered{{{{{4}, "d:7379"}}, {}}, "cluster", {}, false};
+  BootstrapSettings now{{4}, "d:7379", kThree, {}, 1, true};
   CHECK_FALSE(reconcile_origin_with_settings(recovered, now));
   now.initial_members[now.id] = now.addr;
   CHECK(reconcile_origin_with_settings(recovered, now));
@@ -51,14 +51,14 @@ TEST_CASE("settings that contradict how a node began are refused until it has a 
   const Founders others = {{{1}, "a:7379"}, {{2}, "b:7379"}, {{4}, "d:7379"}};
   const Founders itself = {{{1}, "a:7379"}};
   for (const auto& [origin, asked] :
-       std::vector<std::pair<NodeOrigin, FoundingSettings>>{{kFounder, settings(others)},
-                                                            {kFounder, settings(itself)},
-                                                            {kFounder, settings({}, "b:7379")},
-                                                            {kJoiner, settings(kThree)},
-                                                            {kJoiner, settings(itself)},
-                                                            {kAlone, settings(kThree)},
-                                                            {kAlone, settings({}, "b:7379")}}) {
-    StoredFoundingState known = past(origin);
+       std::vector<std::pair<NodeOrigin, BootstrapSettings>>{{kFounder, settings(others)},
+                                                             {kFounder, settings(itself)},
+                                                             {kFounder, settings({}, "b:7379")},
+                                                             {kJoiner, settings(kThree)},
+                                                             {kJoiner, settings(itself)},
+                                                             {kAlone, settings(kThree)},
+                                                             {kAlone, settings({}, "b:7379")}}) {
+    StoredBootstrapState known = past(origin);
     REQUIRE_FALSE(reconcile_origin_with_settings(known, asked));
     CHECK_THAT(reconcile_origin_with_settings(known, asked).error().text,
                ContainsSubstring("Start it with the old settings"));
@@ -84,4 +84,4 @@ TEST_CASE("a directory whose upgrade to 1.0 has failed is refused", "[founding]"
         kDataTooOldError);
 }
 
-}  // namespace seshat::founding_test
+}  // namespace seshat::origin_test
