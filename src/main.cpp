@@ -65,7 +65,7 @@ int check_config(const seshat::ConfigLoadResult& loaded) {
 constexpr std::uint64_t kSeveralArenasFromMb = 2048;
 
 // Opens the log and the server, and serves clients. Returns the exit code.
-int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload) {
+int serve(const seshat::Settings& settings, const seshat::SettingsLoader& reload) {
   const seshat::ConfigLoadResult& loaded = settings.config_result;
   if (loaded.config.storage.memory_mb < kSeveralArenasFromMb) seshat::limit_malloc_arenas();
   const seshat::LogQueue queue(loaded.config.log.format);
@@ -102,7 +102,7 @@ int run(int argc, char** argv) {
     return *exit_code;
   }
   seshat::ignore_sighup();
-  const seshat::ReloadSettings load = [&] {
+  const seshat::SettingsLoader load = [&] {
     return seshat::load_server_settings(arguments, environment);
   };
   const seshat::Settings settings = load();

@@ -64,7 +64,7 @@ class HttpEndpoint {
   virtual void set_password(std::string password) = 0;
   // Sets the HTTP addresses of all nodes. A web page loaded from one of these addresses may read
   // this node's event stream.
-  virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
+  virtual void set_member_http_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
   virtual void set_https_credentials(HttpsCredentials https_credentials) = 0;
   // Returns the feed to which the event loop writes the events for /events.

@@ -111,18 +111,18 @@ class Reader final : public RecordSource {
   [[nodiscard]] Result<void> check_end_block(std::string_view contents);
   // Reads the next `size` bytes of the file into `block_buffer_`. Fails if the file ends earlier.
   [[nodiscard]] Result<void> fill_block_buffer(std::size_t size) {
-    const Result<bool> is_complete = try_fill_block_buffer(size);
-    if (!is_complete) return is_complete.error();
-    if (!*is_complete) return incomplete_file_error();
+    const Result<bool> has_all_bytes = try_fill_block_buffer(size);
+    if (!has_all_bytes) return has_all_bytes.error();
+    if (!*has_all_bytes) return incomplete_file_error();
     return {};
   }
   // Reads up to `size` bytes into `block_buffer_`. Returns false if the file ends earlier.
   [[nodiscard]] Result<bool> try_fill_block_buffer(std::size_t size) {
     block_buffer_.resize(size);
-    const Result<std::size_t> chunk_bytes = read_callback_(block_buffer_.data(), size);
-    if (!chunk_bytes) return chunk_bytes.error();
-    bytes_read_ += *chunk_bytes;
-    return *chunk_bytes == size;
+    const Result<std::size_t> filled_bytes = read_callback_(block_buffer_.data(), size);
+    if (!filled_bytes) return filled_bytes.error();
+    bytes_read_ += *filled_bytes;
+    return *filled_bytes == size;
   }
   [[nodiscard]] Error incomplete_file_error() const {
     return Error{
@@ -130,10 +130,10 @@ class Reader final : public RecordSource {
         " bytes, before the end of the backup; use another copy of it, or an older backup"};
   }
   [[nodiscard]] Result<void> decompress_block(std::size_t expected_bytes, std::string& out) {
-    const std::size_t old_size_bytes = out.size();
-    out.resize(old_size_bytes + expected_bytes);
+    const std::size_t out_size_before = out.size();
+    out.resize(out_size_before + expected_bytes);
     const std::size_t decompressed_bytes =
-        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + old_size_bytes, expected_bytes,
+        ZSTD_decompressDCtx(zstd_context_.get(), out.data() + out_size_before, expected_bytes,
                             block_buffer_.data(), block_buffer_.size());
     if (ZSTD_isError(decompressed_bytes) == 0 && decompressed_bytes == expected_bytes) return {};
     return corruption_error("a block can't be decompressed");
@@ -186,7 +186,7 @@ inline void append_field(std::string_view name, std::string_view value, std::str
 }
 
 // Finds the line "name value" in `lines` and returns the value, or "" if there is no such line.
-inline std::string_view field_value(std::string_view name, std::string_view lines) {
+inline std::string_view find_field_value(std::string_view name, std::string_view lines) {
   while (!lines.empty()) {
     const std::size_t line_end = std::min(lines.find('\n'), lines.size());
     const std::string_view line = lines.substr(0, line_end);
@@ -199,12 +199,12 @@ inline std::string_view field_value(std::string_view name, std::string_view line
 }
 
 // Finds the line "<name> <number>" in `lines` and returns the number, or 0 if there is none.
-inline std::uint64_t numeric_field_value(std::string_view name, std::string_view lines) {
-  return parse_number<std::uint64_t>(field_value(name, lines)).value_or(0);
+inline std::uint64_t find_numeric_field(std::string_view name, std::string_view lines) {
+  return parse_number<std::uint64_t>(find_field_value(name, lines)).value_or(0);
 }
 
 // Returns the text of the backup file's INFO block.
-inline std::string format_info(const BackupInfo& info) {
+inline std::string format_info_block(const BackupInfo& info) {
   std::string lines;
   append_field("cluster", info.cluster_id, lines);
   append_field("index", std::to_string(info.last_included_index), lines);
@@ -224,20 +224,20 @@ inline std::string format_info(const BackupInfo& info) {
 }
 
 // Parses a backup's metadata from its text form.
-inline BackupInfo parse_info(std::string_view lines) {
+inline BackupInfo parse_info_block(std::string_view lines) {
   BackupInfo info;
-  info.cluster_id = field_value("cluster", lines);
-  info.last_included_index = numeric_field_value("index", lines);
-  info.last_included_term = numeric_field_value("term", lines);
-  info.taken_at_ms = numeric_field_value("taken-at-ms", lines);
-  info.key_count = numeric_field_value("keys", lines);
-  info.server_version = field_value("version", lines);
-  info.is_database_0_unsharded = field_value("keep-database-0", lines) == "yes";
-  info.has_separate_sql_file = field_value("sql", lines) == "yes";
-  info.has_databases_above_15 = field_value("high-databases", lines) == "yes";
-  std::istringstream text{std::string(lines)};
-  for (std::string line; std::getline(text, line);) {
-    std::istringstream shard_fields{std::string(field_value("shard", line))};
+  info.cluster_id = find_field_value("cluster", lines);
+  info.last_included_index = find_numeric_field("index", lines);
+  info.last_included_term = find_numeric_field("term", lines);
+  info.taken_at_ms = find_numeric_field("taken-at-ms", lines);
+  info.key_count = find_numeric_field("keys", lines);
+  info.server_version = find_field_value("version", lines);
+  info.is_database_0_unsharded = find_field_value("keep-database-0", lines) == "yes";
+  info.has_separate_sql_file = find_field_value("sql", lines) == "yes";
+  info.has_databases_above_15 = find_field_value("high-databases", lines) == "yes";
+  std::istringstream line_stream{std::string(lines)};
+  for (std::string line; std::getline(line_stream, line);) {
+    std::istringstream shard_fields{std::string(find_field_value("shard", line))};
     ShardLogPosition position;
     if (shard_fields >> position.shard >> position.index >> position.term)
       info.shard_log_positions.push_back(position);
@@ -250,7 +250,7 @@ inline BackupInfo parse_info(std::string_view lines) {
 // ---- Writer -------------------------------------------------------------------------------------
 
 inline Writer::Writer(const BackupInfo& info, WriteCallback write)
-    : write_callback_(std::move(write)), unwritten_info_text_(detail::format_info(info)) {}
+    : write_callback_(std::move(write)), unwritten_info_text_(detail::format_info_block(info)) {}
 
 inline Result<void> Writer::write_block(std::string_view tag, std::string_view contents) {
   if (!std::exchange(has_written_header_, true)) {
@@ -287,7 +287,7 @@ inline Result<void> Writer::write_block(std::string_view tag, std::string_view c
 }
 
 inline void Writer::set_info(const BackupInfo& info) {
-  unwritten_info_text_ = detail::format_info(info);
+  unwritten_info_text_ = detail::format_info_block(info);
 }
 
 inline Result<void> Writer::add_sql_chunk(std::string_view bytes) {
@@ -329,11 +329,11 @@ inline Result<void> Writer::finish() {
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline Result<void> Reader::read_header() {
-  const Result<bool> is_complete = try_fill_block_buffer(detail::kFileHeader.size());
-  if (!is_complete) return is_complete.error();
+  const Result<bool> has_all_bytes = try_fill_block_buffer(detail::kFileHeader.size());
+  if (!has_all_bytes) return has_all_bytes.error();
   if (!block_buffer_.starts_with(detail::kMagic))
     return Error{"this is not a backup made by seshat"};
-  if (!*is_complete) return incomplete_file_error();
+  if (!*has_all_bytes) return incomplete_file_error();
   if (block_buffer_ != detail::kFileHeader && block_buffer_ != detail::kFileHeaderWithSql) {
     return Error{
         "the backup has a format that this version of seshat does not know: use the version "
@@ -371,14 +371,14 @@ inline Result<void> Reader::read_block() {
   if (tag == detail::kSqlBlockTag) return on_sql_chunk_ ? on_sql_chunk_(contents) : Result<void>();
   if (tag == detail::kEndBlockTag) return check_end_block(contents);
   if (tag != detail::kInfoBlockTag) return corruption_error("it contains an unknown kind of block");
-  info_ = detail::parse_info(contents);
+  info_ = detail::parse_info_block(contents);
   has_read_info_block_ = true;
   return {};
 }
 
 inline Result<void> Reader::check_end_block(std::string_view contents) {
   has_read_end_block_ = true;
-  if (parse_number<std::uint64_t>(detail::field_value("records", contents)) != record_count_ ||
+  if (parse_number<std::uint64_t>(detail::find_field_value("records", contents)) != record_count_ ||
       parsed_bytes_ != decompressed_records_.size()) {
     return corruption_error("some records are missing");
   }

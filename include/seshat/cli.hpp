@@ -132,7 +132,7 @@ class ArgumentParser {
                          (subcommand.is_backup ? "; say FILE, or verify FILE" : ""));
     } else {
       options_.positional_argument = argument;
-      if (!subcommand.takes_trailing_command) return;
+      if (!subcommand.takes_redis_command) return;
       options_.command_words.assign(1, argument);
       options_.command_words.insert(options_.command_words.end(), remaining_arguments_.begin(),
                                     remaining_arguments_.end());
@@ -386,7 +386,7 @@ class ArgumentParser {
         has_config_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
     if (options_.subcommand->takes_sql_backup_flags)
       resolve_archive_options(config_result.config.sql);
-    if (has_config_file && !has_id_flag_ && config_result.locations.contains("node.id"))
+    if (has_config_file && !has_id_flag_ && config_result.setting_locations.contains("node.id"))
       options_.node_id = config_result.config.node.id;
     const Config::Client& client_settings = config_result.config.client;
     const bool is_address_explicit = !has_config_file || !addr_flag_value_.empty();
@@ -399,11 +399,11 @@ class ArgumentParser {
     }
     if (!user_flag_value_.empty()) options_.user = user_flag_value_;
     if (options_.password.empty()) {
-      const bool uses_file_password = has_config_file && options_.user == "default";
-      if (!config_result.problems.empty() && uses_file_password)
+      const bool uses_config_password = has_config_file && options_.user == "default";
+      if (!config_result.problems.empty() && uses_config_password)
         record_usage_error(config_result.problems.front().text());
-      options_.password = uses_file_password ? client_settings.requirepass
-                                             : environment_variable("SESHAT_CLIENT_REQUIREPASS");
+      options_.password = uses_config_password ? client_settings.requirepass
+                                               : environment_variable("SESHAT_CLIENT_REQUIREPASS");
     }
     if (!uses_tls_ && !client_settings.tls_only) return;
     if (!config_result.problems.empty()) record_usage_error(config_result.problems.front().text());
@@ -553,7 +553,7 @@ namespace detail {
 
 // Returns the message to print after a successful change. Normally this is the cluster's reply. A
 // plain OK is replaced with the subcommand's own success message.
-inline std::string success_text(const Options& options, const resp::Value& reply) {
+inline std::string format_success_message(const Options& options, const resp::Value& reply) {
   if (reply.text != "OK") return reply.text;
   std::string text(options.subcommand->success_message);
   const std::size_t placeholder_at = text.find("%s");
@@ -564,7 +564,7 @@ inline std::string success_text(const Options& options, const resp::Value& reply
 
 inline std::string format_output(const Options& options, const resp::Value& reply) {
   if (!options.subcommand->success_message.empty()) {
-    const std::string message = success_text(options, reply);
+    const std::string message = format_success_message(options, reply);
     return options.prints_json ? format_json_line({{"ok", true}, {"message", message}})
                                : message + "\n";
   }
@@ -634,7 +634,7 @@ inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
 // Sends the subcommand's request to a node, prints the reply, and returns the exit code.
 [[nodiscard]] inline int send_request_and_print(const Options& options, std::ostream& out,
                                                 std::ostream& err) {
-  if (options.subcommand->takes_trailing_command) return detail::run_trace(options, out, err);
+  if (options.subcommand->takes_redis_command) return detail::run_trace(options, out, err);
   std::unique_ptr<Client> client;
   const detail::CommandOutcome outcome =
       detail::call_with_retries(options, detail::build_request(options), client, err);
@@ -672,8 +672,8 @@ inline std::optional<std::string> diagnose_wrong_join_port(const HostPort& addre
   if (members) {
     for (const resp::Value& member : members->elements) {
       if (field_as_text(member, "self") != "yes") continue;
-      const std::string addr = field_as_text(member, "addr");
-      if (!addr.empty()) return "Use its port for other nodes: seshat join " + addr;
+      const std::string peer_addr = field_as_text(member, "addr");
+      if (!peer_addr.empty()) return "Use its port for other nodes: seshat join " + peer_addr;
       return "That node has no port for other nodes. Start it again with --internal-addr " +
              join_host_port(address.host, 7379) + ", and join that address";
     }

@@ -62,7 +62,7 @@ struct ConfigDiagnostic {
   std::string source;    // a file, an environment variable or a flag
   std::size_t line = 0;  // line number in the file, from 1; 0: unknown, or not in a file
   // The setting, as in "raft.lease_ms"; empty if the problem is not about one setting.
-  std::string key;
+  std::string setting_path;
   std::string value;    // the value as the user wrote it; empty if the message shows no value
   std::string message;  // what is wrong, and what is valid
 
@@ -92,7 +92,7 @@ struct ConfigLoadResult {
     std::size_t line = 0;
   };
   // Maps the path of each setting to the place where the setting was given.
-  std::map<std::string, SettingLocation, std::less<>> locations = {};
+  std::map<std::string, SettingLocation, std::less<>> setting_locations = {};
 };
 
 // Reads the settings from the file, the environment and the flags. With --help or --version,
@@ -117,14 +117,14 @@ template <class = void>
 
 namespace config {
 
-// A flag that takes no value. It requests an action, or sets `setting_path` to `value`.
+// A flag that takes no value. It requests an action, or sets `setting_path` to `setting_value`.
 struct ValuelessFlag {
   std::string_view name;
   // The flag's description in --help.
   std::string_view description;
   ConfigLoadResult::Action action = ConfigLoadResult::Action::kRun;
   std::string_view setting_path = {};
-  std::string_view value = {};
+  std::string_view setting_value = {};
 };
 
 inline constexpr auto kValuelessFlags = std::to_array<ValuelessFlag>({
@@ -209,10 +209,10 @@ struct NodeAddressEntry {
     return ConfigDiagnostic{"", error.source().begin.line, "", "",
                             std::string(error.description())};
   };
-  if (const std::size_t offset = find_misplaced_character(text); offset != std::string::npos) {
+  if (const std::size_t offset = find_unsafe_toml_syntax(text); offset != std::string::npos) {
     const auto newline_count = std::ranges::count(std::string_view(text).substr(0, offset), '\n');
     return ConfigDiagnostic{"", static_cast<std::size_t>(newline_count) + 1, "", "",
-                            describe_misplaced_character(text, offset)};
+                            describe_unsafe_toml_syntax(text, offset)};
   }
 #if TOML_EXCEPTIONS
   try {
@@ -255,8 +255,8 @@ struct NodeAddressEntry {
   for (const std::string_view scheme : {"tcp://", "udp://", "sctp://"}) {
     if (value.starts_with(scheme)) return true;
   }
-  const std::size_t port_offset = name.find("_PORT_");
-  const std::string_view port_suffix = name.substr(std::min(port_offset, name.size()));
+  const std::size_t port_marker_offset = name.find("_PORT_");
+  const std::string_view port_suffix = name.substr(std::min(port_marker_offset, name.size()));
   if (port_suffix.size() > 6 && port_suffix[6] >= '0' && port_suffix[6] <= '9') return true;
   return name.ends_with("_SERVICE_HOST") || name.find("_SERVICE_PORT") != std::string_view::npos;
 }
@@ -289,7 +289,7 @@ struct NodeAddressEntry {
 // ---- Values of all sources -------------------------------------------------------------------
 
 // Returns a setting's path without its list subscript: "cluster.dial[2]" -> "cluster.dial".
-[[nodiscard]] inline std::string_view without_subscript(std::string_view path) {
+[[nodiscard]] inline std::string_view path_without_subscript(std::string_view path) {
   return path.substr(0, path.find('['));
 }
 
@@ -314,16 +314,16 @@ class SettingsReader {
     // one of them points to the place where node.profile was set.
     const SettingLocation profile_location = location_of("node.profile");
     for (const std::string_view path : apply_profile(result_.config, explicit_setting_paths_)) {
-      result_.locations.emplace(path, profile_location);
+      result_.setting_locations.emplace(path, profile_location);
     }
     std::vector<RuleViolation> violations =
         derive_memory_settings(result_.config, explicit_setting_paths_);
-    if (!is_file_unusable_) {
+    if (!is_config_file_unusable_) {
       report_rule_violations(std::move(violations));
       report_rule_violations(find_rule_violations(result_.config, explicit_setting_paths_));
     }
     if (result_.problems.empty()) {
-      result_.config.admin.has_explicit_addr =
+      result_.config.admin.has_explicit_http_addr =
           explicit_setting_paths_.contains("admin.http_addr") ||
           explicit_setting_paths_.contains("admin.advertise_http_addr");
       fill_derived_settings(result_.config, local_host_name());
@@ -377,11 +377,12 @@ class SettingsReader {
     const auto flag = std::ranges::find(kValuelessFlags, name, &ValuelessFlag::name);
     if (flag == kValuelessFlags.end()) return false;
     if (has_value) add_error("", {name}, "", "takes no value");
-    const bool is_action_final =
+    const bool is_help_or_version_requested =
         result_.action == Action::kShowHelp || result_.action == Action::kShowVersion;
     if (!flag->setting_path.empty()) {
-      setting_flags_.push_back({find_setting(flag->setting_path), name, std::string(flag->value)});
-    } else if (!is_action_final) {
+      setting_flags_.push_back(
+          {find_setting(flag->setting_path), name, std::string(flag->setting_value)});
+    } else if (!is_help_or_version_requested) {
       result_.action = flag->action;
     }
     return true;
@@ -409,7 +410,7 @@ class SettingsReader {
     std::error_code error;
     std::ifstream stream(config_file_path_, std::ios::binary);
     if (!stream || std::filesystem::is_directory(config_file_path_, error)) {
-      is_file_unusable_ = true;
+      is_config_file_unusable_ = true;
       const bool exists = std::filesystem::exists(config_file_path_, error);
       add_error("", {config_file_path_}, "",
                 exists ? "can't be read: it must be a readable file"
@@ -420,7 +421,7 @@ class SettingsReader {
     stream.read(text.data(), static_cast<std::streamsize>(text.size()));
     text.resize(static_cast<std::size_t>(stream.gcount()));
     if (text.size() > kMaxConfigFileBytes) {
-      is_file_unusable_ = true;
+      is_config_file_unusable_ = true;
       add_error("", {config_file_path_}, "",
                 "larger than 1 MiB, so it cannot be a configuration file");
       return;
@@ -433,7 +434,7 @@ class SettingsReader {
   void read_toml_document(const std::string& text) {
     const std::variant<toml::table, ConfigDiagnostic> parsed = parse_toml(text);
     if (const auto* problem = std::get_if<ConfigDiagnostic>(&parsed)) {
-      is_file_unusable_ = true;
+      is_config_file_unusable_ = true;
       add_error("", {config_file_path_, problem->line}, "",
                 "not valid TOML: " +
                     advice_for_missing_quotes(text, problem->line).value_or(problem->message));
@@ -586,14 +587,14 @@ class SettingsReader {
       add_error(element_name, location, "", "must be {id = 1, addr = \"host:port\"}");
       return std::nullopt;
     }
-    bool are_keys_known = true;
+    bool has_only_known_keys = true;
     for (const auto& [name, value] : *table) {
       if (name == "id" || name == "addr") continue;
       add_error(element_name + "." + std::string(name.str()), location_in_file(name.source()), "",
                 "unknown key; known are id, addr");
-      are_keys_known = false;
+      has_only_known_keys = false;
     }
-    if (!are_keys_known) return std::nullopt;
+    if (!has_only_known_keys) return std::nullopt;
     return NodeAddressEntry{element_name, location, id->get(), addr->get()};
   }
 
@@ -624,7 +625,7 @@ class SettingsReader {
       return;
     }
     setting.set(result_.config, value);
-    result_.locations[std::string(setting.path)] = location;
+    result_.setting_locations[std::string(setting.path)] = location;
     explicit_setting_paths_.emplace(setting.path);
   }
 
@@ -646,23 +647,23 @@ class SettingsReader {
       } else if (!is_dial_overrides) {
         members.push_back({static_cast<std::uint64_t>(id), addr});
       }
-      result_.locations[element_name] = entry_location;
+      result_.setting_locations[element_name] = entry_location;
     }
     assign_setting(setting, location, is_dial_overrides ? Value(dial_overrides) : Value(members));
   }
 
-  void add_error(std::string_view key, const SettingLocation& location, std::string value,
+  void add_error(std::string_view setting_path, const SettingLocation& location, std::string value,
                  std::string message) {
-    if (!key.empty()) invalid_setting_paths_.emplace(without_subscript(key));
-    const SettingDefinition* setting = find_setting(key);
+    if (!setting_path.empty()) invalid_setting_paths_.emplace(path_without_subscript(setting_path));
+    const SettingDefinition* setting = find_setting(setting_path);
     if (setting != nullptr && setting->is_hidden_in_messages()) value.clear();
-    result_.problems.push_back(
-        {location.source, location.line, std::string(key), std::move(value), std::move(message)});
+    result_.problems.push_back({location.source, location.line, std::string(setting_path),
+                                std::move(value), std::move(message)});
   }
 
   void report_rule_violations(std::vector<RuleViolation> violations) {
     for (RuleViolation& violation : violations) {
-      if (invalid_setting_paths_.contains(without_subscript(violation.setting_path)) ||
+      if (invalid_setting_paths_.contains(path_without_subscript(violation.setting_path)) ||
           invalid_setting_paths_.contains(violation.related_setting_path))
         continue;
       SettingLocation location = location_of(violation.setting_path);
@@ -679,7 +680,8 @@ class SettingsReader {
   // of the list. Returns an empty location if the setting was not given.
   [[nodiscard]] SettingLocation location_of(std::string path) const {
     while (true) {
-      if (const auto found = result_.locations.find(path); found != result_.locations.end())
+      if (const auto found = result_.setting_locations.find(path);
+          found != result_.setting_locations.end())
         return found->second;
       const std::size_t separator_offset = path.find_last_of(".[");
       if (separator_offset == std::string::npos) return {};
@@ -698,7 +700,7 @@ class SettingsReader {
   ExplicitSettingPaths explicit_setting_paths_;
   // The settings with invalid values. Conflicts between them and other settings are not reported.
   std::set<std::string, std::less<>> invalid_setting_paths_;
-  bool is_file_unusable_ = false;  // if true, rules between settings are not checked
+  bool is_config_file_unusable_ = false;  // if true, rules between settings are not checked
 };
 
 }  // namespace detail
@@ -715,9 +717,9 @@ inline std::string ConfigDiagnostic::text() const {
   };
   append_escaped(source);
   if (line != 0) out += ":" + std::to_string(line);
-  if (!key.empty()) {
+  if (!setting_path.empty()) {
     if (!out.empty()) out += ": ";
-    append_escaped(key);
+    append_escaped(setting_path);
     if (!value.empty()) out += " = " + value;
   }
   if (!out.empty()) out += ": ";

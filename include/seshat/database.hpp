@@ -213,10 +213,10 @@ class Database {
   // The interface through which a Database runs requests on its embedded node.
   class Node {
    public:
-    using Done = Callback<std::vector<resp::Value>>;
+    using RepliesCallback = Callback<std::vector<resp::Value>>;
     virtual ~Node() = default;
     // Executes RESP-encoded `requests` in one new session. `done` gets their replies, or one error.
-    virtual void execute(std::string requests, Done done) = 0;
+    virtual void execute(std::string requests, RepliesCallback done) = 0;
     // Returns whether the calling thread is in a callback of this node. Waiting for an operation
     // there would deadlock.
     [[nodiscard]] virtual bool is_in_callback() const = 0;
@@ -306,10 +306,10 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
 
  private:
   void read_values() {
-    std::vector<std::string_view> words = {"MGET"};
-    for (const resp::Value& key : page_keys_) words.push_back(key.text);
+    std::vector<std::string_view> mget_command = {"MGET"};
+    for (const resp::Value& key : page_keys_) mget_command.push_back(key.text);
     std::string request;
-    resp::append_command(request, words);
+    resp::append_command(request, mget_command);
     send_request(std::move(request), [this](resp::Value& values) {
       for (std::size_t i = 0; i < page_keys_.size(); ++i) {
         resp::Value& value = values.elements.at(i);

@@ -78,13 +78,13 @@ inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\
 // Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. The shape
 // of the RESP2 reply depends on the `command` that produced the reply. If `command` is null, only
 // the types are converted. `resp3` must be a complete reply, or the process may abort.
-void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply);
+void reply_in_client_protocol(std::string_view resp3, const Command* command, resp::Writer& reply);
 // Writes the client's reply for the `outcome` of an applied write or transaction. The reply is an
 // error if the write exceeded a limit or must be retried. `command` may be null for a transaction.
 // `limits` are only quoted in error texts.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
                    const Limits& limits = {});
-inline constexpr std::string_view kTryAgainError =
+inline constexpr std::string_view kKeyLockedOrMovingError =
     "TRYAGAIN a key is locked, or is moving to another shard; nothing was done";
 inline constexpr std::string_view kReadTooLargeError =
     "ERR command too large: it reads too much at once; ask for fewer elements, or raise "
@@ -225,7 +225,8 @@ inline void append_resp3_as_resp2(std::string_view resp3, bool writes_null_as_ar
 
 // Writes a RESP3 reply in the client's protocol. Strings, integers and errors are the same in RESP2
 // and RESP3.
-inline void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply) {
+inline void reply_in_client_protocol(std::string_view resp3, const Command* command,
+                                     resp::Writer& reply) {
   constexpr std::string_view kTypesSameInResp2 = "$:+-";
   if (resp3 == kNullArrayReply) return reply.null_array();
   if (reply.protocol() == resp::Protocol::kResp3 ||
@@ -291,13 +292,13 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kInteger:
       return reply.integer(outcome.integer);
     case Outcome::Kind::kReply:
-      return reply_resp3(outcome.reply, command, reply);
+      return reply_in_client_protocol(outcome.reply, command, reply);
     case Outcome::Kind::kAborted:
       return reply.null_array();
     case Outcome::Kind::kLimitExceeded:
       return reply.error(limit_error_text(outcome.detail_as<Outcome::Limit>(), command, limits));
     case Outcome::Kind::kRetry:
-      return reply.error(kTryAgainError);
+      return reply.error(kKeyLockedOrMovingError);
     case Outcome::Kind::kOk:
       break;
   }
@@ -356,18 +357,18 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
       Args(operation.arguments).subspan(is_two_phase_commit_step(operation.type) ? 1 : 0));
   if (!transaction || transaction->watched_keys.size() > TransactionQueue::kMaxWatchedKeys)
     return false;
-  const auto is_watchable = [&](const auto& watched_key) {
+  const auto is_valid_watch = [&](const auto& watched_key) {
     return watched_key.first.size() <= limits.max_key_size_bytes &&
            watched_key.second.database < limits.database_count;
   };
-  const auto is_runnable = [&](const DecodedTransaction::Command& queued_command) {
+  const auto is_valid_queued_command = [&](const DecodedTransaction::Command& queued_command) {
     const Command* command = find_valid_command(queued_command.args, limits);
     return command != nullptr && queued_command.database < limits.database_count &&
            !command->has_flag(kNoMulti) && !command->has_flag(kNotQueuedInMulti) &&
            is_allowed_in_operation(operation.type, *command);
   };
-  return std::ranges::all_of(transaction->watched_keys, is_watchable) &&
-         std::ranges::all_of(transaction->commands, is_runnable) &&
+  return std::ranges::all_of(transaction->watched_keys, is_valid_watch) &&
+         std::ranges::all_of(transaction->commands, is_valid_queued_command) &&
          is_within_transaction_limits(operation, *transaction, limits);
 }
 
@@ -531,7 +532,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (!keyspace.rows().try_charge_work(kWorkPerCommand + kWorkPerArgument * args.size()))
     return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
-  const std::size_t reply_start_offset = to_apply.reply.size();
+  const std::size_t reply_size_before_command = to_apply.reply.size();
   const bool may_touch_imported_database =
       keyspace.database_being_imported() &&
       !key_scope::find_cross_shard_error(*command, args, true).empty();
@@ -553,7 +554,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
     call.is_blocking_retry = to_apply.is_blocking_retry;
     command->write(call);
     if (!command->has_flag(kScripting))
-      undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_start_offset));
+      undo_if_limit_error(to_apply,
+                          std::string_view(to_apply.reply).substr(reply_size_before_command));
     return true;
   }
   if (command->read == nullptr) return false;
@@ -577,7 +579,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
   call.budget.must_finish_quickly = keyspace.rows().budget().must_finish_quickly;
   if (command->read(call, reply) != Lookup::kFound) keyspace.mark_read_failed();
-  undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_start_offset));
+  undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_size_before_command));
   if (scratch.is_budget_exceeded) keyspace.mark_limit_exceeded();
   keyspace.add_copied_bytes(scratch.read_bytes);
   return true;

@@ -326,7 +326,8 @@ inline Result<void> Node::initialize() {
   start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_member_,
               *std::move(restored_system_group));
   if (Result<void> opened = cluster_member_.open_groups(); !opened) return opened;
-  if (Result<void> checked = cluster_member_.check_peer_port(); !checked) return checked;
+  if (Result<void> checked = cluster_member_.require_peer_port_if_clustered(); !checked)
+    return checked;
   cluster_member_.join_cluster();
   client_store_.start();
   storage_->start(inbox_);
@@ -397,12 +398,12 @@ inline void Node::start_group(const GroupInfo& info, Group& group,
                               raft::Restored restored_raft_state) {
   raft::Config config = environment_.raft_config;
   config.id = cluster_member_.id();
-  const auto own_initial_member_entry = info.initial_members.find(config.id);
+  const auto self_in_initial_members = info.initial_members.find(config.id);
   const NodeIdentity& identity = storage_->identity();
   const bool joins_existing_group =
       info.initial_members.empty() ? identity.origin.has_join_address()
-                                   : own_initial_member_entry == info.initial_members.end() ||
-                                         own_initial_member_entry->second != identity.incarnation;
+                                   : self_in_initial_members == info.initial_members.end() ||
+                                         self_in_initial_members->second != identity.incarnation;
   const auto add_voters = [&](const auto& initial_members) {
     for (const auto& initial_member_entry : initial_members)
       config.voters.push_back(initial_member_entry.first);
@@ -433,7 +434,7 @@ inline Node::~Node() {
   storage_->stop();  // the storage may post events until stop() returns
   snapshot_exchange_.reset();
   background_save_.reset();
-  client_store_.release_backups();
+  client_store_.end_all_backups();
   events_to_run_.clear();
   mailbox_.take_all(events_to_run_);
   events_to_run_.clear();  // destroy the events first, because they may refer to the storage
@@ -444,7 +445,7 @@ inline Node::~Node() {
 
 inline void Node::tick() {
   if (lifecycle_.fatal_error) return;
-  groups_.extend_disk_timeouts();
+  groups_.extend_timeouts_after_large_apply();
   groups_.probe_disk_if_stalled(cluster_member_.is_reading_metadata());
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
@@ -540,7 +541,7 @@ inline void Node::send_status() {
   was_disk_low_at_last_report_ = storage_->disk_low();
   if (!network_) return;
   NodeStatus status = node_info::node_status_of(status_view_.components());
-  status.max_memory_bytes = write_limits_.local_memory_limit_bytes();
+  status.max_memory_per_write_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = move_runner_.outgoing_move_report();
@@ -553,9 +554,9 @@ inline void Node::send_status() {
   const auto divergence_reason =
       divergence_detector_.find_divergence(status, cluster_member_, groups_.replicas(), now_ms);
   if (divergence_reason)
-    fail_fatally(storage_->mark_data_unusable(*divergence_reason),
-                 ClusterMember::kDataUnsafeMessage);
-  network_->send_status(std::move(status));
+    fail_fatally(storage_->mark_data_dir_unusable(*divergence_reason),
+                 ClusterMember::kUnsafeDataStopMessage);
+  network_->set_node_status(std::move(status));
 }
 
 inline void Node::end_loop_iteration() {

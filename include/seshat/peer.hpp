@@ -127,7 +127,7 @@ class GrpcNetwork final : public Network {
   void send_pubsub_message(NodeId to, PubSubMessage&& pubsub_message) override {
     enqueue_message(to, std::move(pubsub_message));
   }
-  void send_status(NodeStatus status) override;
+  void set_node_status(NodeStatus status) override;
   void flush() override {
     for (const auto& [id, peer] : *peers_) {
       if (const auto stream = peer->current_stream()) stream->write_queued_frames();
@@ -440,11 +440,11 @@ inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& peer_add
   }
   ++core_->peers_version;
   for (const auto& [id, peer] : *old_peers) {
-    const auto remaining_peer = new_peers->find(id);
-    if (remaining_peer == new_peers->end()) {
+    const auto peer_in_new_map = new_peers->find(id);
+    if (peer_in_new_map == new_peers->end()) {
       mark_removed_and_disconnect(*peer, peer_detail::kPeerRemovedReason);
       end_incoming_stream(id, "it removed this node from its peers");
-    } else if (remaining_peer->second != peer) {
+    } else if (peer_in_new_map->second != peer) {
       mark_removed_and_disconnect(*peer, "its address has changed");
     }
   }
@@ -465,7 +465,7 @@ inline void GrpcNetwork::send(GroupId group, raft::Message message) {
   }
 }
 
-inline void GrpcNetwork::send_status(NodeStatus status) {
+inline void GrpcNetwork::set_node_status(NodeStatus status) {
   for (const auto& [id, peer] : *peers_) {
     const std::lock_guard lock(peer->mutex);
     peer->link.set_node_status(status);
@@ -577,7 +577,7 @@ class NullPeerEvents final : public PeerEvents {
   void on_peer_up(NodeId, Hello) override {}
   void on_peer_refused(NodeId, HelloReply) override {}
   void on_peer_down(NodeId, std::string) override {}
-  void on_call(CallRequest, std::function<void(CallReply)>) override {}
+  void on_rpc(CallRequest, std::function<void(CallReply)>) override {}
   void on_snapshot_offer(SnapshotOffer, std::function<void(SnapshotOfferDecision)>) override {}
   void on_snapshot_received(GroupId, std::shared_ptr<SnapshotWriter>,
                             std::function<void(SnapshotReply)>) override {}

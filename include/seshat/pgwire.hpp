@@ -39,11 +39,11 @@ class MessageBuilder {
  public:
   // Appends `value` as a big-endian integer of `size_bytes` bytes.
   MessageBuilder& add_integer(std::uint64_t value, std::size_t size_bytes) {
-    while (size_bytes-- > 0) bytes_ += static_cast<char>(value >> (8 * size_bytes));
+    while (size_bytes-- > 0) body_ += static_cast<char>(value >> (8 * size_bytes));
     return *this;
   }
   MessageBuilder& add_bytes(std::string_view bytes) {
-    bytes_ += bytes;
+    body_ += bytes;
     return *this;
   }
   // Appends `text` and a terminating zero byte. `text` is cut off at its first zero byte, if any.
@@ -53,13 +53,13 @@ class MessageBuilder {
 
   // Returns the body with a length prefix but no type byte. Startup packets have this format.
   [[nodiscard]] std::string to_startup_packet() const {
-    return MessageBuilder().add_integer(bytes_.size() + 4, 4).bytes_ + bytes_;
+    return MessageBuilder().add_integer(body_.size() + 4, 4).body_ + body_;
   }
   // Returns the complete message: the byte `type`, the length, and this body.
   [[nodiscard]] std::string to_message(char type) const { return type + to_startup_packet(); }
 
  private:
-  std::string bytes_;
+  std::string body_;
 };
 
 // Encodes a StartupMessage, with which a client opens a session.

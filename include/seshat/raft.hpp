@@ -812,7 +812,7 @@ class Raft {
     // The heartbeat round in which match_index last increased.
     std::uint64_t last_match_advance_round = 0;
     // The first heartbeat round after a loss of entries was detected. Older replies are ignored.
-    std::uint64_t first_valid_round = 0;
+    std::uint64_t min_valid_reply_round = 0;
     // If not 0, the peer has lost entries, and does not count towards commits until it reaches this
     // index.
     Index catch_up_index;
@@ -915,7 +915,7 @@ class Raft {
   void update_peers();
   void forget_configurations_from(Index from_index);
   // Returns whether this leader must now leave a joint configuration, or step down as a non-voter.
-  [[nodiscard]] bool is_configuration_step_due() const;
+  [[nodiscard]] bool should_advance_configuration() const;
   // Takes the next step of a membership change: leaves the joint configuration, or steps down.
   void advance_configuration(std::uint64_t now_ms);
   void append_configuration(Configuration configuration);
@@ -927,7 +927,7 @@ class Raft {
   [[nodiscard]] static bool is_well_formed(const AppendEntries& request);
   void reject_append(NodeId leader, Index prev_log_index);
   void append_from_leader(const AppendEntries& request);
-  void truncate_conflict(Index from_index);
+  void truncate_conflicting_entries(Index from_index);
   // Replies to the leader with the last index that matches the leader's log and is on our disk.
   void acknowledge_append();
 
@@ -948,14 +948,14 @@ class Raft {
   // Advances the commit index to the last entry of this term that a majority has on disk.
   void advance_commit();
   template <class ValueOfPeer>
-  [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own_value,
-                                                  ValueOfPeer value_of_peer);
+  [[nodiscard]] std::uint64_t value_reached_by_majority(std::uint64_t own_value,
+                                                        ValueOfPeer value_of_peer);
   // Returns the highest value that a majority of `voters` has reached. `own_value` is this node's
   // value, and value_of_peer(peer) returns a peer's value.
   template <class ValueOfPeer>
-  [[nodiscard]] std::uint64_t reached_by_majority_of(const std::vector<NodeId>& voters,
-                                                     std::uint64_t own_value,
-                                                     ValueOfPeer value_of_peer);
+  [[nodiscard]] std::uint64_t value_reached_by_majority_of(const std::vector<NodeId>& voters,
+                                                           std::uint64_t own_value,
+                                                           ValueOfPeer value_of_peer);
   // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
   void start_probing(Peer& peer, Index next_index);
 
@@ -986,7 +986,7 @@ class Raft {
   }
 
   // Leadership transfer (thesis 3.10)
-  void advance_transfer(std::uint64_t elapsed_ms);
+  void advance_leadership_transfer(std::uint64_t elapsed_ms);
 
   // Schedules the hard state to be saved with the next disk write.
   void schedule_hard_state_write() { hard_state_write_id_ = next_write_id_; }
@@ -1011,7 +1011,7 @@ class Raft {
   }
   // Returns the index up to which entries may be applied now. They must be committed and on disk.
   [[nodiscard]] Index last_appliable_index() const {
-    return snapshot_being_installed_ ? last_apply_dispatched_index_
+    return snapshot_being_installed_ ? last_applying_index_
                                      : std::min(commit_index_, durable_index_);
   }
   [[nodiscard]] bool is_reachable(const Peer& peer) const {
@@ -1050,7 +1050,7 @@ class Raft {
   Index commit_index_;
   Index last_applied_;
   // The last index returned in Ready::committed.
-  Index last_apply_dispatched_index_;
+  Index last_applying_index_;
   Index durable_index_;       // the index up to which our log is on disk
   Index leader_match_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
@@ -1165,10 +1165,10 @@ inline std::vector<Entry> Log::slice(Index from_index, Index to_index,
                                      std::size_t max_size_bytes) const {
   const auto slice_begin =
       entries_.begin() + static_cast<std::ptrdiff_t>(from_index - base_index_ - 1);
-  const auto range_end = entries_.begin() + static_cast<std::ptrdiff_t>(to_index - base_index_);
+  const auto requested_end = entries_.begin() + static_cast<std::ptrdiff_t>(to_index - base_index_);
   auto slice_end = slice_begin;
   std::size_t size_bytes = 0;
-  while (slice_end != range_end) {
+  while (slice_end != requested_end) {
     size_bytes += slice_end->size_bytes();
     if (size_bytes > max_size_bytes && slice_end != slice_begin) break;
     ++slice_end;
@@ -1188,7 +1188,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       first_index_(restored.first_index),
       commit_index_(restored.applied_index),
       last_applied_(restored.applied_index),
-      last_apply_dispatched_index_(restored.applied_index),
+      last_applying_index_(restored.applied_index),
       durable_index_(log_.last_index()),
       is_empty_(restored.is_empty),
       leaderless_since_ms_(now_ms),
@@ -1215,14 +1215,13 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
 inline bool Raft::has_ready() const {
   return !outbox_.empty() || needs_hard_state_write() ||
          next_write_index_ <= last_sendable_index() ||
-         (last_apply_dispatched_index_ == last_applied_ &&
-          last_apply_dispatched_index_ < last_appliable_index()) ||
+         (last_applying_index_ == last_applied_ && last_applying_index_ < last_appliable_index()) ||
          !read_results_.empty() || !log_fetch_requests_.empty() ||
-         !peers_needing_snapshot_.empty() || is_configuration_step_due();
+         !peers_needing_snapshot_.empty() || should_advance_configuration();
 }
 
 inline Ready Raft::take_ready(std::uint64_t now_ms) {
-  if (is_configuration_step_due()) advance_configuration(now_ms);
+  if (should_advance_configuration()) advance_configuration(now_ms);
   // Send all new entries to the peers as one batch, without waiting for our own disk write (thesis
   // 10.2.1).
   if (role_ == Role::kLeader && next_write_index_ <= last_sendable_index()) {
@@ -1246,11 +1245,10 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
     pending_writes_.push_back({write.id, log_.last_index(), timeout_clock_at_tick_ms_, size_bytes});
   }
   // Return one batch of committed entries at a time. Later commits wait for the next batch.
-  if (last_apply_dispatched_index_ == last_applied_ &&
-      last_apply_dispatched_index_ < last_appliable_index()) {
-    ready.committed = log_.slice(last_apply_dispatched_index_ + 1, last_appliable_index(),
-                                 config_.max_apply_size_bytes);
-    last_apply_dispatched_index_ = ready.committed.back().index;
+  if (last_applying_index_ == last_applied_ && last_applying_index_ < last_appliable_index()) {
+    ready.committed =
+        log_.slice(last_applying_index_ + 1, last_appliable_index(), config_.max_apply_size_bytes);
+    last_applying_index_ = ready.committed.back().index;
   }
   return ready;
 }
@@ -1327,9 +1325,9 @@ inline std::uint64_t Raft::max_tick_ms() const {
       election_timeout_ms_ - std::min(elapsed_with_margin_ms, election_timeout_ms_);
   next_tick_delay_ms = std::max(next_tick_delay_ms, config_.tick_interval_ms);
   if (role_ != Role::kLeader) return next_tick_delay_ms;
-  const std::uint64_t heartbeat_at_ms = heartbeat_due_at_ms();
-  return std::min(next_tick_delay_ms, heartbeat_at_ms > timeout_clock_at_tick_ms_
-                                          ? heartbeat_at_ms - timeout_clock_at_tick_ms_
+  const std::uint64_t next_heartbeat_at_ms = heartbeat_due_at_ms();
+  return std::min(next_tick_delay_ms, next_heartbeat_at_ms > timeout_clock_at_tick_ms_
+                                          ? next_heartbeat_at_ms - timeout_clock_at_tick_ms_
                                           : 1);
 }
 
@@ -1347,9 +1345,9 @@ inline std::uint64_t Raft::heartbeat_due_at_ms() const {
   if (!config_.slow_idle_heartbeats) return heartbeat_sent_at_ms_ + config_.heartbeat_interval_ms;
   const std::uint64_t interval_ms =
       std::max(is_idle() ? idle_interval_ms : 0, config_.heartbeat_interval_ms);
-  const std::uint64_t sent_at_ms =
+  const std::uint64_t sent_at_caller_clock_ms =
       last_tick_at_ms_ - (timeout_clock_at_tick_ms_ - heartbeat_sent_at_ms_);
-  return heartbeat_sent_at_ms_ + interval_ms - sent_at_ms % interval_ms;
+  return heartbeat_sent_at_ms_ + interval_ms - sent_at_caller_clock_ms % interval_ms;
 }
 
 inline bool Raft::is_idle() const {
@@ -1377,7 +1375,7 @@ inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
     has_lost_quorum_ = true;
     return;
   }
-  advance_transfer(elapsed_ms);
+  advance_leadership_transfer(elapsed_ms);
   // Transfer leadership if our disk is stuck. Followers commit entries without the leader's disk,
   // so they would never replace this leader by themselves.
   if (disk_stalled() && most_advanced_voter() != nullptr) {
@@ -1647,9 +1645,9 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 inline void Raft::count_votes(std::uint64_t now_ms) {
   // Like any other vote, this node's own vote counts only once it is on disk. Pre-votes are not
   // stored.
-  const bool has_own_vote = role_ == Role::kPreCandidate || is_hard_state_durable();
-  const std::uint64_t majority_vote = reached_by_majority(
-      has_own_vote ? 1 : 0,
+  const bool is_own_vote_counted = role_ == Role::kPreCandidate || is_hard_state_durable();
+  const std::uint64_t majority_vote = value_reached_by_majority(
+      is_own_vote_counted ? 1 : 0,
       [](const Peer& peer) -> std::uint64_t { return peer.has_granted_vote ? 1 : 0; });
   if (majority_vote == 0) return;
   if (role_ == Role::kPreCandidate) {
@@ -1747,7 +1745,7 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
       // applying committed entries frees that memory. So if none are left to apply, keep appending,
       // or the follower would be stuck forever.
       if (is_log_memory_full() && last_applied_ < commit_index_) break;
-      if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
+      if (entry.index <= log_.last_index()) truncate_conflicting_entries(entry.index);
       log_.append(entry);
       last_active_at_ms_ = timeout_clock_at_tick_ms_;
       if (entry.configuration) adopt_configuration(entry.index, *entry.configuration);
@@ -1760,7 +1758,7 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
 
 // Deletes the conflicting entry at `from_index` and all later ones (§5.3). They no longer count as
 // durable, not even when a pending write that contains them completes.
-inline void Raft::truncate_conflict(Index from_index) {
+inline void Raft::truncate_conflicting_entries(Index from_index) {
   require(from_index > commit_index_, "a committed entry was about to be overwritten (§5.4)");
   log_.truncate(from_index);
   next_write_index_ = std::min(next_write_index_, from_index);
@@ -1805,8 +1803,8 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
     return {ProposeStatus::kChanging, {}, {}};
   }
   Configuration new_config{std::move(voters), {}, std::move(learners)};
-  const bool has_logged_configuration = configuration_index() != Index{};
-  if (new_config.voters.empty() || (has_logged_configuration && new_config == current_config)) {
+  const bool is_configuration_in_log = configuration_index() != Index{};
+  if (new_config.voters.empty() || (is_configuration_in_log && new_config == current_config)) {
     return {ProposeStatus::kUnchanged, {}, {}};
   }
   if (new_config.voters != current_config.voters) new_config.outgoing = current_config.voters;
@@ -1965,7 +1963,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntriesReply& reply) {
   if (role_ != Role::kLeader) return;
   Peer& peer = *find_peer(message.from);
-  if (reply.round < peer.first_valid_round) return;
+  if (reply.round < peer.min_valid_reply_round) return;
   // Record the acknowledged heartbeat round, unless it is outdated or was never sent.
   if (reply.round >= peer.acked_round && reply.round <= last_sent_round_) {
     peer.acked_round = reply.round;
@@ -1982,7 +1980,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
     lower_next_index(peer, reply);
   }
   replicate(peer);
-  advance_transfer(0);
+  advance_leadership_transfer(0);
 }
 
 inline void Raft::advance_match_index(Peer& peer, const AppendEntriesReply& reply) {
@@ -2029,8 +2027,9 @@ inline void Raft::lower_next_index(Peer& peer, const AppendEntriesReply& reply) 
     while (index > log_.base_index() && log_.term_at(index) > reply.conflict_term) {
       index = index - 1;
     }
-    const bool has_conflict_term = log_.knows(index) && log_.term_at(index) == reply.conflict_term;
-    if (index >= next_index && has_conflict_term) next_index = index + 1;
+    const bool log_has_conflict_term =
+        log_.knows(index) && log_.term_at(index) == reply.conflict_term;
+    if (index >= next_index && log_has_conflict_term) next_index = index + 1;
   }
   start_probing(peer, std::clamp(next_index, peer.match_index + 1, reply.rejected_index));
 }
@@ -2051,18 +2050,19 @@ inline void Raft::start_probing(Peer& peer, Index next_index) {
 // value, and `value_of_peer(peer)` is a peer's. A joint configuration needs a majority of both the
 // old and the new voters (§6).
 template <class ValueOfPeer>
-std::uint64_t Raft::reached_by_majority(std::uint64_t own_value, ValueOfPeer value_of_peer) {
+std::uint64_t Raft::value_reached_by_majority(std::uint64_t own_value, ValueOfPeer value_of_peer) {
   const Configuration& current_config = configuration();
   const std::uint64_t majority_value =
-      reached_by_majority_of(current_config.voters, own_value, value_of_peer);
+      value_reached_by_majority_of(current_config.voters, own_value, value_of_peer);
   if (!current_config.is_joint()) return majority_value;
   return std::min(majority_value,
-                  reached_by_majority_of(current_config.outgoing, own_value, value_of_peer));
+                  value_reached_by_majority_of(current_config.outgoing, own_value, value_of_peer));
 }
 
 template <class ValueOfPeer>
-std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters,
-                                           std::uint64_t own_value, ValueOfPeer value_of_peer) {
+std::uint64_t Raft::value_reached_by_majority_of(const std::vector<NodeId>& voters,
+                                                 std::uint64_t own_value,
+                                                 ValueOfPeer value_of_peer) {
   if (voters.empty()) return 0;
   majority_sort_buffer_.clear();
   for (const NodeId voter : voters) {
@@ -2076,7 +2076,7 @@ std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters,
 // Advances the commit index to the last entry of this term that is on a majority of disks. This
 // commits all earlier entries, too (§5.3, §5.4.2).
 inline void Raft::advance_commit() {
-  const Index majority_index{reached_by_majority(durable_index_.value, [](const Peer& peer) {
+  const Index majority_index{value_reached_by_majority(durable_index_.value, [](const Peer& peer) {
     return peer.catch_up_index == Index{} ? peer.match_index.value : 0;
   })};
   if (majority_index <= commit_index_ || majority_index < term_start_index_) return;
@@ -2133,7 +2133,7 @@ inline void Raft::update_peers() {
     leadership_transfer_.reset();
 }
 
-inline bool Raft::is_configuration_step_due() const {
+inline bool Raft::should_advance_configuration() const {
   if (role_ != Role::kLeader ||
       commit_index_ < std::max(configuration_index(), term_start_index_)) {
     return false;
@@ -2209,13 +2209,13 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
 // entry is lost, because a node accepts only a snapshot that covers its commit index.
 inline void Raft::installed(std::uint64_t) {
   require(snapshot_being_installed_.has_value(), "installed() was called without begin_install()");
-  require(last_apply_dispatched_index_ == last_applied_,
+  require(last_applying_index_ == last_applied_,
           "a snapshot was installed while entries were being applied");
   Snapshot snapshot = *std::exchange(snapshot_being_installed_, std::nullopt);
   const Index index = snapshot.last_included_index;
   log_.reset(index, snapshot.last_included_term);
-  commit_index_ = last_applied_ = last_apply_dispatched_index_ = durable_index_ =
-      leader_match_index_ = index;
+  commit_index_ = last_applied_ = last_applying_index_ = durable_index_ = leader_match_index_ =
+      index;
   first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
   // If the snapshot records no membership, the initial members still are the voters.
@@ -2234,8 +2234,10 @@ inline void Raft::installed(std::uint64_t) {
 // help to elect a leader that lacks committed entries. The replica votes again once it has been
 // added back and has received a snapshot.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
-  const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
-  if (is_leader() || snapshot_being_installed_ || is_empty_ || is_busy || last_applied_ == Index{})
+  const bool has_unfinished_work =
+      last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
+  if (is_leader() || snapshot_being_installed_ || is_empty_ || has_unfinished_work ||
+      last_applied_ == Index{})
     return {};
   become_follower(now_ms, current_term_, {});
   is_empty_ = is_deleting_replica_data_ = true;
@@ -2296,7 +2298,7 @@ inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
   peer.catch_up_index = log_.last_index();
   peer.match_index = {};
   peer.match_term = {};
-  peer.first_valid_round = last_sent_round_ + 1;
+  peer.min_valid_reply_round = last_sent_round_ + 1;
   start_probing(peer, reply.rejected_index + 1);
   lower_next_index(peer, reply);
   broadcast_heartbeat(now_ms);
@@ -2361,21 +2363,22 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 // a long time after heavy load.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t write_duration_ms = size_bytes / kSlowDiskBytesPerMs;
-  const std::uint64_t extended_until_ms =
+  const std::uint64_t extended_busy_until_ms =
       std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + write_duration_ms;
-  const std::uint64_t max_until_ms =
+  const std::uint64_t max_busy_until_ms =
       timeout_clock_at_tick_ms_ + std::max(write_duration_ms, kMaxDiskBacklogMs);
-  disk_busy_until_ms_ = std::max(disk_busy_until_ms_, std::min(extended_until_ms, max_until_ms));
+  disk_busy_until_ms_ =
+      std::max(disk_busy_until_ms_, std::min(extended_busy_until_ms, max_busy_until_ms));
 }
 
-inline void Raft::hand_out_again() { last_apply_dispatched_index_ = last_applied_; }
+inline void Raft::hand_out_again() { last_applying_index_ = last_applied_; }
 
 inline void Raft::applied(std::uint64_t, Index index) {
-  require(index <= last_apply_dispatched_index_ && index >= last_applied_,
+  require(index <= last_applying_index_ && index >= last_applied_,
           "applied() was called with an index that was not handed out");
   last_applied_ = index;
   trim_in_memory_log();
-  if (leadership_transfer_ && leadership_transfer_->waits_for_apply) advance_transfer(0);
+  if (leadership_transfer_ && leadership_transfer_->waits_for_apply) advance_leadership_transfer(0);
 }
 
 // ---- Leases and reads ---------------------------------------------------------------------------
@@ -2420,21 +2423,22 @@ inline void Raft::start_read_round(std::uint64_t now_ms) {
 // Renews the lease and confirms reads if a majority has answered a new heartbeat round. The lease
 // starts when that round was SENT (thesis 6.4.1).
 inline void Raft::process_heartbeat_acks(std::uint64_t now_ms) {
-  const std::uint64_t majority_round =
-      reached_by_majority(last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
-  std::uint64_t min_withhold_ms = config_.vote_withhold_ms;
+  const std::uint64_t majority_acked_round = value_reached_by_majority(
+      last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
+  std::uint64_t min_vote_withhold_ms = config_.vote_withhold_ms;
   for (const Peer& peer : peers_) {
     if (peer.acked_round != 0 && configuration().is_voter(peer.id))
-      min_withhold_ms = std::min(min_withhold_ms, peer.vote_withhold_ms);
+      min_vote_withhold_ms = std::min(min_vote_withhold_ms, peer.vote_withhold_ms);
   }
-  if (unconfirmed_rounds_.empty() || majority_round < unconfirmed_rounds_.front().number) return;
-  while (unconfirmed_rounds_.front().number < majority_round) unconfirmed_rounds_.pop_front();
+  if (unconfirmed_rounds_.empty() || majority_acked_round < unconfirmed_rounds_.front().number)
+    return;
+  while (unconfirmed_rounds_.front().number < majority_acked_round) unconfirmed_rounds_.pop_front();
   confirmed_round_sent_at_ms_ = unconfirmed_rounds_.front().sent_at_ms;
   unconfirmed_rounds_.pop_front();
   lease_until_ms_ =
-      confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, min_withhold_ms * 85 / 100);
+      confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, min_vote_withhold_ms * 85 / 100);
   election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
-  confirm_reads(now_ms, majority_round);
+  confirm_reads(now_ms, majority_acked_round);
 }
 
 inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t confirmed_round) {
@@ -2454,14 +2458,14 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
   const Peer* target = to == NodeId{} ? most_advanced_voter() : find_peer(to);
   if (target == nullptr || !configuration().is_voter(target->id)) return;
   leadership_transfer_ = LeadershipTransfer{target->id, 0, false, waits_for_apply};
-  advance_transfer(0);
+  advance_leadership_transfer(0);
 }
 
 // Continues a leadership transfer, or abandons it after an election timeout (thesis 3.10).
 // TimeoutNow is sent when the target has the complete log. From then on, the target could be
 // elected at any moment, and lease reads here would return stale data. So this leader gives up its
 // lease for the rest of the term, even if the transfer fails.
-inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
+inline void Raft::advance_leadership_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;
   leadership_transfer_->elapsed_ms += elapsed_ms;
   if (leadership_transfer_->elapsed_ms >= config_.election_timeout_max_ms) {

@@ -166,7 +166,7 @@ class RequestParser {
   // Splits an inline command into args_. Returns false if its quotes are unbalanced.
   bool try_split_inline(std::string_view line);
   bool try_parse_inline_argument(std::string_view line, std::size_t& offset);
-  void append_quoted_char(std::string_view line, std::size_t& offset, char quote);
+  void parse_char_in_quotes(std::string_view line, std::size_t& offset, char quote);
   void build_argument_views(std::string_view request) {
     args_.resize(arg_ranges_.size());
     for (std::size_t i = 0; i < arg_ranges_.size(); ++i) {
@@ -299,12 +299,12 @@ class Writer {
     out_ += "\r\n";
   }
   void write_header(char type, std::int64_t number) {
-    std::array<char, 24> bytes;  // room for the type byte, a sign, 19 digits and CR LF
-    bytes[0] = type;
-    char* end = std::to_chars(bytes.data() + 1, bytes.data() + bytes.size(), number).ptr;
+    std::array<char, 24> header;  // room for the type byte, a sign, 19 digits and CR LF
+    header[0] = type;
+    char* end = std::to_chars(header.data() + 1, header.data() + header.size(), number).ptr;
     *end++ = '\r';
     *end++ = '\n';
-    out_.append(bytes.data(), end);
+    out_.append(header.data(), end);
   }
   void write_aggregate_header(char type, std::size_t count) {
     write_header(type, static_cast<std::int64_t>(count));
@@ -516,10 +516,10 @@ enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoL
 
 // Returns `byte` in single quotes, for error texts. An unprintable byte is written as \xHH.
 [[nodiscard]] inline std::string quoted_byte(char byte) {
-  const auto code = static_cast<unsigned char>(byte);
-  if (code >= 0x20 && code < 0x7F) return {'\'', byte, '\''};
+  const auto byte_value = static_cast<unsigned char>(byte);
+  if (byte_value >= 0x20 && byte_value < 0x7F) return {'\'', byte, '\''};
   constexpr std::string_view kHexDigits = "0123456789abcdef";
-  return {'\'', '\\', 'x', kHexDigits[code >> 4U], kHexDigits[code & 0xFU], '\''};
+  return {'\'', '\\', 'x', kHexDigits[byte_value >> 4U], kHexDigits[byte_value & 0xFU], '\''};
 }
 
 // ---- Bodies: RequestParser ------------------------------------------------------------------
@@ -547,8 +547,9 @@ inline Status RequestParser::parse_request(std::string_view request) {
     if (status != Status::kComplete) return status;
   }
   while (remaining_arg_count_ > 0) {
-    const bool is_in_header = state_ == ParseState::kBulkHeader;
-    const Status status = is_in_header ? parse_bulk_header(request) : parse_bulk_body(request);
+    const bool expects_bulk_header = state_ == ParseState::kBulkHeader;
+    const Status status =
+        expects_bulk_header ? parse_bulk_header(request) : parse_bulk_body(request);
     if (status != Status::kComplete) return status;
   }
   build_argument_views(request);
@@ -677,7 +678,7 @@ inline bool RequestParser::try_parse_inline_argument(std::string_view line, std:
     } else if (open_quote == 0) {
       unquoted_args_buffer_ += c;
     } else if (c != open_quote) {
-      append_quoted_char(line, offset, open_quote);
+      parse_char_in_quotes(line, offset, open_quote);
     } else {
       ++offset;
       return offset == line.size() || kWhitespace.find(line[offset]) != std::string_view::npos;
@@ -689,10 +690,10 @@ inline bool RequestParser::try_parse_inline_argument(std::string_view line, std:
 // Parses one character inside quotes, and moves `offset` to the last byte parsed. Double quotes
 // allow the escapes \n \r \t \b \a \xHH; a backslash before any other character stands for that
 // character. Single quotes allow only \'.
-inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& offset,
-                                              char quote) {
+inline void RequestParser::parse_char_in_quotes(std::string_view line, std::size_t& offset,
+                                                char quote) {
   constexpr std::string_view escape_letters = "nrtba";
-  constexpr std::string_view escaped_bytes = "\n\r\t\b\a";
+  constexpr std::string_view control_characters = "\n\r\t\b\a";
   const bool is_escape = line[offset] == '\\' && offset + 1 < line.size();
   if (!is_escape || (quote == '\'' && line[offset + 1] != '\'')) {
     unquoted_args_buffer_ += line[offset];
@@ -700,10 +701,10 @@ inline void RequestParser::append_quoted_char(std::string_view line, std::size_t
   }
   const char escape_letter = line[++offset];
   if (quote == '"' && escape_letter == 'x' && line.size() - offset > 2) {
-    unsigned code = 0;
+    unsigned byte_value = 0;
     const char* const digits = line.data() + offset + 1;
-    if (std::from_chars(digits, digits + 2, code, 16).ptr == digits + 2) {
-      unquoted_args_buffer_ += static_cast<char>(code);
+    if (std::from_chars(digits, digits + 2, byte_value, 16).ptr == digits + 2) {
+      unquoted_args_buffer_ += static_cast<char>(byte_value);
       offset += 2;
       return;
     }
@@ -711,7 +712,7 @@ inline void RequestParser::append_quoted_char(std::string_view line, std::size_t
   const std::size_t escape_index =
       quote == '"' ? escape_letters.find(escape_letter) : std::string_view::npos;
   unquoted_args_buffer_ +=
-      escape_index == std::string_view::npos ? escape_letter : escaped_bytes[escape_index];
+      escape_index == std::string_view::npos ? escape_letter : control_characters[escape_index];
 }
 
 inline void RequestParser::free_large_buffers() {

@@ -58,7 +58,7 @@ template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Server>> open_server(const Config& config,
                                                           const Credentials& credentials,
                                                           const Logger& logger,
-                                                          ReloadSettings reload);
+                                                          SettingsLoader reload);
 
 }  // namespace seshat
 

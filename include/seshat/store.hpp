@@ -6,7 +6,7 @@
 //   append, compact_log ─> storage thread ── SyncWAL ──────> on_synced, on_log_compacted
 //   install_snapshot ────> I/O pool, then storage thread ──> on_snapshot_installed
 //   apply ───────────────> the group's applier ────────────> changes in the buffer; on_applied
-//   apply_now ───────────> the event loop itself ──────────> changes in the buffer
+//   try_apply_now ───────> the event loop itself ──────────> changes in the buffer
 //                          writer thread ──────────────────> the buffer is written to RocksDB
 //   fetch ───────────────> I/O pool ───────────────────────> on_entries_fetched
 //   read_from_disk ──────> key lookup pool, or I/O pool ───> the caller's callback runs
@@ -20,9 +20,9 @@
 // Applying: the changes of a state machine go to a buffer in memory, where reads find them. Every
 // three seconds the changes are written to RocksDB in one batch, with the applied index
 // (store/writer.hpp). No sync is needed: after a crash, entries are applied again from the durable
-// log. The event loop applies entries itself if that needs no disk access (apply_now); otherwise
-// the group's applier does. Each applier is a thread, so a slow entry delays neither the log nor
-// another group.
+// log. The event loop applies entries itself if that needs no disk access (try_apply_now);
+// otherwise the group's applier does. Each applier is a thread, so a slow entry delays neither the
+// log nor another group.
 //
 // Log compaction: the store first writes the buffered changes to RocksDB. Then it writes a record
 // with the log's new start. Once that record is durable, the entries before the new start are
@@ -39,7 +39,7 @@
 //
 // Failure:  no event follows on_storage_failed, and a failed operation is never retried.
 // Threads:  the owner (the event loop) makes all calls, except those marked "any thread". Most
-//           calls queue their work and return. Do not call apply_now() while an apply() is in
+//           calls queue their work and return. Do not call try_apply_now() while an apply() is in
 //           progress. StoreEvents are called on the store's threads, one at a time.
 // Memory:   Raft's max_log_memory_size_bytes limits the queued log writes. Each group applies one
 //           batch at a time, and each peer has at most one fetch. When a buffer is full, applying
@@ -163,7 +163,7 @@ class Store final : public Storage {
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns a message for the operator: the text of `reason`, plus advice. If marking failed, the
   // message includes that error.
-  [[nodiscard]] std::string mark_data_unusable(const std::string& reason) override {
+  [[nodiscard]] std::string mark_data_dir_unusable(const std::string& reason) override {
     return database_.mark_data_dir_unusable(reason);
   }
   // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
@@ -180,7 +180,7 @@ class Store final : public Storage {
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   // Any thread may call it.
   [[nodiscard]] const OrderedMap& nonblocking_view(GroupId group) const override {
-    return group_by_id(group).data;
+    return group_by_id(group).applied_data;
   }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind`
   // says which consistency the read needs. If the store can't provide that consistency, all lookups
@@ -192,7 +192,7 @@ class Store final : public Storage {
   void open_point_in_time_view(GroupId group, const ViewCallback& done) override;
   // Frees the disk space of all deleted data, then calls `done` on another thread. `done` gets an
   // Error if the store fails or stops first.
-  void compact(const CompactCallback& done) override;
+  void reclaim_disk_space(const ReclaimCallback& done) override;
   // Returns the store's counters, timings and sizes. Any thread may call it.
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.current_stats();
@@ -234,7 +234,7 @@ class Store final : public Storage {
   }
   // Applies all `entries` on the calling thread, and returns their outcomes. Returns nullopt and
   // applies nothing if that would take long or need the disk; call apply() then.
-  [[nodiscard]] std::optional<std::vector<Outcome>> apply_now(
+  [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_now(
       GroupId group, const std::vector<raft::Entry>& entries,
       const AwaitedEntries& awaited) override;
 
@@ -261,7 +261,7 @@ class Store final : public Storage {
   }
   // Returns the approximate size in bytes of the log entries up to and including `last_index`.
   [[nodiscard]] std::uint64_t log_bytes_up_to(GroupId group, Index last_index) const override {
-    return group_by_id(group).log.bytes_through_index(last_index);
+    return group_by_id(group).log.size_bytes_up_to(last_index);
   }
   // Returns whether less than limits.min_free_disk_mb is free. Any thread may call it.
   [[nodiscard]] bool disk_low() const override { return database_.disk_space().is_below_reserve(); }
@@ -303,7 +303,7 @@ class Store final : public Storage {
   // `snapshot` is a finished writer that receive_snapshot() made for this group.
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   // Deletes a received snapshot that will not be installed, on a pool thread.
-  void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) override {
+  void discard_snapshot_writer(std::shared_ptr<SnapshotWriter> snapshot) override {
     io_pool_.post([snapshot = std::move(snapshot)]() mutable { snapshot.reset(); });
   }
 
@@ -354,9 +354,9 @@ class Store final : public Storage {
   [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& work, rocksdb::WriteBatch& batch) {
     for (LogCompaction& compaction : work.log_compactions) {
       Group& group = *compaction.group;
-      const Result<bool> compacted = group.log.compact_through(compaction.last_index, batch);
-      if (!compacted)
-        return Error{"group " + std::to_string(group.id.value) + ": " + compacted.error().text};
+      const Result<bool> has_compacted = group.log.compact_through(compaction.last_index, batch);
+      if (!has_compacted)
+        return Error{"group " + std::to_string(group.id.value) + ": " + has_compacted.error().text};
       compaction.last_index = group.log.first_index() - 1;
     }
     return {};
@@ -386,10 +386,11 @@ class Store final : public Storage {
     const auto is_awaiting_flush = [](const LogCompaction& compaction) {
       return compaction.last_index > Index{compaction.group->flushed_applied_index};
     };
-    const auto first_ready = std::stable_partition(
+    const auto first_ready_compaction = std::stable_partition(
         pending_log_compactions_.begin(), pending_log_compactions_.end(), is_awaiting_flush);
-    std::vector<LogCompaction> ready_compactions(first_ready, pending_log_compactions_.end());
-    pending_log_compactions_.erase(first_ready, pending_log_compactions_.end());
+    std::vector<LogCompaction> ready_compactions(first_ready_compaction,
+                                                 pending_log_compactions_.end());
+    pending_log_compactions_.erase(first_ready_compaction, pending_log_compactions_.end());
     return ready_compactions;
   }
   // Replaces a group's data by a received snapshot.
@@ -461,7 +462,7 @@ class Store final : public Storage {
     const rocksdb::Status status = db().SyncWAL();
     if (status.ok()) {
       counters_.update(
-          [&](StoreStats& stats) { stats.sync_durations.add(stopwatch.elapsed_us()); });
+          [&](StoreStats& stats) { stats.wal_sync_durations.add(stopwatch.elapsed_us()); });
     } else {
       report_fatal_error("the log could not be synced: " + status.ToString());
     }
@@ -480,18 +481,18 @@ class Store final : public Storage {
   // Queues a job that frees the disk space of compacted log entries. At most one job per group is
   // queued, so that these jobs do not hold up snapshot builds on the same thread.
   void queue_log_space_reclaim(Group& group) {
-    if (group.is_log_reclaim_queued.exchange(true)) return;
+    if (group.is_log_space_reclaim_queued.exchange(true)) return;
     background_pool_.post([this, &group] {
-      group.is_log_reclaim_queued = false;
+      group.is_log_space_reclaim_queued = false;
       if (has_failed() || is_stopping_) return;
-      counters_.increment(&StoreStats::log_reclaim_count);
+      counters_.increment(&StoreStats::log_space_reclaim_count);
       group.reclaim_log_space();
     });
   }
 
   // The housekeeping thread
   void run_housekeeping() {
-    if (!has_failed() && has_unsynced_data_)
+    if (!has_failed() && needs_wal_sync_)
       write_synced_sequence_file(sync_wal_and_report_durable({}));
     if (!has_failed()) fsync_synced_sequence_file();
     if (!has_failed()) housekeeping_tasks_.record_emptied_databases();
@@ -530,13 +531,14 @@ class Store final : public Storage {
     for (Group& group : groups_) {
       if (status.ok()) status = write_behind_flusher_.flush_on_this_thread(database_, group);
     }
-    std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
+    std::vector<std::shared_ptr<const DataGeneration>>
+        pinned_generations;  // keeps column families alive
     if (status.ok())
-      status =
-          db().Flush(rocksdb::FlushOptions(), all_column_families(database_, groups_, generations));
-    const std::uint64_t sequence = db().GetLatestSequenceNumber();
+      status = db().Flush(rocksdb::FlushOptions(),
+                          all_column_families(database_, groups_, pinned_generations));
+    const std::uint64_t latest_sequence = db().GetLatestSequenceNumber();
     if (status.ok()) status = db().SyncWAL();
-    if (status.ok() && database_.synced_sequence_file().advance_to(sequence))
+    if (status.ok() && database_.synced_sequence_file().advance_to(latest_sequence))
       (void)bool(database_.synced_sequence_file().sync());
   }
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
@@ -568,7 +570,7 @@ class Store final : public Storage {
                                           post_background_work(std::move(work));
                                         }};
 
-  std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
+  std::atomic<bool> needs_wal_sync_{false};  // asks the housekeeping thread to sync the WAL
 
   // Held from the start of a WAL sync until the synced writes are reported as durable. Also guards
   // the synced sequence file.
@@ -587,7 +589,7 @@ class Store final : public Storage {
   PeriodicThread housekeeping_thread_;
   WriteBehindFlusher write_behind_flusher_;
   StoreCompactor compactor_{database_, groups_,
-                            [this] { return snapshot_directory_->has_snapshot_checkpoint(); }};
+                            [this] { return snapshot_directory_->has_or_is_building_snapshot(); }};
   ThreadPool io_pool_;  // threads for log fetches, long reads and snapshot transfers
   // Threads for short key lookups that need the disk.
   ThreadPool key_lookup_pool_;
@@ -628,23 +630,23 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
 inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   const std::lock_guard lock(open_groups_mutex_);
   if (is_stopping_) return Error{"the storage is stopping"};
-  std::vector<GroupId> missing_group_ids;
+  std::vector<GroupId> group_ids_to_create;
   std::size_t shard_count = 0;
   for (const GroupInfo& group : groups) {
-    if (!database_.has_column_families(group.id)) missing_group_ids.push_back(group.id);
+    if (!database_.has_column_families(group.id)) group_ids_to_create.push_back(group.id);
     if (group.owns_keys()) ++shard_count;
   }
   const StoreOptions& options = database_.options();
   if (shard_count != 0) database_.set_shard_count(shard_count);
   write_behind_flusher_.set_flush_threshold_bytes(
-      std::min(options.write_buffer_size_bytes / 4,
+      std::min(options.memtable_size_bytes / 4,
                WriteBehindFlusher::flush_threshold_for_budget(options.write_behind_size_bytes /
                                                               database_.shard_count())));
-  if (!missing_group_ids.empty()) {
+  if (!group_ids_to_create.empty()) {
     const std::lock_guard sync_lock(wal_sync_mutex_);
-    Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
-    if (!upgraded) return upgraded;
-    if (Result<void> created = database_.create_column_families(missing_group_ids); !created)
+    Result<void> format_upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
+    if (!format_upgraded) return format_upgraded;
+    if (Result<void> created = database_.create_column_families(group_ids_to_create); !created)
       return created;
   }
   for (const GroupInfo& info : groups) {
@@ -683,14 +685,14 @@ inline void Store::start(StoreEvents& events) {
        // Called when applied rows are in RocksDB. The rows become durable with the next WAL sync. A
        // log write or the housekeeping thread starts that sync.
        [this](std::size_t row_count) {
-         counters_.update([row_count](StoreStats& stats) { stats.written_row_count += row_count; });
-         has_unsynced_data_ = true;
+         counters_.update([row_count](StoreStats& stats) { stats.flushed_row_count += row_count; });
+         needs_wal_sync_ = true;
          work_queue_.wake_storage_thread();
        },
        [this](const rocksdb::Status& status) {
          fail_after_write_error("applied changes could not be written: " + status.ToString());
        }});
-  key_lookup_pool_.start(database_.options().reader_pool_threads, "seshat-reader");
+  key_lookup_pool_.start(database_.options().key_lookup_thread_count, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage_thread(); });
   for (Group& group : groups_) group.apply_thread.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
@@ -704,7 +706,8 @@ inline Store::~Store() {
   stop();
   if (database_.is_open() && !has_failed() && event_dispatcher_.has_started()) flush_at_shutdown();
   compactor_.cancel_and_join();
-  work_queue_.drop_pending_snapshots();  // the next start deletes snapshots that were not installed
+  work_queue_
+      .drop_queued_snapshot_installs();  // the next start deletes snapshots that were not installed
   groups_.close();
   database_.close();  // RocksDB's threads may report failures until this returns
 }
@@ -732,9 +735,8 @@ inline void Store::stop() {
 // ---- Calls of the event loop --------------------------------------------------------------------
 
 // Applies entries on the calling thread, or returns nullopt if the applier thread must apply them.
-inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
-                                                            const std::vector<raft::Entry>& entries,
-                                                            const AwaitedEntries& awaited) {
+inline std::optional<std::vector<Outcome>> Store::try_apply_now(
+    GroupId id, const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
   Group& group = group_by_id(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
   if (id == kSystemGroup || has_failed() || write_behind_flusher_.is_buffer_full(group) ||
@@ -757,7 +759,8 @@ inline void Store::read_from_disk(GroupId id, DiskReadKind read_kind,
       .post([this, &group = group_by_id(id), read_kind, work = std::move(work)] {
         if (read_kind == DiskReadKind::kScan && !write_behind_flusher_.flush_and_wait(group))
           return work(AlwaysFailingMap());
-        const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+        const std::shared_ptr<const DataGeneration> generation =
+            group.applied_data.current_generation();
         work(generation->blocking_disk_view());
       });
 }
@@ -767,14 +770,14 @@ inline void Store::open_point_in_time_view(GroupId id, const ViewCallback& done)
     std::shared_ptr<const OrderedMap> view;
     const bool is_flushed = write_behind_flusher_.flush_and_wait(group, [&] {
       view = point_in_time_view(
-          db(), group.data.current_generation(),
+          db(), group.applied_data.current_generation(),
           database_.column_families_of(group.id).emptied_database_tracker->pause_row_cleanup());
     });
     done(is_flushed && !has_failed() ? std::move(view) : nullptr);
   });
 }
 
-inline void Store::compact(const CompactCallback& done) {
+inline void Store::reclaim_disk_space(const ReclaimCallback& done) {
   background_pool_.post([this, done] {
     for (Group& group : groups_) {
       if (write_behind_flusher_.flush_and_wait(group))
@@ -862,14 +865,14 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
   write_behind_flusher_.set_flushed_applied_index(group, applied_state->applied_index);
   is_new_node_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
-  post_background_work(
-      [this, old_generation = group.data.switch_to_generation(std::move(install.generation))] {
-        database_.drop_column_family(old_generation->column_family());
-      });
+  post_background_work([this, old_generation = group.applied_data.switch_to_generation(
+                                  std::move(install.generation))] {
+    database_.drop_column_family(old_generation->column_family());
+  });
   group.machine->on_batch_visible();
   queue_log_space_reclaim(group);
   counters_.increment(&StoreStats::installed_snapshot_count);
-  has_unsynced_data_ = true;  // the housekeeping thread will sync and record the WAL position
+  needs_wal_sync_ = true;  // the housekeeping thread will sync and record the WAL position
   event_dispatcher_.dispatch(
       [&](StoreEvents& events) { events.on_snapshot_installed(group.id, *applied_state); });
 }
@@ -879,8 +882,8 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
 inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work) {
   const std::lock_guard lock(wal_sync_mutex_);
   // Everything written before this point is included in the sync.
-  has_unsynced_data_ = false;
-  const std::uint64_t sequence = db().GetLatestSequenceNumber();
+  needs_wal_sync_ = false;
+  const std::uint64_t sequence_before_sync = db().GetLatestSequenceNumber();
   std::array<std::uint64_t, kMaxGroups> flushed_index_by_group{};
   for (const Group& group : groups_)
     flushed_index_by_group[group.id.value] = group.flushed_applied_index;
@@ -898,7 +901,7 @@ inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work) {
     });
   }
   for (const LogCompaction& compaction : work.log_compactions) finish_log_compaction(compaction);
-  return sequence;
+  return sequence_before_sync;
 }
 
 // ---- The I/O pool -------------------------------------------------------------------------------
@@ -930,7 +933,7 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
         if (!write_behind_flusher_.flush_and_wait(group)) {
           return done(Error{"the storage ends: no snapshot is built"});
         }
-        const auto generation = group.data.current_generation();
+        const auto generation = group.applied_data.current_generation();
         Result<SnapshotMetadata> snapshot_metadata = snapshot_directory_->build_snapshot(
             db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
         if (snapshot_metadata) {

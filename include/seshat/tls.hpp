@@ -311,9 +311,8 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
     certificate_expires_at_secs_ =
         std::time(nullptr) + std::int64_t{remaining_days} * 86'400 + remaining_secs;
   }
-  std::time_t warn_if_expires_before =
-      std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
-  if (X509_cmp_time(X509_get0_notAfter(own_certificate), &warn_if_expires_before) < 0) {
+  std::time_t expiry_warning_cutoff = std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
+  if (X509_cmp_time(X509_get0_notAfter(own_certificate), &expiry_warning_cutoff) < 0) {
     expiry_warning_ = PemFileProblem{
         certificate, "the certificate expires on " +
                          detail::format_utc_time(X509_get0_notAfter(own_certificate)) +

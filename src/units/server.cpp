@@ -6,7 +6,7 @@
 namespace seshat {
 template Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint<>(HttpEndpoint::Options);
 template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Credentials&,
-                                                       const Logger&, ReloadSettings);
+                                                       const Logger&, SettingsLoader);
 template Settings load_server_settings<>(const Arguments&, const Environment&);
 template const CommandIndex& server_detail::command_index<>();
 template ConfigLoadResult load_config<>(const Arguments&, const Environment&);

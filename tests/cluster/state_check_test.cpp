@@ -20,7 +20,7 @@ void change_on_disk(const Cluster& cluster, int node, std::string_view key, std:
   const Result<void> opened = database.open([](const std::string&) {});
   REQUIRE(opened);
   const StoreGroup group({kFirstDataGroup}, database, nullptr);
-  const auto generation = group.data.current_generation();
+  const auto generation = group.applied_data.current_generation();
   std::string storage;
   StoredValue value;
   REQUIRE(read_value(generation->blocking_disk_view(), key, storage, value) == Lookup::kFound);

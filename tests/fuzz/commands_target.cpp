@@ -506,7 +506,7 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
     }));
   };
   check(state->key_count == rows(kValueRowPrefix), "the count of keys is wrong");
-  check(state->expiring_count == rows(kExpiryRowPrefix), "the index of what expires is wrong");
+  check(state->expiring_key_count == rows(kExpiryRowPrefix), "the index of what expires is wrong");
   return rows(kValueRowPrefix);
 }
 

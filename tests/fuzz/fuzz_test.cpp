@@ -171,7 +171,7 @@ void write_refused_seeds() {
 
 void write_frame_seeds() {
   const Hello hello{.cluster_id = kMembership.cluster_id,
-                    .members_hash = 0x1122334455667788,
+                    .bootstrap_settings_hash = 0x1122334455667788,
                     .node_id = NodeId{1},
                     .incarnation = 11,
                     .has_no_log_or_vote = true,
@@ -222,7 +222,7 @@ void write_call_seeds() {
   CallReply elsewhere;
   elsewhere.status = CallStatus::kNotLeader;
   elsewhere.leader_addr = "b:7379";
-  elsewhere.client_addr = "b:6379";
+  elsewhere.leader_client_addr = "b:6379";
   write_seed("call_reply_not_leader", 'q', bytes_of(elsewhere));
 }
 

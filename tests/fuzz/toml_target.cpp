@@ -61,7 +61,7 @@ void check_text(const ConfigDiagnostic& problem) {
 void check_problem(const ConfigDiagnostic& problem, const std::string& path, std::size_t lines) {
   check(problem.source == path, "a problem that names another file");
   check(problem.line >= 1 && problem.line <= lines, "a problem that names no line");
-  check(!problem.key.empty() || problem.message.starts_with("not valid TOML"),
+  check(!problem.setting_path.empty() || problem.message.starts_with("not valid TOML"),
         "a problem that names no key");
   check_text(problem);
 }

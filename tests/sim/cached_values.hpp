@@ -58,7 +58,7 @@ class CachedValues {
       const auto place = parse_value_row_key(row->first);
       if (!place) break;
       const auto database = state.databases.find_by_storage_number(place->storage_number);
-      if (database && !absent.contains(key_unit_of(*database, slot_of(place->key))))
+      if (database && !absent.contains(slot_or_database_of(*database, slot_of(place->key))))
         rows[std::string(place->key)][row->first] = row->second;
     }
     return rows;

@@ -621,7 +621,7 @@ inline void Checks::apply(Group& group, GroupId id, const raft::Entry& entry) {
   const bool was_closed = id != kSystemGroup && static_cast<KeyValueStateMachine&>(*group.machine)
                                                     .access_state()
                                                     .current()
-                                                    ->ownership->is_closed;
+                                                    ->ownership->are_keys_closed;
   change(group.records, batch.changes());
   group.machine->on_batch_visible();
   if (id != kSystemGroup && !was_closed)
@@ -749,7 +749,8 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     const std::optional<std::uint32_t> database =
         counts.find_by_storage_number(place->storage_number);
     if (!database) continue;  // it was emptied
-    if (const KeyUnit unit = key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48));
+    if (const SlotOrDatabase unit =
+            slot_or_database_of(*database, static_cast<Slot>(place->slot_and_hash >> 48));
         ownership.unowned_keys.contains(unit)) {
       must(ownership.role != Ownership::Role::kIdle && ownership.keys.contains(unit), "move",
            "a row was not purged");
@@ -764,7 +765,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     if (!is_string(value->type)) check_collection(records, *value);
     if (!has_expiry(*value)) continue;
     ++ending;
-    if (value->expires_at_ms) ++counts[*database].expiring_count;
+    if (value->expires_at_ms) ++counts[*database].expiring_key_count;
     build_expiry_row_key(expiry_index_time_ms(*value), key, row);
     must(records.contains(row), "expiry index", "a key that expires is not in the index");
   }
@@ -775,7 +776,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
   must(rows == ending && state.key_count == keys, "expiry index", [&] {
     return std::to_string(keys) + " keys, counted " + std::to_string(state.key_count) + "; " +
            std::to_string(ending) + " of them expire, counted " +
-           std::to_string(state.expiring_count) + ", in the index " + std::to_string(rows);
+           std::to_string(state.expiring_key_count) + ", in the index " + std::to_string(rows);
   });
 }
 

@@ -224,7 +224,7 @@ inline std::uint64_t hash_of(const Records& records) {
 inline bool is_dropped(const Records& records) {
   if (records.size() != 1 || !records.contains(kAppliedStateRowKey)) return false;
   const auto state = codec::decode_applied_state(records.begin()->second);
-  return state && state->is_dropped;
+  return state && state->is_replica_dropped;
 }
 
 // ---- The machine's disk -------------------------------------------------------------------------------

@@ -98,9 +98,10 @@ class LostMajority final : private StorageObserver {
   }
 
   // The keys of a unit that are complete in a shard. nullopt: it has given them away, or receives them.
-  [[nodiscard]] static std::optional<Contents> copy_in(const Records& records, KeyUnit unit) {
+  [[nodiscard]] static std::optional<Contents> copy_in(const Records& records,
+                                                       SlotOrDatabase unit) {
     const Ownership own = ownership_of(records);
-    const bool is_complete = own.role == Ownership::Role::kKeeping || own.is_closed;
+    const bool is_complete = own.role == Ownership::Role::kKeeping || own.are_keys_closed;
     if (own.unowned_keys.contains(unit) && !(is_complete && own.keys.contains(unit)))
       return std::nullopt;
     KeySet keys;
@@ -111,10 +112,10 @@ class LostMajority final : private StorageObserver {
   [[nodiscard]] Contents compare(const RecoveryPlan& plan, const std::map<GroupId, Records>& before,
                                  const std::map<GroupId, Records>& after,
                                  const RoutingTable& routing) const {
-    std::set<KeyUnit> units = {key_unit_of(scenario_.queue_database, 0)};
+    std::set<SlotOrDatabase> units = {slot_or_database_of(scenario_.queue_database, 0)};
     for (std::uint64_t tag = 0; tag < Bank::kTags; ++tag) units.insert(slot_of(Bank::key("", tag)));
     Contents kept;
-    for (const KeyUnit unit : units) {
+    for (const SlotOrDatabase unit : units) {
       const Records& old = before.at(routing.shard_of(unit));
       std::optional<Contents> now = copy_in(after.at(routing.shard_of(unit)), unit);
       must(now.has_value(), "recovery", "a shard refuses its keys");

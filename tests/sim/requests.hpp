@@ -29,7 +29,7 @@ class WatchedStore final : public tests::FakeStore {
 
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     Request& request = begin(group, waiter);
-    request.awaits_locks = operation.awaits_locks;
+    request.may_wait_for_locks = operation.may_wait_for_locks;
     request.mark = node_.propose(group, operation, request);
     request.proposed = watch_.proposed(group, request.mark.index, std::move(operation));
     return request.mark;
@@ -122,7 +122,7 @@ class WatchedStore final : public tests::FakeStore {
     void on_done(const Outcome& outcome) override {
       // A forwarded operation is in the log of another node.
       // One that has waited for locks got its entry later, or none.
-      if (mark.forwarded_request_id == 0 && !(awaits_locks && mark.was_refused()))
+      if (mark.forwarded_request_id == 0 && !(may_wait_for_locks && mark.was_refused()))
         watch.answered(asked.group, mark.index, proposed);
       heard = true;
       waiter.on_done(outcome);
@@ -148,7 +148,7 @@ class WatchedStore final : public tests::FakeStore {
     raft::Payload proposed = nullptr;
     Waiter& waiter;
     bool heard = false;
-    bool awaits_locks = false;
+    bool may_wait_for_locks = false;
   };
 
   Request& begin(GroupId group, Waiter& waiter) {

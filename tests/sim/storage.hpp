@@ -75,7 +75,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
   void set_stops_on_corruption(bool /*ends*/) override {}
   // The run ends here: see Cluster::failed().
-  [[nodiscard]] std::string mark_data_unusable(const std::string& why) override { return why; }
+  [[nodiscard]] std::string mark_data_dir_unusable(const std::string& why) override { return why; }
 
   [[nodiscard]] Result<raft::Restored> restore(GroupId group, StateMachine& machine) override;
   void start(StoreEvents& events) override { events_ = &events; }
@@ -105,7 +105,7 @@ class SimulatedStorage final : public Storage {
   void append(GroupId group, raft::Write write) override;
   void fetch(GroupId group, raft::Fetch fetch) override;
   void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) override;
-  [[nodiscard]] std::optional<std::vector<Outcome>> apply_now(
+  [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_now(
       GroupId group, const std::vector<raft::Entry>& entries,
       const AwaitedEntries& awaited) override;
 
@@ -123,7 +123,7 @@ class SimulatedStorage final : public Storage {
   void remove_snapshot(GroupId group, Index index) override;
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override;
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
-  void discard_snapshot(std::shared_ptr<SnapshotWriter> /*snapshot*/) override {}
+  void discard_snapshot_writer(std::shared_ptr<SnapshotWriter> /*snapshot*/) override {}
 
  private:
   // The rows in memory. At random, some are missing.
@@ -340,7 +340,7 @@ inline void SimulatedStorage::apply(GroupId group, std::vector<raft::Entry> entr
 }
 
 // Sometimes refuses, as if a key had to be read from disk.
-inline std::optional<std::vector<Outcome>> SimulatedStorage::apply_now(
+inline std::optional<std::vector<Outcome>> SimulatedStorage::try_apply_now(
     GroupId group, const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
   if (group == kSystemGroup || failed_ || random_.next() % 4 == 0) return std::nullopt;
   return apply_to_machine(group, entries, {awaited, draw_batch_bytes(), true});
@@ -392,7 +392,7 @@ inline void SimulatedStorage::apply_one() {
   auto outcomes = apply_to_machine(group, entries, {awaited, draw_batch_bytes()});
   const Index last = entries[outcomes->size() - 1].index;
   events_->on_applied(group, last, *std::move(outcomes));
-  events_->on_batch_end(false);
+  events_->on_event_batch_end(false);
 }
 
 inline std::optional<std::vector<Outcome>> SimulatedStorage::apply_to_machine(
@@ -486,7 +486,7 @@ inline void SimulatedStorage::finish_sync(std::uint64_t up_to, const Reports& re
     observer_.installed(group, image);
     events_->on_snapshot_installed(group, state_of(group, image->records));
   }
-  events_->on_batch_end(false);
+  events_->on_event_batch_end(false);
   wake_sync();
 }
 

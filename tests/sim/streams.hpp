@@ -1,7 +1,7 @@
 // The channel of one process to its peers: seshat::Network over simulated packets.
 //
 //   dial ── Hello ──> on_hello ── HelloReply ──> on_peer_up: messages go that way
-//   call ── CallRequest ──> on_call ── CallReply ──> done
+//   call ── CallRequest ──> on_rpc ── CallReply ──> done
 //   send_snapshot: transfers.hpp
 //
 // As in peer.hpp, each node dials every other node. A stream ends when the other node closes it, when
@@ -75,7 +75,7 @@ class SimulatedNetwork final : public Network {
     return PeerLink::PushResult::kQueued;
   }
   [[nodiscard]] std::size_t queued_bytes(NodeId, EncodedMessageKind) const override { return 0; }
-  void send_status(NodeStatus status) override;
+  void set_node_status(NodeStatus status) override;
   void flush() override;
   void stop_repeating_heartbeats(GroupId /*group*/) override {}
   void disconnect(NodeId peer, std::string reason) override;
@@ -264,14 +264,14 @@ inline void SimulatedNetwork::receive(const Packet& packet, Frame& frame) {
   if (packet.number != peer.in) environment_.packets.lose(packet, "no connection");
   if (!is_known) return end_stream(packet.from, packet.number);
   peer.heard_at_ms = now_ms();
-  if (frame.delivered_bytes != 0 && packet.number == peer.out) {
-    peer.link->on_bytes_acked(frame.delivered_bytes, now_ms());
+  if (frame.acked_bytes != 0 && packet.number == peer.out) {
+    peer.link->on_bytes_acked(frame.acked_bytes, now_ms());
     send_from_link(packet.from, peer);
   }
   if (packet.number != peer.in) return;  // a sign of life
   if (frame.sent_bytes != 0) {
     Frame confirmation;
-    confirmation.delivered_bytes = frame.sent_bytes;
+    confirmation.acked_bytes = frame.sent_bytes;
     send_frame(packet.from, peer.in, std::move(confirmation), true);
   }
   if (packet.size_bytes != 0) {
@@ -403,7 +403,7 @@ inline PeerLink::PushResult SimulatedNetwork::send_forwarded_message(NodeId to,
   return PeerLink::PushResult::kQueued;
 }
 
-inline void SimulatedNetwork::send_status(NodeStatus status) {
+inline void SimulatedNetwork::set_node_status(NodeStatus status) {
   status_ = std::move(status);
   for (auto& [id, peer] : peers_) peer.status_due = peer.out != 0;
 }
@@ -467,8 +467,8 @@ inline void SimulatedNetwork::settle(std::uint64_t number, Result<CallReply> res
 }
 
 inline void SimulatedNetwork::receive(const Packet& packet, const CallRequest& request) {
-  events_.on_call(request, [this, life = environment_.life, to = packet.from,
-                            number = packet.number](CallReply reply) {
+  events_.on_rpc(request, [this, life = environment_.life, to = packet.from,
+                           number = packet.number](CallReply reply) {
     if (!life->over()) environment_.packets.send({self_, to, number, std::move(reply), true});
   });
 }

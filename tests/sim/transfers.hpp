@@ -62,7 +62,7 @@ class Transfers {
       is_over = true;
       if (const auto tell = std::exchange(done, nullptr)) tell(outcome);
     }
-    [[nodiscard]] SnapshotProgress progress() const override { return counted; }
+    [[nodiscard]] SnapshotTransferProgress progress() const override { return counted; }
     NodeId to;
     SnapshotOffer offer;
     std::shared_ptr<SnapshotReader> reader;
@@ -71,7 +71,7 @@ class Transfers {
     std::uint64_t give_up_us = 0;
     std::uint64_t progress_timeout_us = 0;
     std::uint64_t heard_us = 0;
-    SnapshotProgress counted;
+    SnapshotTransferProgress counted;
     bool is_complete = false;  // all rows have arrived
     bool is_over = false;
   };
@@ -207,7 +207,7 @@ inline void Transfers::send_rows(const OutgoingPtr& transfer, const SnapshotRepl
   SnapshotChunk chunk;
   chunk.number = reply.received_chunk_number + 1;
   chunk.rows = std::move(rows->rows);
-  chunk.last = rows->is_last_chunk;
+  chunk.is_last = rows->is_last_chunk;
   send(transfer->to, transfer->attempt, SnapshotFrame(std::move(chunk)));
 }
 
@@ -269,7 +269,7 @@ inline void Transfers::take(const Packet& packet, const SnapshotChunk& chunk) {
   reply.status = SnapshotReply::Status::kContinue;
   reply.after_key = coming.writer->last_key();
   reply.received_chunk_number = chunk.number;
-  if (!chunk.last) return send(packet.from, packet.number, std::move(reply));
+  if (!chunk.is_last) return send(packet.from, packet.number, std::move(reply));
   // The receiver checks all rows and makes them durable.
   const Incoming complete = std::move(coming);
   incoming_.erase(found);

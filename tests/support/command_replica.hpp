@@ -30,7 +30,7 @@ class CommandReplica {
     resp::Writer reply(bytes, protocol);
     if (command->is_write()) {
       bytes = kv::check_write(*command, args, {});
-      if (bytes.empty()) kv::reply_resp3(apply(args), command, reply);
+      if (bytes.empty()) kv::reply_in_client_protocol(apply(args), command, reply);
     } else {
       lookup = read(map, *command, args, reply);
     }

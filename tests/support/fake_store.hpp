@@ -57,7 +57,7 @@ class FakeStore : public ReplicatedStore {
   void run_on_shard_change_or_tick(GroupId /*group*/, std::function<void()> work) override {
     post(std::move(work));
   }
-  [[nodiscard]] KeyUnitBitset recently_moved_slots() const override { return {}; }
+  [[nodiscard]] SlotAndDatabaseBitset recently_moved_slots() const override { return {}; }
   [[nodiscard]] bool should_forward_to_leader(bool /*client_follows_redirects*/) const override {
     return false;
   }

@@ -41,7 +41,7 @@ class StepOperation {
   [[nodiscard]] Operation get() {
     Operation operation = command_of({});
     operation.type = OperationType::kCommitStep;
-    operation.awaits_locks = true;
+    operation.may_wait_for_locks = true;
     if (!words_.empty())
       operation.arguments = encode_transaction(
           std::vector<WatchedKey>(), std::vector<CommandInDatabase>{{0, &words_}}, numbers_);

@@ -262,7 +262,7 @@ inline StoreOptions options_for(const std::string& dir, rocksdb::Env* env = null
 }
 
 struct NodeOptions {
-  std::size_t write_buffer_size_bytes = 64u << 20;
+  std::size_t memtable_size_bytes = 64u << 20;
   std::uint64_t write_behind_interval_ms = 1000;
 };
 
@@ -271,7 +271,7 @@ class Node {
  public:
   explicit Node(MemoryDisk& disk, NodeOptions node_options = {}) : env_(disk.env()) {
     StoreOptions options = options_for("/data", env_.get());
-    options.write_buffer_size_bytes = node_options.write_buffer_size_bytes;
+    options.memtable_size_bytes = node_options.memtable_size_bytes;
     options.write_behind_interval_ms = node_options.write_behind_interval_ms;
     auto opened = Store::open(options);
     INFO((opened ? "" : opened.error().text));

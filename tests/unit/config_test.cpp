@@ -807,9 +807,9 @@ TEST_CASE("a line knows where each key was set, for what is found wrong later") 
   const std::string file = dir.write("seshat.toml", "[client]\n\ntls_port = 0\n");
   const ConfigLoadResult line =
       seshat::load_config({"--config", file}, {{"SESHAT_PEER_TLS_CERT_FILE", ""}});
-  CHECK(line.locations.at("client.tls_port").source == file);
-  CHECK(line.locations.at("client.tls_port").line == 3);
-  CHECK(line.locations.at("peer_tls.cert_file").source == "SESHAT_PEER_TLS_CERT_FILE");
+  CHECK(line.setting_locations.at("client.tls_port").source == file);
+  CHECK(line.setting_locations.at("client.tls_port").line == 3);
+  CHECK(line.setting_locations.at("peer_tls.cert_file").source == "SESHAT_PEER_TLS_CERT_FILE");
 }
 
 // ---- Members ---------------------------------------------------------------------------------
@@ -917,9 +917,9 @@ TEST_CASE("a default that a changed key puts out of bounds is told where that ke
 
 TEST_CASE("each rule between two integers holds at its edge and breaks one beyond it") {
   for (const auto& limit : seshat::config::kRatioRules) {
-    CAPTURE(limit.limited_path, limit.bounding_path);
-    const SettingDefinition& left = *seshat::config::find_setting(limit.limited_path);
-    const SettingDefinition& right = *seshat::config::find_setting(limit.bounding_path);
+    CAPTURE(limit.limited_setting_path, limit.bounding_setting_path);
+    const SettingDefinition& left = *seshat::config::find_setting(limit.limited_setting_path);
+    const SettingDefinition& right = *seshat::config::find_setting(limit.bounding_setting_path);
     Config config;
     const auto bound = std::get<std::int64_t>(right.get(config)) * limit.percent / 100;
     const std::int64_t most = limit.is_strict ? bound - 1 : bound;
@@ -927,8 +927,8 @@ TEST_CASE("each rule between two integers holds at its edge and breaks one beyon
       left.set(config, number);
       const auto broken = seshat::config::find_rule_violations(config, {});
       return std::ranges::any_of(broken, [&](const auto& rule) {
-        return rule.setting_path == limit.limited_path &&
-               rule.related_setting_path == limit.bounding_path &&
+        return rule.setting_path == limit.limited_setting_path &&
+               rule.related_setting_path == limit.bounding_setting_path &&
                rule.severity == seshat::config::RuleViolation::Severity::kError;
       });
     };
@@ -999,7 +999,7 @@ TEST_CASE("a file that spells out all defaults gets a warning for each setting o
   CHECK(old.action == Action::kRun);
   REQUIRE(old.warnings.size() == seshat::config::kApplicationsProfile.size());
   for (std::size_t i = 0; i < old.warnings.size(); ++i) {
-    CHECK(old.warnings[i].key == seshat::config::kApplicationsProfile[i].path);
+    CHECK(old.warnings[i].setting_path == seshat::config::kApplicationsProfile[i].path);
     CHECK(old.warnings[i].line != 0);
   }
 }
@@ -1153,13 +1153,13 @@ TEST_CASE("seshat.toml.example sets nothing, so it cancels neither a profile nor
   CHECK(lines_of(example.problems).empty());
   for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CAPTURE(key.path);
-    CHECK_FALSE(example.locations.contains(key.path));
+    CHECK_FALSE(example.setting_locations.contains(key.path));
   }
 }
 
 TEST_CASE("the defaults that seshat.toml.example shows load without a word and are the real ones") {
   const ConfigLoadResult example = load(example_with_defaults_set());
-  CHECK(example.locations.contains("raft.lease_ms"));
+  CHECK(example.setting_locations.contains("raft.lease_ms"));
   CHECK(lines_of(example.problems).empty());
   CHECK(lines_of(example.warnings).empty());
   CHECK(example.config == seshat::load_config({}, {}).config);
@@ -1226,10 +1226,10 @@ TEST_CASE("what seshat.toml.example has commented out is right too, but for join
   // The file shows both ways to begin, and both places for a secret: no node can have both. And the
   // secret that it shows is none.
   REQUIRE(all.problems.size() == 4);
-  CHECK(all.problems[0].key == "cluster.bootstrap");
-  CHECK(all.problems[1].key == "cluster.initial_members");
-  CHECK(all.problems[2].key == "cluster.secret");
-  CHECK(all.problems[3].key == "cluster.secret");
+  CHECK(all.problems[0].setting_path == "cluster.bootstrap");
+  CHECK(all.problems[1].setting_path == "cluster.initial_members");
+  CHECK(all.problems[2].setting_path == "cluster.secret");
+  CHECK(all.problems[3].setting_path == "cluster.secret");
   CHECK(all.config.cluster.initial_members.size() == 3);
   CHECK(all.config.cluster.dial.size() == 1);
 }

@@ -215,7 +215,7 @@ TEST_CASE("replies of log entries are translated to RESP2", "[kv]") {
     const std::vector<std::string_view> args = {name};
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
-    kv::reply_resp3(resp3, kv::find(args), reply);
+    kv::reply_in_client_protocol(resp3, kv::find(args), reply);
     return bytes;
   };
   CHECK(translated("spop", "~2\r\n$3\r\n\r\n~\r\n$0\r\n\r\n") == "*2\r\n$3\r\n\r\n~\r\n$0\r\n\r\n");

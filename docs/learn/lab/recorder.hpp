@@ -36,7 +36,7 @@ class Recorder : public Watcher, private seshat::EventSink {
     writer->on_group_started(kGroup, *node.raft);
   }
   void on_crash(const Node& node) override { add(line(seshat::EventKind::kCrash, node.id)); }
-  void on_change(const Node& node) override { writers_[node.id]->on_step(kGroup, *node.raft); }
+  void on_change(const Node& node) override { writers_[node.id]->on_raft_step(kGroup, *node.raft); }
 
   void on_send(const Node& node, const raft::Message& message) override {
     raft::Message copy = message;

@@ -97,12 +97,12 @@ inline bool AccessTokens::try_derive_signing_key(const std::string& password) {
   const gnutls_datum_t password_datum = to_datum(password);
   // Use a fixed salt, so that all nodes derive the same key.
   const gnutls_datum_t salt = to_datum("seshat: tokens for event streams");
-  const bool is_derived =
+  const bool has_derived_key =
       !password.empty() &&
       gnutls_pbkdf2(GNUTLS_MAC_SHA256, &password_datum, &salt, kPbkdf2Iterations,
                     signing_key_.data(), signing_key_.size()) == 0;
-  signing_key_password_ = is_derived ? password : std::string();
-  return is_derived;
+  signing_key_password_ = has_derived_key ? password : std::string();
+  return has_derived_key;
 }
 
 inline std::string AccessTokens::sign_expiry(std::string_view expiry) const {
@@ -155,14 +155,14 @@ inline std::string sha256_base64(std::string_view text) {
 }
 
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
-// `member_addresses`, the HTTP addresses of all nodes. If a member has an IPv6 address, every host
-// is allowed, because a policy can't name such an address.
+// `member_http_addresses`, the HTTP addresses of all nodes. If a member has an IPv6 address, every
+// host is allowed, because a policy can't name such an address.
 [[nodiscard]] inline std::string content_security_policy(
-    std::string_view script_hashes, const std::vector<std::string>& member_addresses,
+    std::string_view script_hashes, const std::vector<std::string>& member_http_addresses,
     bool has_tls) {
   const std::string scheme = has_tls ? "https:" : "http:";
   std::string connect_sources = "'self'";
-  for (const std::string& address : member_addresses) {
+  for (const std::string& address : member_http_addresses) {
     connect_sources += " " + scheme + (address.starts_with('[') ? "" : "//" + address);
   }
   return "default-src 'none'; script-src" + std::string(script_hashes) +

@@ -93,16 +93,16 @@ class EventStreams {
   // is closed. So the reference must stay valid for as long as the connection is open.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& deadline) {
-    if (!std::exchange(is_collecting_events_, true)) {
+    if (!std::exchange(are_events_enabled_, true)) {
       feed_.clear();
-      last_event_at_ = Clock::now();
+      last_event_or_keepalive_at_ = Clock::now();
       set_events_enabled_(true);
     }
     (void)::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kSendBufferBytes, sizeof(kSendBufferBytes));
     Stream& stream =
         streams_.emplace_back(Stream{*this, connection, deadline, feed_.make_cursor()});
     MHD_Response* response = MHD_create_response_from_callback(
-        MHD_SIZE_UNKNOWN, kReadBlockBytes, &EventStreams::on_stream_read, &stream,
+        MHD_SIZE_UNKNOWN, kStreamChunkBytes, &EventStreams::on_stream_read, &stream,
         &EventStreams::on_stream_closed);
     if (response == nullptr) streams_.pop_back();
     return response;
@@ -111,16 +111,16 @@ class EventStreams {
   // Delivers new events to the streams. Call it no later than next_delivery_time().
   void deliver_events() {
     const Clock::time_point now = Clock::now();
-    if (!is_collecting_events_ || now < last_delivery_at_ + kDeliveryInterval) return;
+    if (!are_events_enabled_ || now < last_delivery_at_ + kDeliveryInterval) return;
     last_delivery_at_ = now;
-    if (streams_.empty() && now > last_stream_closed_at_ + kCollectionLingerTime) {
-      is_collecting_events_ = false;
+    if (streams_.empty() && now > last_stream_closed_at_ + kDisableEventsDelay) {
+      are_events_enabled_ = false;
       return set_events_enabled_(false);
     }
     if (feed_.collect_new_events()) {
-      last_event_at_ = now;
-    } else if (now > last_event_at_ + kKeepaliveInterval) {
-      last_event_at_ = now;
+      last_event_or_keepalive_at_ = now;
+    } else if (now > last_event_or_keepalive_at_ + kKeepaliveInterval) {
+      last_event_or_keepalive_at_ = now;
       feed_.add_keepalive();
     } else {
       return;
@@ -129,7 +129,7 @@ class EventStreams {
   }
 
   [[nodiscard]] std::optional<Clock::time_point> next_delivery_time() const {
-    if (!is_collecting_events_) return std::nullopt;
+    if (!are_events_enabled_) return std::nullopt;
     return last_delivery_at_ + kDeliveryInterval;
   }
 
@@ -149,14 +149,14 @@ class EventStreams {
  private:
   // How often new events are sent to browsers. Batching them saves CPU when many are connected.
   static constexpr std::chrono::milliseconds kDeliveryInterval{100};
-  // How long events are still collected after the last stream has closed. This avoids stopping and
-  // restarting the collection whenever a browser reconnects.
-  static constexpr std::chrono::milliseconds kCollectionLingerTime{2000};
+  // How long events stay enabled after the last stream has closed. This avoids disabling and
+  // enabling them whenever a browser reconnects.
+  static constexpr std::chrono::milliseconds kDisableEventsDelay{2000};
   static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
   // A client that reads nothing from its event stream for this long is disconnected.
   static constexpr std::chrono::milliseconds kStallTimeout{60'000};
   // How many bytes of an event stream libmicrohttpd requests at a time.
-  static constexpr std::size_t kReadBlockBytes = 8 * 1024;
+  static constexpr std::size_t kStreamChunkBytes = 8 * 1024;
   // Size of the kernel's send buffer for one stream. By default, the buffer can grow to several MB.
   static constexpr int kSendBufferBytes = 64 * 1024;
 
@@ -166,7 +166,7 @@ class EventStreams {
     MHD_Connection* connection;
     Clock::time_point& deadline;
     EventFeed::Cursor cursor;
-    bool has_sent_preamble = false;
+    bool has_sent_reconnect_delay = false;
     bool is_suspended = false;
   };
 
@@ -174,11 +174,12 @@ class EventStreams {
   // libmicrohttpd calls this when it can send more.
   static ssize_t on_stream_read(void* opaque_stream, std::uint64_t /*position*/, char* out,
                                 std::size_t size) {
-    constexpr std::string_view kPreamble = "retry: 1000\n\n";  // browsers reconnect after 1 s
+    constexpr std::string_view kReconnectDelayField =
+        "retry: 1000\n\n";  // browsers reconnect after 1 s
     auto& event_stream = *static_cast<Stream*>(opaque_stream);
     event_stream.deadline = Clock::now() + kStallTimeout;
-    if (!std::exchange(event_stream.has_sent_preamble, true)) {
-      return static_cast<ssize_t>(kPreamble.copy(out, size));
+    if (!std::exchange(event_stream.has_sent_reconnect_delay, true)) {
+      return static_cast<ssize_t>(kReconnectDelayField.copy(out, size));
     }
     const std::size_t bytes_read =
         event_stream.owner.feed_.read(event_stream.cursor, std::span(out, size));
@@ -199,9 +200,9 @@ class EventStreams {
   const std::function<void(bool)> set_events_enabled_;
   EventFeed feed_;
   std::list<Stream> streams_;
-  bool is_collecting_events_ = false;
+  bool are_events_enabled_ = false;
   Clock::time_point last_delivery_at_;
-  Clock::time_point last_event_at_;
+  Clock::time_point last_event_or_keepalive_at_;
   Clock::time_point last_stream_closed_at_;
 };
 
@@ -267,9 +268,9 @@ class HttpServer final : public HttpEndpoint {
     wake();
   }
 
-  void set_member_addresses(std::vector<std::string> addresses) override {
+  void set_member_http_addresses(std::vector<std::string> addresses) override {
     const std::lock_guard lock(mutex_);
-    access_rules_.member_addresses = std::move(addresses);
+    access_rules_.member_http_addresses = std::move(addresses);
   }
 
   void set_https_credentials(HttpsCredentials https_credentials) override {
@@ -362,7 +363,7 @@ class HttpServer final : public HttpEndpoint {
       const bool has_waited = try_wait_for_activity();
       apply_pending_https_credentials();
       if (is_stopping_) return;
-      adopt_published_metrics();
+      update_latest_metrics();
       resume_waiting_clients();
       if (has_password_changed_.exchange(false)) close_event_streams();
       streams_.deliver_events();
@@ -419,7 +420,7 @@ class HttpServer final : public HttpEndpoint {
 #endif
   }
 
-  void adopt_published_metrics() {
+  void update_latest_metrics() {
     const std::lock_guard lock(mutex_);
     if (incoming_metrics_.metrics == nullptr) return;
     latest_metrics_ = std::exchange(incoming_metrics_, {});
@@ -534,12 +535,12 @@ class HttpServer final : public HttpEndpoint {
          .host = header_value("Host"),
          .origin = header_value("Origin"),
          .authorization = header_value("Authorization"),
-         .has_valid_certificate = has_valid_certificate(connection),
+         .has_valid_client_certificate = has_valid_client_certificate(connection),
          .sec_fetch_site = header_value("Sec-Fetch-Site")},
         token == nullptr ? "" : token);
   }
 
-  [[nodiscard]] static bool has_valid_certificate(MHD_Connection* connection) {
+  [[nodiscard]] static bool has_valid_client_certificate(MHD_Connection* connection) {
     const MHD_ConnectionInfo* info =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
     if (info == nullptr || info->tls_session == nullptr) return false;
@@ -569,7 +570,7 @@ class HttpServer final : public HttpEndpoint {
                                             ? open_stream(client)
                                             : render_without_metrics(*page, access_rules);
       if (response.response == nullptr) return MHD_NO;
-      if (page->audience == Page::Audience::kAuthenticatedCrossOrigin)
+      if (page->access_level == Page::AccessLevel::kAuthenticatedCrossOrigin)
         add_cors_headers(response, request.origin);
       return queue_response(client, response);
     }
@@ -613,7 +614,7 @@ class HttpServer final : public HttpEndpoint {
                                                             bool has_fresh_metrics) {
     PageContext context;
     context.metrics = has_fresh_metrics ? latest_metrics_.metrics.get() : nullptr;
-    context.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
+    context.has_event_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_fresh_metrics) {
       return metrics_timeout_response_ = make_response(page.render(context), page.content_type);
     }
@@ -628,15 +629,16 @@ class HttpServer final : public HttpEndpoint {
                                                         const HttpAccessRules& access_rules) {
     PageContext context;
     const std::uint64_t loop_ran_at_ms = last_loop_activity_at_ms_.load(std::memory_order_relaxed);
-    context.has_loop_started = loop_ran_at_ms != 0;
-    context.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
+    context.has_event_loop_started = loop_ran_at_ms != 0;
+    context.event_loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
     if (page.required_input == Page::RequiredInput::kToken && !access_rules.password.empty()) {
       context.access_token = access_tokens_.issue(access_rules.password, now_secs());
     }
     if (page.required_input == Page::RequiredInput::kClusterPage) {
       context.cluster_page_html = kRaftPage;
-      context.content_security_policy = content_security_policy(
-          script_hashes_, access_rules.member_addresses, !https_credentials_.certificate.empty());
+      context.content_security_policy =
+          content_security_policy(script_hashes_, access_rules.member_http_addresses,
+                                  !https_credentials_.certificate.empty());
     }
     return make_response(page.render(context), page.content_type);
   }

@@ -254,7 +254,7 @@ class MetricsPageWriter {
   }
 
   void write() {
-    write_group_metrics();
+    write_raft_group_metrics();
     write_request_metrics();
     write_cluster_metrics();
     write_proposal_metrics();
@@ -265,7 +265,7 @@ class MetricsPageWriter {
   }
 
  private:
-  void write_group_metrics() {
+  void write_raft_group_metrics() {
     write_metric_per_group("raft_term", "gauge", "The current term", &GroupMetrics::term);
     write_metric_per_group("raft_is_leader", "gauge", "1 if this node leads the group",
                            &GroupMetrics::is_leader);
@@ -389,7 +389,7 @@ class MetricsPageWriter {
     const StoreStats& store_stats = node_metrics_.store_stats;
     writer_.begin_metric("storage_db_size_bytes", "gauge",
                          "The size of all data, logs and snapshots");
-    writer_.write_sample({{"node_id", node_id_label_}}, store_stats.size_bytes);
+    writer_.write_sample({{"node_id", node_id_label_}}, store_stats.rocksdb_size_bytes);
     const auto write_histogram = [&](std::string_view name, std::string_view help,
                                      const Histogram& durations) {
       writer_.begin_metric(name, "histogram", help);
@@ -398,7 +398,7 @@ class MetricsPageWriter {
     write_histogram("storage_snapshot_duration_seconds", "Building a snapshot",
                     store_stats.snapshot_build_durations);
     write_histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log",
-                    store_stats.sync_durations);
+                    store_stats.wal_sync_durations);
     write_histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
                     store_stats.apply_durations);
     write_gauge("seshat_live_bytes", "The estimated disk space of current data",
@@ -459,21 +459,23 @@ class MetricsPageWriter {
                 sql.has_database_copy ? 1 : 0);
     write_gauge("seshat_sql_copies", "Nodes that report a copy of the database",
                 sql.database_copy_count);
-    write_counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
+    write_counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_lsn);
     write_gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs",
                 sql.retained_wal_bytes);
     write_gauge("seshat_sql_replay_lag_bytes", "Committed WAL that this replica has not replayed",
                 sql.replay_lag_bytes);
     write_gauge("seshat_sql_connections", "Connected SQL clients", sql.connection_count);
     write_counter("seshat_sql_failures_total",
-                  "Failures of PostgreSQL, and of attempts to get a copy", sql.failure_count);
+                  "Failures of PostgreSQL, and of attempts to get a copy",
+                  sql.postgres_failure_count);
     write_gauge("seshat_sql_outbox_waiting",
                 "Transactions whose commands of at_commit have not run",
                 sql.outbox_pending_transaction_count);
     write_counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
-                  sql.outbox_executed_count);
+                  sql.outbox_executed_command_count);
     write_counter("seshat_sql_outbox_failed_total",
-                  "Commands of at_commit that ended with an error", sql.outbox_failed_count);
+                  "Commands of at_commit that ended with an error",
+                  sql.outbox_failed_command_count);
   }
 
   void write_process_metrics() {

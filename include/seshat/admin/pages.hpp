@@ -57,8 +57,8 @@ struct HttpRequest {
   std::string_view host = {};
   std::string_view origin = {};
   std::string_view authorization = {};
-  bool has_valid_certificate = false;  // the client presented a certificate signed by the CA
-  bool has_valid_token = false;        // the URL has a valid access token
+  bool has_valid_client_certificate = false;  // the client presented a certificate signed by the CA
+  bool has_valid_token = false;               // the URL has a valid access token
   // The Sec-Fetch-Site header, which tells whether another site caused the request. Old browsers
   // omit this header.
   std::string_view sec_fetch_site = {};
@@ -69,14 +69,14 @@ struct HttpAccessRules {
   std::vector<std::string> allowed_hosts;  // names allowed in the Host header, besides IP addresses
   std::string password;                    // empty: no password is required
   bool requires_client_certificate = false;
-  std::vector<std::string> member_addresses = {};  // the HTTP addresses of all nodes, if known
+  std::vector<std::string> member_http_addresses = {};  // the HTTP addresses of all nodes, if known
 };
 
 // The data from which pages are rendered.
 struct PageContext {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
-  bool has_loop_started = true;
-  std::uint64_t loop_inactive_ms = 0;  // time since the event loop last ran
+  bool has_event_loop_started = true;
+  std::uint64_t event_loop_inactive_ms = 0;  // time since the event loop last ran
   // The next three fields are set only for pages that need them (Page::required_input).
   std::string access_token = {};
   std::string_view cluster_page_html = {};
@@ -86,7 +86,7 @@ struct PageContext {
 // One path of the HTTP endpoint: who may request it, and how its response is rendered.
 struct Page {
   // Who may request a page.
-  enum class Audience : std::uint8_t {
+  enum class AccessLevel : std::uint8_t {
     kEveryone,
     kAuthenticated,  // clients that pass the configured password and certificate checks
     // Like kAuthenticated, but the web pages of other nodes are allowed too (CORS).
@@ -97,7 +97,7 @@ struct Page {
   enum class RequiredInput : std::uint8_t { kNothing, kMetrics, kToken, kClusterPage };
 
   std::string_view path;
-  Audience audience;
+  AccessLevel access_level;
   RequiredInput required_input;  // the part of PageContext that this page needs
   std::string_view content_type;
   PageResponse (*render)(const PageContext& context);  // null for an event stream
@@ -128,7 +128,7 @@ inline constexpr std::string_view kEventStreamContentType = "text/event-stream";
 inline PageResponse unavailable_response(const std::string& reason) { return {503, reason + "\n"}; }
 
 inline PageResponse no_metrics_response(const PageContext& context) {
-  return unavailable_response(context.has_loop_started
+  return unavailable_response(context.has_event_loop_started
                                   ? "the event loop of this node does not answer"
                                   : "this node is starting");
 }
@@ -136,10 +136,10 @@ inline PageResponse no_metrics_response(const PageContext& context) {
 // Answers /live: 503 if the event loop hangs. A starting node counts as alive, because loading its
 // data may take long and a restart would not help.
 inline PageResponse render_liveness(const PageContext& context) {
-  if (!context.has_loop_started || context.loop_inactive_ms < kEventLoopHangTimeoutMs)
+  if (!context.has_event_loop_started || context.event_loop_inactive_ms < kEventLoopHangTimeoutMs)
     return {200, "alive\n"};
   return unavailable_response("the event loop of this node has not run for " +
-                              std::to_string(context.loop_inactive_ms / 1000) + " s");
+                              std::to_string(context.event_loop_inactive_ms / 1000) + " s");
 }
 
 // Answers /health: succeeds if this node can reach a majority.
@@ -192,24 +192,24 @@ inline PageResponse render_access_token(const PageContext& context) {
 
 }  // namespace pages
 
-// All pages of the HTTP endpoint. Public pages (Audience::kEveryone) need no password, so they must
-// not show secrets.
+// All pages of the HTTP endpoint. Public pages (AccessLevel::kEveryone) need no password, so they
+// must not show secrets.
 inline constexpr std::array kPages = {
-    Page{"/live", Page::Audience::kEveryone, Page::RequiredInput::kNothing, pages::kTextContentType,
-         &pages::render_liveness},
-    Page{"/health", Page::Audience::kEveryone, Page::RequiredInput::kMetrics,
+    Page{"/live", Page::AccessLevel::kEveryone, Page::RequiredInput::kNothing,
+         pages::kTextContentType, &pages::render_liveness},
+    Page{"/health", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
          pages::kTextContentType, &pages::render_health},
-    Page{"/ready", Page::Audience::kEveryone, Page::RequiredInput::kMetrics,
+    Page{"/ready", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
          pages::kTextContentType, &pages::render_readiness},
-    Page{"/sql", Page::Audience::kEveryone, Page::RequiredInput::kMetrics, pages::kTextContentType,
-         &pages::render_sql_readiness},
-    Page{"/metrics", Page::Audience::kAuthenticated, Page::RequiredInput::kMetrics,
+    Page{"/sql", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
+         pages::kTextContentType, &pages::render_sql_readiness},
+    Page{"/metrics", Page::AccessLevel::kAuthenticated, Page::RequiredInput::kMetrics,
          pages::kPrometheusContentType, &pages::render_metrics},
-    Page{"/", Page::Audience::kAuthenticated, Page::RequiredInput::kClusterPage,
+    Page{"/", Page::AccessLevel::kAuthenticated, Page::RequiredInput::kClusterPage,
          pages::kHtmlContentType, &pages::render_cluster_page},
-    Page{"/events", Page::Audience::kAuthenticatedCrossOrigin, Page::RequiredInput::kNothing,
+    Page{"/events", Page::AccessLevel::kAuthenticatedCrossOrigin, Page::RequiredInput::kNothing,
          pages::kEventStreamContentType, nullptr},
-    Page{"/token", Page::Audience::kAuthenticatedCrossOrigin, Page::RequiredInput::kToken,
+    Page{"/token", Page::AccessLevel::kAuthenticatedCrossOrigin, Page::RequiredInput::kToken,
          pages::kJsonContentType, &pages::render_access_token},
 };
 
@@ -253,12 +253,13 @@ inline std::optional<HostPort> parse_origin(std::string_view origin) {
   return split_host_port(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
 
-// Returns whether `origin` names one of `member_addresses`, the HTTP addresses of all nodes. All
-// loopback hosts count as equal.
+// Returns whether `origin` names one of `member_http_addresses`, the HTTP addresses of all nodes.
+// All loopback hosts count as equal.
 inline bool is_member_origin(std::string_view origin,
-                             const std::vector<std::string>& member_addresses) {
+                             const std::vector<std::string>& member_http_addresses) {
   const std::optional<HostPort> origin_address = parse_origin(origin);
-  return origin_address && std::ranges::any_of(member_addresses, [&](const std::string& member) {
+  return origin_address &&
+         std::ranges::any_of(member_http_addresses, [&](const std::string& member) {
            const std::optional<HostPort> address = split_host_port(member);
            return address && address->port == origin_address->port &&
                   (equals_ignoring_case(address->host, origin_address->host) ||
@@ -318,22 +319,22 @@ inline std::string decode_basic_auth(std::string_view header) {
                         "or the host of node.advertise_addr or node.advertise_client_addr\n"};
   }
   const bool allows_member_origins =
-      page != nullptr && page->audience == Page::Audience::kAuthenticatedCrossOrigin;
+      page != nullptr && page->access_level == Page::AccessLevel::kAuthenticatedCrossOrigin;
   const bool is_origin_allowed =
       request.origin.empty() || admin_detail::is_same_origin(request.origin, request.host) ||
       (allows_member_origins &&
-       admin_detail::is_member_origin(request.origin, access_rules.member_addresses));
+       admin_detail::is_member_origin(request.origin, access_rules.member_http_addresses));
   if (!is_origin_allowed ||
       (allows_member_origins && admin_detail::is_cross_site_without_cors(request))) {
     return PageResponse{403, "pages of other web sites may not use this endpoint\n"};
   }
   if (page == nullptr) {
-    std::string text = "there is no such page; there are:";
-    for (const Page& known_page : kPages) text.append(" ").append(known_page.path);
-    return PageResponse{404, text + "\n"};
+    std::string not_found_message = "there is no such page; there are:";
+    for (const Page& known_page : kPages) not_found_message.append(" ").append(known_page.path);
+    return PageResponse{404, not_found_message + "\n"};
   }
-  if (page->audience == Page::Audience::kEveryone) return std::nullopt;
-  if (access_rules.requires_client_certificate && !request.has_valid_certificate) {
+  if (page->access_level == Page::AccessLevel::kEveryone) return std::nullopt;
+  if (access_rules.requires_client_certificate && !request.has_valid_client_certificate) {
     return PageResponse{403, "needs a client certificate signed by client.tls_ca_file\n"};
   }
   if (access_rules.password.empty() || has_correct_password) return std::nullopt;

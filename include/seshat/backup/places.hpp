@@ -49,15 +49,15 @@ class InputFile {
 
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
-    const std::size_t replayed_prefix_bytes =
+    const std::size_t bytes_from_cache =
         bytes_read_ < first_bytes_.size() ? first_bytes_.copy(buffer, size, bytes_read_) : 0;
-    Result<std::size_t> source_bytes =
-        rclone_ ? rclone_->read(buffer + replayed_prefix_bytes, size - replayed_prefix_bytes)
-                : read_up_to(file_.fd(), buffer + replayed_prefix_bytes,
-                             size - replayed_prefix_bytes, display_name_);
-    if (!source_bytes) return source_bytes;
-    bytes_read_ += replayed_prefix_bytes + *source_bytes;
-    return replayed_prefix_bytes + *source_bytes;
+    Result<std::size_t> bytes_from_input =
+        rclone_ ? rclone_->read(buffer + bytes_from_cache, size - bytes_from_cache)
+                : read_up_to(file_.fd(), buffer + bytes_from_cache, size - bytes_from_cache,
+                             display_name_);
+    if (!bytes_from_input) return bytes_from_input;
+    bytes_read_ += bytes_from_cache + *bytes_from_input;
+    return bytes_from_cache + *bytes_from_input;
   }
 
   // Restarts reading at the first byte. A pipe or a URL can't seek. To read one twice, call

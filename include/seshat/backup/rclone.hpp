@@ -55,9 +55,9 @@ class Rclone {
     constexpr const char* kLaunchScript =
         R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
     for (std::string& arg : args) {
-      Result<std::string> path = is_url(arg) ? url_to_rclone_path(arg) : arg;
-      if (!path) return path.error();
-      arg = *path;
+      Result<std::string> converted_arg = is_url(arg) ? url_to_rclone_path(arg) : arg;
+      if (!converted_arg) return converted_arg.error();
+      arg = *converted_arg;
     }
     args.insert(args.begin(), {"sh", "-c", kLaunchScript, "sh"});
     std::vector<char*> argv(args.size() + 1);
@@ -146,13 +146,15 @@ class Rclone {
   [[nodiscard]] std::string last_error_message() const {
     const off_t stderr_bytes = ::lseek(stderr_file_.fd(), 0, SEEK_END);
     const off_t tail_bytes = std::clamp<off_t>(stderr_bytes, 0, 1000);
-    std::string text(static_cast<std::size_t>(tail_bytes), '\0');
-    if (::pread(stderr_file_.fd(), text.data(), text.size(), stderr_bytes - tail_bytes) <= 0)
+    std::string stderr_tail(static_cast<std::size_t>(tail_bytes), '\0');
+    if (::pread(stderr_file_.fd(), stderr_tail.data(), stderr_tail.size(),
+                stderr_bytes - tail_bytes) <= 0)
       return "it gave no reason";
-    if (const std::size_t last_failure_at = text.rfind("Failed to"); last_failure_at != text.npos)
-      text.erase(0, last_failure_at);
-    std::ranges::replace(text, '\n', ' ');
-    return text.substr(0, text.find_last_not_of(' ') + 1);
+    if (const std::size_t last_failure_at = stderr_tail.rfind("Failed to");
+        last_failure_at != stderr_tail.npos)
+      stderr_tail.erase(0, last_failure_at);
+    std::ranges::replace(stderr_tail, '\n', ' ');
+    return stderr_tail.substr(0, stderr_tail.find_last_not_of(' ') + 1);
   }
 
   FileHandle socket_;

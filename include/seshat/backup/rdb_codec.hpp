@@ -57,18 +57,18 @@
 namespace seshat::backup {
 
 // The opcode of a function library, in an RDB file or in the payload of FUNCTION DUMP.
-inline constexpr std::uint8_t kRdbLibraryOpcode = 245;
+inline constexpr std::uint8_t kRdbFunctionLibraryOpcode = 245;
 
 // ---- Packed strings -----------------------------------------------------------------------------
 
 inline constexpr std::uint8_t kContainerEndMarker = 0xff;
 
 inline void unpack_intset(ByteCursor& in, std::vector<std::string>& out) {
-  const std::uint64_t integer_bytes = read_little_endian(in.read_bytes(4));
-  if (integer_bytes != 2 && integer_bytes != 4 && integer_bytes != 8) in.mark_damaged();
+  const std::uint64_t bytes_per_integer = read_little_endian(in.read_bytes(4));
+  if (bytes_per_integer != 2 && bytes_per_integer != 4 && bytes_per_integer != 8) in.mark_damaged();
   std::uint64_t count = read_little_endian(in.read_bytes(4));
   for (; count > 0 && !in.is_damaged(); --count)
-    out.push_back(in.read_integer_as_text(integer_bytes));
+    out.push_back(in.read_integer_as_text(bytes_per_integer));
 }
 
 // Returns the size (1 to 5 bytes) of the "backlen" field after a listpack element. That field
@@ -98,8 +98,8 @@ inline std::string read_listpack_element(ByteCursor& in, std::uint8_t encoding_b
   if (encoding_byte < 0xc0) return read_string_element(1, encoding_byte & 0x3fU);
   if (encoding_byte < 0xe0) {
     encoded_size_bytes = 2;
-    const int bits = (encoding_byte & 0x1f) << 8 | in.read_byte();
-    return std::to_string(bits < 0x1000 ? bits : bits - 0x2000);
+    const int unsigned_value = (encoding_byte & 0x1f) << 8 | in.read_byte();
+    return std::to_string(unsigned_value < 0x1000 ? unsigned_value : unsigned_value - 0x2000);
   }
   if (encoding_byte < 0xf0) {
     const std::uint64_t high_bits = encoding_byte & 0xfU;
@@ -190,7 +190,7 @@ class ListpackBuilder {
       append_little_endian(encoded_elements_, size, 4);
     }
     encoded_elements_ += string;
-    append_backlen(encoded_elements_.size() - element_offset);
+    finish_element(encoded_elements_.size() - element_offset);
   }
 
   void add_integer(std::int64_t number) {
@@ -201,7 +201,7 @@ class ListpackBuilder {
       encoded_elements_ += '\xf4';
       append_little_endian(encoded_elements_, static_cast<std::uint64_t>(number), 8);
     }
-    append_backlen(encoded_elements_.size() - element_offset);
+    finish_element(encoded_elements_.size() - element_offset);
   }
 
   // Appends all elements of `other`.
@@ -212,11 +212,11 @@ class ListpackBuilder {
 
   [[nodiscard]] std::string serialize() const {
     constexpr std::size_t kHeaderBytes = 6;
-    constexpr std::uint64_t kMaxStoredCount = 65'535;  // a larger count is stored as this value
+    constexpr std::uint64_t kMaxCountInHeader = 65'535;  // a larger count is stored as this value
     std::string bytes;
     append_little_endian(bytes, kHeaderBytes + encoded_elements_.size() + 1, 4);
-    append_little_endian(bytes, element_count_ < kMaxStoredCount ? element_count_ : kMaxStoredCount,
-                         2);
+    append_little_endian(
+        bytes, element_count_ < kMaxCountInHeader ? element_count_ : kMaxCountInHeader, 2);
     bytes += encoded_elements_;
     return bytes += '\xff';
   }
@@ -225,11 +225,12 @@ class ListpackBuilder {
   // Ends a listpack element with its "backlen" field, which stores the element's size for reading
   // backwards. The field has 7 bits per byte, most significant first. All bytes but the first have
   // the highest bit set.
-  void append_backlen(std::size_t element_size_bytes) {
+  void finish_element(std::size_t element_size_bytes) {
     const int backlen_bytes = backlen_size_bytes(element_size_bytes);
     for (int i = backlen_bytes - 1; i >= 0; --i) {
-      const std::size_t bits = element_size_bytes >> (7 * i) & 127;
-      encoded_elements_ += static_cast<char>(i == backlen_bytes - 1 ? bits : bits | 128);
+      const std::size_t seven_bit_group = element_size_bytes >> (7 * i) & 127;
+      encoded_elements_ +=
+          static_cast<char>(i == backlen_bytes - 1 ? seven_bit_group : seven_bit_group | 128);
     }
     ++element_count_;
   }
@@ -249,7 +250,7 @@ class ListpackBuilder {
 //                 next byte is added to n. d has 13 bits; the last byte holds the low 8.
 [[nodiscard]] inline bool decompress_lzf(std::string_view compressed, std::size_t size,
                                          std::string& out) {
-  const std::size_t start_offset = out.size();
+  const std::size_t out_size_before = out.size();
   const auto take_byte = [&compressed] {
     const auto byte = static_cast<unsigned char>(compressed.front());
     compressed.remove_prefix(1);
@@ -257,25 +258,25 @@ class ListpackBuilder {
   };
   while (!compressed.empty()) {
     const std::size_t control_byte = take_byte();
-    const std::size_t remaining_bytes = size - (out.size() - start_offset);
-    std::size_t copy_bytes = control_byte >> 5;
-    if (copy_bytes == 0) {
-      copy_bytes = control_byte + 1;
-      if (copy_bytes > compressed.size() || copy_bytes > remaining_bytes) return false;
-      out += compressed.substr(0, copy_bytes);
-      compressed.remove_prefix(copy_bytes);
+    const std::size_t output_bytes_left = size - (out.size() - out_size_before);
+    std::size_t bytes_to_copy = control_byte >> 5;
+    if (bytes_to_copy == 0) {
+      bytes_to_copy = control_byte + 1;
+      if (bytes_to_copy > compressed.size() || bytes_to_copy > output_bytes_left) return false;
+      out += compressed.substr(0, bytes_to_copy);
+      compressed.remove_prefix(bytes_to_copy);
       continue;
     }
-    if (compressed.size() < (copy_bytes == 7 ? 2U : 1U)) return false;
-    if (copy_bytes == 7) copy_bytes += take_byte();
-    copy_bytes += 2;
+    if (compressed.size() < (bytes_to_copy == 7 ? 2U : 1U)) return false;
+    if (bytes_to_copy == 7) bytes_to_copy += take_byte();
+    bytes_to_copy += 2;
     const std::size_t back_reference_distance = ((control_byte & 0x1f) << 8 | take_byte()) + 1;
-    if (back_reference_distance > out.size() - start_offset || copy_bytes > remaining_bytes)
+    if (back_reference_distance > out.size() - out_size_before || bytes_to_copy > output_bytes_left)
       return false;
     // Copy byte by byte, because the source may overlap the bytes being appended.
-    for (; copy_bytes > 0; --copy_bytes) out += out[out.size() - back_reference_distance];
+    for (; bytes_to_copy > 0; --bytes_to_copy) out += out[out.size() - back_reference_distance];
   }
-  return out.size() - start_offset == size;
+  return out.size() - out_size_before == size;
 }
 
 // A buffered reader for the numbers and strings of the RDB format. It remembers its first error.
@@ -294,11 +295,11 @@ class RdbInput {
   }
 
   // Default limit for the size of a string: twice Redis' default of 512 MB.
-  static constexpr std::uint64_t kMaxStringSizeBytes = std::uint64_t{1} << 30;
+  static constexpr std::uint64_t kDefaultMaxStringBytes = std::uint64_t{1} << 30;
 
   // Creates a reader that gets its bytes from `read`. A string longer than `max_string_size_bytes`
   // is treated as corruption. The limit also applies after decompression.
-  explicit RdbInput(ReadCallback read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
+  explicit RdbInput(ReadCallback read, std::uint64_t max_string_size_bytes = kDefaultMaxStringBytes)
       : read_callback_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
   [[nodiscard]] bool is_valid() const { return !first_error_; }
@@ -317,7 +318,7 @@ class RdbInput {
   }
 
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
-  static constexpr std::uint64_t kWorkPerElement = 60;
+  static constexpr std::uint64_t kWorkUnitsPerElement = 60;
   // Limits the total CPU cost of reading. Even a small input can unpack to very many elements.
   void set_work_limit(std::uint64_t max_work_units) { max_work_units_ = max_work_units; }
   // Adds to the CPU cost of reading. Reading fails once the cost exceeds the work limit.
@@ -331,9 +332,9 @@ class RdbInput {
   [[nodiscard]] bool unpack_elements(void (*unpack)(ByteCursor&, std::vector<std::string>&),
                                      std::string_view packed, std::vector<std::string>& out) {
     if (!is_valid()) return false;
-    ByteCursor in(packed, (max_work_units_ - used_work_units_) / kWorkPerElement);
+    ByteCursor in(packed, (max_work_units_ - used_work_units_) / kWorkUnitsPerElement);
     unpack(in, out);
-    charge_work(kWorkPerElement * in.read_call_count());
+    charge_work(kWorkUnitsPerElement * in.read_call_count());
     return !in.is_damaged() && in.is_at_end();
   }
 
@@ -362,9 +363,9 @@ class RdbInput {
     if (prefix.length_or_encoding > 3) return report_corruption("a string has an unknown encoding");
     const std::size_t size_bytes = std::size_t{1} << prefix.length_or_encoding;
     const std::size_t unused_bits = 64 - 8 * size_bytes;
-    const std::uint64_t bits = read_little_endian(size_bytes) << unused_bits;
+    const std::uint64_t left_aligned_bits = read_little_endian(size_bytes) << unused_bits;
     // Shift right as a signed number, to sign-extend the integer to 64 bits.
-    out = std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
+    out = std::to_string(static_cast<std::int64_t>(left_aligned_bits) >> unused_bits);
   }
 
   // Appends the next `size_bytes` bytes to `out`. Unlike read_string(), this function does not
@@ -436,14 +437,14 @@ class RdbInput {
 
   void read_compressed_string(std::string& out) {
     const std::uint64_t compressed_size_bytes = read_length();
-    const std::uint64_t size_bytes = read_length();
-    if (size_bytes > max_string_size_bytes_) {
+    const std::uint64_t uncompressed_size_bytes = read_length();
+    if (uncompressed_size_bytes > max_string_size_bytes_) {
       return report_corruption("a string has an impossible length");
     }
-    charge_work(2 * size_bytes);
+    charge_work(2 * uncompressed_size_bytes);
     std::string compressed;
     read_bytes(compressed_size_bytes, compressed);
-    if (is_valid() && !decompress_lzf(compressed, size_bytes, out)) {
+    if (is_valid() && !decompress_lzf(compressed, uncompressed_size_bytes, out)) {
       report_corruption("a string can't be decompressed");
     }
   }
@@ -451,8 +452,8 @@ class RdbInput {
   // Consumes and returns 1 to `max_bytes` bytes, or none after an error. The returned view is valid
   // until the next read from this input.
   [[nodiscard]] std::string_view read_chunk(std::uint64_t max_bytes) {
-    constexpr std::uint64_t kWorkPerRead = 20;
-    charge_work(kWorkPerRead);
+    constexpr std::uint64_t kWorkUnitsPerRead = 20;
+    charge_work(kWorkUnitsPerRead);
     if (is_valid() && consumed_bytes_ == buffer_.size()) refill_buffer();
     if (is_valid() && buffer_.empty()) {
       fail(Error{"the file is incomplete: it ends after " +
@@ -510,8 +511,8 @@ inline void append_rdb_string(std::string_view string, std::string& out) {
   out += string;
 }
 
-inline void append_rdb_library(std::string_view code, std::string& out) {
-  out += static_cast<char>(kRdbLibraryOpcode);
+inline void append_rdb_function_library(std::string_view code, std::string& out) {
+  out += static_cast<char>(kRdbFunctionLibraryOpcode);
   append_rdb_string(code, out);
 }
 

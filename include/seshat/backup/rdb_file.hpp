@@ -57,7 +57,7 @@ namespace detail {
 enum RdbOpcode : std::uint8_t {
   kFirstOpcode = 240,  // smaller codes are value types
   kSlotInfo = 244,
-  kFunctionLibrary = kRdbLibraryOpcode,
+  kFunctionLibrary = kRdbFunctionLibraryOpcode,
   kModuleAux = 247,
   kIdleTime = 248,
   kLfuFrequency = 249,
@@ -121,8 +121,8 @@ inline void skip_array(RdbInput& input) {
   if (input.read_length() != 0) skip_length_encoded_ints(input, 1);
   for (; elements_left > 0 && input.is_valid(); --elements_left) {
     skip_length_encoded_ints(input, 1);
-    const std::uint64_t kind = input.read_length();
-    kind == 1 || kind == 2 ? input.skip_bytes(8) : input.skip_string();
+    const std::uint64_t element_kind = input.read_length();
+    element_kind == 1 || element_kind == 2 ? input.skip_bytes(8) : input.skip_string();
   }
 }
 
@@ -208,8 +208,9 @@ class RdbReader final : public RecordSource {
     }
     if (!input_.is_valid()) return;
     const char* end = header.data() + header.size();
-    const auto parsed = std::from_chars(end - (header.starts_with('R') ? 4 : 3), end, rdb_version_);
-    if (parsed.ptr != end)
+    const auto version_parse_result =
+        std::from_chars(end - (header.starts_with('R') ? 4 : 3), end, rdb_version_);
+    if (version_parse_result.ptr != end)
       return input_.report_corruption("the version of the format is not a number");
     while (input_.is_valid()) {
       const std::uint8_t opcode_or_type = input_.read_byte();
@@ -353,7 +354,7 @@ class RdbWriter final : public RecordSink {
       if (Result<void> end_key_result = end_key(); !end_key_result) return end_key_result;
     }
     if (record.type == RecordType::kLibrary) {
-      append_rdb_library(record.value, buffer_);
+      append_rdb_function_library(record.value, buffer_);
     } else if (record.type == RecordType::kStream) {
       if (Result<void> add_result = add_stream_items(record); !add_result) return add_result;
     } else if (is_collection(record.type)) {

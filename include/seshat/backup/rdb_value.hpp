@@ -170,7 +170,7 @@ class RdbStreamReader {
       } else if (groups_left_ > 0) {
         --groups_left_;
         read_consumer_group();
-      } else if (std::exchange(has_producer_state_to_skip_, false)) {
+      } else if (std::exchange(has_idempotency_state_to_skip_, false)) {
         skip_idempotent_producers();
       } else {
         return false;
@@ -306,7 +306,7 @@ class RdbStreamReader {
   }
   void enqueue_stream_item(const StreamItem& item) {
     queued_items_.push_back(serialize_stream_item(item));
-    input_.charge_work(RdbInput::kWorkPerElement * item.size() + queued_items_.back().size());
+    input_.charge_work(RdbInput::kWorkUnitsPerElement * item.size() + queued_items_.back().size());
   }
   [[nodiscard]] StreamEntryId read_length_encoded_id() {
     return {input_.read_length(), input_.read_length()};
@@ -339,7 +339,7 @@ class RdbStreamReader {
   StreamEntryId last_entry_id_;
   std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
-  bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // XADD's IDMP option
+  bool has_idempotency_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // XADD's IDMP option
   // Whether the consumer group's XNACK list (pending entries without a consumer) is still unread.
   bool has_xnack_list_to_read_ = false;
   std::uint64_t groups_left_ = 0;
@@ -362,7 +362,7 @@ class RdbStreamWriter {
   RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_at_ms,
                   std::string& out)
       : rdb_type_(type), stream_length_(length), consumer_seen_at_ms_(seen_at_ms) {
-    append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
+    append_rdb_length((length + kEntriesPerStreamNode - 1) / kEntriesPerStreamNode, out);
   }
 
   // Adds one serialized StreamItem. Entries are buffered, and appended to `out` whenever a listpack
@@ -393,7 +393,7 @@ class RdbStreamWriter {
 
  private:
   // The maximum number of stream entries in one stream node (a listpack).
-  static constexpr std::uint64_t kEntriesPerNode = 100;
+  static constexpr std::uint64_t kEntriesPerStreamNode = 100;
 
   struct PendingEntry {
     std::uint64_t delivered_at_ms = 0;
@@ -410,7 +410,7 @@ class RdbStreamWriter {
     const std::optional<StreamEntryId> id = parse_entry_id(item[1]);
     if (!id || item.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
-    if (node_entry_count_ == 0) node_first_entry_id_ = *id;
+    if (buffered_entry_count_ == 0) node_first_entry_id_ = *id;
     const std::uint64_t field_count = item.size() / 2 - 1;
     buffered_entries_.add_integer(0);  // flags
     buffered_entries_.add_integer(
@@ -421,7 +421,7 @@ class RdbStreamWriter {
     for (std::size_t i = 2; i < item.size(); ++i) buffered_entries_.add_string(item[i]);
     buffered_entries_.add_integer(static_cast<std::int64_t>(4 + 2 * field_count));
     ++entry_count_;
-    if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_)
+    if (++buffered_entry_count_ == kEntriesPerStreamNode || entry_count_ == stream_length_)
       write_stream_node(out);
     return true;
   }
@@ -430,14 +430,14 @@ class RdbStreamWriter {
   // holds the entry count; its other fields are zero.
   void write_stream_node(std::string& out) {
     ListpackBuilder listpack;
-    listpack.add_integer(static_cast<std::int64_t>(node_entry_count_));
+    listpack.add_integer(static_cast<std::int64_t>(buffered_entry_count_));
     for (int i = 0; i < 3; ++i) listpack.add_integer(0);
     listpack.append(std::exchange(buffered_entries_, {}));
     std::string raw_first_id;
     rdb_stream_detail::append_raw_entry_id(node_first_entry_id_, raw_first_id);
     append_rdb_string(raw_first_id, out);
     append_rdb_string(listpack.serialize(), out);
-    node_entry_count_ = 0;
+    buffered_entry_count_ = 0;
   }
 
   [[nodiscard]] bool add_metadata_item(const StreamItem& item) {
@@ -503,7 +503,7 @@ class RdbStreamWriter {
   std::uint64_t entry_count_ = 0;  // number of entries added so far
   ListpackBuilder buffered_entries_;
   StreamEntryId node_first_entry_id_;  // id of the first entry in `buffered_entries_`
-  std::uint64_t node_entry_count_ = 0;
+  std::uint64_t buffered_entry_count_ = 0;
   StreamEntryId first_id_;
   // Set by add_metadata_item().
   std::optional<StreamEntryId> last_id_;
@@ -603,10 +603,10 @@ class RdbElementReader {
       return true;
     }
     const bool has_field_expiry = type() == RecordType::kExpiringHash;
-    const bool is_expiry_first =
+    const bool is_expiry_before_field =
         has_field_expiry && encoding_.unpack == nullptr && !is_valkey_format_;
     const std::uint64_t expiry_offset_ms =
-        is_expiry_first && elements_or_containers_left_ > 0 ? input_.read_length() : 0;
+        is_expiry_before_field && elements_or_containers_left_ > 0 ? input_.read_length() : 0;
     if (!next_string(element_name_)) return false;
     element = {element_name_};
     if (is_hash(type())) {
@@ -614,7 +614,7 @@ class RdbElementReader {
       element.value = element_value_;
     }
     if (expiry_offset_ms != 0) element.expires_at_ms = expiry_base_ms_ + expiry_offset_ms - 1;
-    if (has_field_expiry && !is_expiry_first) element.expires_at_ms = read_field_expiry_ms();
+    if (has_field_expiry && !is_expiry_before_field) element.expires_at_ms = read_field_expiry_ms();
     if (type() == RecordType::kSortedSet) element.score = next_score();
     if (std::isnan(element.score)) report_corruption();
     return input_.is_valid();
@@ -649,8 +649,9 @@ class RdbElementReader {
       }
       if (elements_or_containers_left_ == 0) return false;
       if (encoding_.unpack == nullptr) {
-        const bool is_field = is_hash(type()) && &out == &element_name_;
-        if (!is_field) --elements_or_containers_left_;  // a field and its value are one element
+        const bool is_hash_field_name = is_hash(type()) && &out == &element_name_;
+        if (!is_hash_field_name)
+          --elements_or_containers_left_;  // a field and its value are one element
         input_.read_string(out);
         return input_.is_valid();
       }
@@ -703,10 +704,10 @@ class RdbElementReader {
     next_unpacked_index_ = 0;
     unpacked_elements_.clear();
     constexpr std::uint64_t kPlainQuicklistNode = 1;
-    const bool is_plain_node =
+    const bool is_single_element_node =
         encoding_.type_byte == kRdbTypeQuicklist2 && input_.read_length() == kPlainQuicklistNode;
     input_.read_string(element_value_);
-    if (is_plain_node) return unpacked_elements_.push_back(element_value_);
+    if (is_single_element_node) return unpacked_elements_.push_back(element_value_);
     if (!input_.unpack_elements(encoding_.unpack, element_value_, unpacked_elements_))
       report_corruption();
   }
@@ -732,7 +733,7 @@ class RdbElementReader {
 
 // Returns the RDB format version of a DUMP payload (kv/dumps.hpp), or 0 if the payload is too
 // short.
-[[nodiscard]] inline std::uint64_t dump_payload_version(std::string_view payload) {
+[[nodiscard]] inline std::uint64_t dump_payload_rdb_version(std::string_view payload) {
   return payload.size() < 10 ? 0 : read_little_endian(payload.substr(payload.size() - 10, 2));
 }
 

@@ -440,8 +440,9 @@ class ByteCursor {
   // Reads a signed little-endian integer, and returns it as decimal text.
   [[nodiscard]] std::string read_integer_as_text(std::size_t size_bytes) {
     const std::size_t unused_bits = 64 - 8 * size_bytes;
-    const std::uint64_t bits = read_little_endian(read_bytes(size_bytes)) << unused_bits;
-    return std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
+    const std::uint64_t left_aligned_bits = read_little_endian(read_bytes(size_bytes))
+                                            << unused_bits;
+    return std::to_string(static_cast<std::int64_t>(left_aligned_bits) >> unused_bits);
   }
 
  private:

@@ -65,8 +65,8 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns the fixed-size trailer of an SQL backup file. The trailer holds the file's checksum and
 // the time of the matching key-value backup (`kv_backup_info`).
-[[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& kv_backup_info,
-                                                  std::uint32_t checksum) {
+[[nodiscard]] inline std::string encode_sql_file_trailer(const BackupInfo& kv_backup_info,
+                                                         std::uint32_t checksum) {
   const std::string text = "keys taken at " + std::to_string(kv_backup_info.taken_at_ms) +
                            " ms, crc32c " + std::to_string(checksum) + "\n";
   return encode_tar_member(kSqlTrailerFileName, text) + std::string(1024, '\0');
@@ -77,7 +77,7 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 [[nodiscard]] inline Result<void> copy_and_verify_sql_file(
     InputFile& file, const BackupInfo& kv_backup_info,
     const std::function<Result<void>(std::string_view)>& write) {
-  const std::size_t trailer_bytes = sql_file_trailer(kv_backup_info, 0).size();
+  const std::size_t trailer_bytes = encode_sql_file_trailer(kv_backup_info, 0).size();
   std::uint32_t checksum = 0;
   std::string chunk;
   for (bool is_trailer = false; !is_trailer;) {
@@ -85,13 +85,13 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
     is_trailer = remaining_bytes <= trailer_bytes;
     chunk.resize(is_trailer ? remaining_bytes
                             : std::min<std::uint64_t>(remaining_bytes - trailer_bytes, 1 << 20));
-    const Result<std::size_t> chunk_bytes = file.read(chunk.data(), chunk.size());
-    if (!chunk_bytes) return chunk_bytes.error();
-    if (*chunk_bytes != chunk.size()) return Error{file.name() + " has changed while it was read"};
+    const Result<std::size_t> read_result = file.read(chunk.data(), chunk.size());
+    if (!read_result) return read_result.error();
+    if (*read_result != chunk.size()) return Error{file.name() + " has changed while it was read"};
     if (!is_trailer) checksum = crc32c(chunk, checksum);
     if (Result<void> write_result = write(chunk); !write_result) return write_result;
   }
-  if (chunk == sql_file_trailer(kv_backup_info, checksum)) return {};
+  if (chunk == encode_sql_file_trailer(kv_backup_info, checksum)) return {};
   return Error{file.name() + " is damaged or incomplete, or it belongs to another backup"};
 }
 

@@ -126,10 +126,10 @@ class BudgetedMap final : public BudgetedRows<const OrderedMap> {
     });
     return is_over_budget_ ? Lookup::kNotInMemory : lookup;
   }
-  [[nodiscard]] Lookup scan_with_tombstone_limit(
+  [[nodiscard]] Lookup scan_with_tombstone_callback(
       std::string_view from, std::string_view to, const ScanVisitor& visit,
       const TombstoneRunCallback& on_tombstone_run) const override {
-    return rows_.scan_with_tombstone_limit(from, to, visit, on_tombstone_run);
+    return rows_.scan_with_tombstone_callback(from, to, visit, on_tombstone_run);
   }
 };
 
@@ -143,7 +143,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   // Counts `bytes` against the memory limit, and returns false if the budget is exceeded. Do not
   // call this for row values; put() counts those.
   bool charge_memory(std::uint64_t bytes) {
-    extra_memory_bytes_ += bytes;
+    non_value_memory_bytes_ += bytes;
     return enforce_memory_limit();
   }
   // Counts a changed row's key and a fixed overhead against the memory limit. The row's value is
@@ -160,13 +160,13 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   void put(std::string_view key, std::string_view value) override {
     const auto [changed_row, is_first_change] =
         value_sizes_by_row_hash_.try_emplace(hash_row_key(key));
-    std::size_t& recorded_value_bytes = changed_row->second;
+    std::size_t& last_row_value_bytes = changed_row->second;
     (void)charge_work(is_first_change ? kWorkPerChangedRow + value.size()
                                       : kWorkPerLookup + value.size() / 4);
     if (is_first_change) charge_row_overhead(key);
     changed_value_bytes_ += value.size();
-    changed_value_bytes_ -= recorded_value_bytes;
-    recorded_value_bytes = value.size();
+    changed_value_bytes_ -= last_row_value_bytes;
+    last_row_value_bytes = value.size();
     // Skip the write once the budget is exceeded. The log entry's changes will be discarded anyway,
     // and buffering them could take much memory.
     if (enforce_memory_limit()) rows_.put(key, value);
@@ -202,8 +202,8 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   // Sets `is_over_budget_` if the memory limit is exceeded. Returns true if still within the
   // budget.
   bool enforce_memory_limit() {
-    is_over_budget_ =
-        is_over_budget_ || changed_value_bytes_ + extra_memory_bytes_ > budget_.max_memory_bytes;
+    is_over_budget_ = is_over_budget_ ||
+                      changed_value_bytes_ + non_value_memory_bytes_ > budget_.max_memory_bytes;
     return !is_over_budget_;
   }
 
@@ -211,7 +211,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   HashMap<std::uint64_t, std::size_t> value_sizes_by_row_hash_;
   std::uint64_t changed_value_bytes_ = 0;
   // The memory that charge_memory() has charged, in addition to the changed rows.
-  std::uint64_t extra_memory_bytes_ = 0;
+  std::uint64_t non_value_memory_bytes_ = 0;
 };
 
 }  // namespace seshat

@@ -84,15 +84,15 @@ inline void append_quoted_string(std::string& out, std::string_view text) {
   constexpr std::string_view kEscapeLetters = "\\\"nrtab";
   out += '"';
   for (const char c : text) {
-    const auto code = static_cast<unsigned char>(c);
+    const auto byte_value = static_cast<unsigned char>(c);
     if (const std::size_t escape_index = kCharsToEscape.find(c);
         escape_index != std::string_view::npos) {
       out += {'\\', kEscapeLetters[escape_index]};
-    } else if (code >= 0x20 && code < 0x7F) {
+    } else if (byte_value >= 0x20 && byte_value < 0x7F) {
       out += c;
     } else {
       out += "\\x";
-      append_hex(out, code, 2);
+      append_hex(out, byte_value, 2);
     }
   }
   out += '"';

@@ -36,9 +36,9 @@ namespace seshat {
   }
   bool ok = true;
   const auto try_skip = [&](std::string_view prefix) {
-    const bool is_present = text.starts_with(prefix);
-    if (is_present) text.remove_prefix(prefix.size());
-    return is_present;
+    const bool has_prefix = text.starts_with(prefix);
+    if (has_prefix) text.remove_prefix(prefix.size());
+    return has_prefix;
   };
   const auto starts_with_digit = [&] { return !text.empty() && text[0] >= '0' && text[0] <= '9'; };
   const auto take_number = [&](std::size_t digit_count, unsigned max_value) {

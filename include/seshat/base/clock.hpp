@@ -59,8 +59,8 @@ class RateLimiter {
   // Counts an event, and returns false if it exceeds the limit of the current second. The count
   // restarts at each whole second of `now_us`. All calls must take `now_us` from the same clock.
   [[nodiscard]] bool try_acquire(std::uint64_t now_us) {
-    const std::uint64_t second = now_us / 1'000'000;
-    if (std::exchange(current_second_, second) != second) events_this_second_ = 0;
+    const std::uint64_t now_secs = now_us / 1'000'000;
+    if (std::exchange(current_second_, now_secs) != now_secs) events_this_second_ = 0;
     return ++events_this_second_ <= max_per_second_;
   }
 

@@ -22,11 +22,11 @@
 
 namespace seshat {
 
-using Sha1 = std::array<std::uint32_t, 5>;
-using Sha256 = std::array<std::uint32_t, 8>;
+using Sha1Digest = std::array<std::uint32_t, 5>;
+using Sha256Digest = std::array<std::uint32_t, 8>;
 
-[[nodiscard]] Sha1 sha1(std::string_view bytes);
-[[nodiscard]] Sha256 sha256(std::string_view bytes);
+[[nodiscard]] Sha1Digest sha1(std::string_view bytes);
+[[nodiscard]] Sha256Digest sha256(std::string_view bytes);
 
 // Returns `hash` as lower-case hexadecimal digits.
 template <std::size_t kWordCount>
@@ -47,12 +47,12 @@ template <std::size_t kWordCount>
 [[nodiscard]] inline bool constant_time_equals(std::string_view candidate,
                                                std::string_view secret) {
   std::size_t difference = candidate.size() ^ secret.size();
-  const std::string_view padded_secret = secret.empty() ? std::string_view("\0", 1) : secret;
+  const std::string_view nonempty_secret = secret.empty() ? std::string_view("\0", 1) : secret;
   std::size_t secret_index = 0;
   for (const char byte : candidate) {
-    difference |=
-        static_cast<unsigned char>(byte) ^ static_cast<unsigned char>(padded_secret[secret_index]);
-    secret_index = secret_index + 1 == padded_secret.size() ? 0 : secret_index + 1;
+    difference |= static_cast<unsigned char>(byte) ^
+                  static_cast<unsigned char>(nonempty_secret[secret_index]);
+    secret_index = secret_index + 1 == nonempty_secret.size() ? 0 : secret_index + 1;
   }
   return difference == 0;
 }
@@ -76,7 +76,7 @@ std::array<std::uint32_t, kRoundCount> initial_message_schedule(std::string_view
   return words;
 }
 
-inline void process_block(std::string_view block, Sha1& state) {
+inline void process_block(std::string_view block, Sha1Digest& state) {
   std::array<std::uint32_t, 80> words = initial_message_schedule<80>(block);
   for (std::size_t i = 16; i < words.size(); ++i) {
     words[i] = std::rotl(words[i - 3] ^ words[i - 8] ^ words[i - 14] ^ words[i - 16], 1);
@@ -114,7 +114,7 @@ inline constexpr std::array<std::uint32_t, 64> kSha256RoundConstants = {
     0x19a4c116, 0x1e376c08, 0x2748774c, 0x34b0bcb5, 0x391c0cb3, 0x4ed8aa4a, 0x5b9cca4f, 0x682e6ff3,
     0x748f82ee, 0x78a5636f, 0x84c87814, 0x8cc70208, 0x90befffa, 0xa4506ceb, 0xbef9a3f7, 0xc67178f2};
 
-inline void process_block(std::string_view block, Sha256& state) {
+inline void process_block(std::string_view block, Sha256Digest& state) {
   std::array<std::uint32_t, 64> words = initial_message_schedule<64>(block);
   for (std::size_t i = 16; i < words.size(); ++i) {
     const std::uint32_t a = words[i - 15];
@@ -137,7 +137,7 @@ inline void process_block(std::string_view block, Sha256& state) {
     b = a;
     a = t1 + t2;
   }
-  const Sha256 working_variables = {a, b, c, d, e, f, g, h};
+  const Sha256Digest working_variables = {a, b, c, d, e, f, g, h};
   for (std::size_t i = 0; i < state.size(); ++i) state[i] += working_variables[i];
 }
 
@@ -162,13 +162,13 @@ State pad_and_hash(std::string_view bytes, State state) {
 
 }  // namespace crypto_detail
 
-inline Sha1 sha1(std::string_view bytes) {
-  return crypto_detail::pad_and_hash<Sha1>(
+inline Sha1Digest sha1(std::string_view bytes) {
+  return crypto_detail::pad_and_hash<Sha1Digest>(
       bytes, {0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476, 0xc3d2e1f0});
 }
 
-inline Sha256 sha256(std::string_view bytes) {
-  return crypto_detail::pad_and_hash<Sha256>(
+inline Sha256Digest sha256(std::string_view bytes) {
+  return crypto_detail::pad_and_hash<Sha256Digest>(
       bytes, {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab,
               0x5be0cd19});
 }

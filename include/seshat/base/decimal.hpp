@@ -67,9 +67,9 @@ class Decimal {
 inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_view digits,
                                                                   int exponent) {
   FixedPoint fixed_point = 0;
-  const std::size_t point_index = std::min(digits.find('.'), digits.size());
+  const std::size_t decimal_point_index = std::min(digits.find('.'), digits.size());
   // The next digit has the weight 10^(decimal_place - 1).
-  int decimal_place = kDecimalPlaces + exponent + static_cast<int>(point_index);
+  int decimal_place = kDecimalPlaces + exponent + static_cast<int>(decimal_point_index);
   for (const char c : digits) {
     if (c == '.') continue;
     --decimal_place;
@@ -155,12 +155,12 @@ inline std::string Decimal::to_string() const {
                                             double_value_, std::chars_format::fixed);
     return {buffer.data(), end};
   }
-  FixedPoint remaining_units = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
+  FixedPoint remaining_digits = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
   std::string reversed_text;  // the output, built in reverse order
-  for (int place = 0; place <= kDecimalPlaces || remaining_units > 0;
-       ++place, remaining_units /= 10) {
+  for (int place = 0; place <= kDecimalPlaces || remaining_digits > 0;
+       ++place, remaining_digits /= 10) {
     if (place == kDecimalPlaces) reversed_text += '.';
-    reversed_text += static_cast<char>('0' + static_cast<int>(remaining_units % 10));
+    reversed_text += static_cast<char>('0' + static_cast<int>(remaining_digits % 10));
   }
   const std::size_t first_nonzero_at = reversed_text.find_first_not_of('0');
   reversed_text.erase(

@@ -39,14 +39,14 @@ namespace seshat {
       unsigned_text.find_first_not_of(is_inf_or_nan ? "infatyINFATY"
                                       : is_hex      ? ".0123456789abcdefABCDEFpP+-"
                                                     : ".0123456789eE+-");
-  const std::string prefix = is_hex && !is_inf_or_nan ? "0x" : "";
-  const std::string strtod_input = prefix + std::string(unsigned_text.substr(0, number_length));
+  const std::string hex_prefix = is_hex && !is_inf_or_nan ? "0x" : "";
+  const std::string strtod_input = hex_prefix + std::string(unsigned_text.substr(0, number_length));
   char* end = nullptr;
   errno = 0;
   const double magnitude = ::strtod_l(strtod_input.c_str(), &end, kCLocale);
   const auto parsed_length = static_cast<std::size_t>(end - strtod_input.c_str());
-  if (parsed_length <= prefix.size()) return {text.data(), std::errc::invalid_argument};
-  const char* const parsed_end = unsigned_text.data() + (parsed_length - prefix.size());
+  if (parsed_length <= hex_prefix.size()) return {text.data(), std::errc::invalid_argument};
+  const char* const parsed_end = unsigned_text.data() + (parsed_length - hex_prefix.size());
   if (errno == ERANGE && (magnitude == 0 || std::isinf(magnitude))) {
     return {parsed_end, std::errc::result_out_of_range};
   }

@@ -88,14 +88,14 @@ constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern
   while (pattern_index < pattern.size() && pattern[pattern_index] != ']') {
     const bool is_escaped = pattern[pattern_index] == '\\' && pattern_index + 1 < pattern.size();
     if (is_escaped) ++pattern_index;
-    char low = fold_case(pattern[pattern_index++], case_sensitivity);
-    char high = low;
+    char range_start = fold_case(pattern[pattern_index++], case_sensitivity);
+    char range_end = range_start;
     if (!is_escaped && pattern_index + 1 < pattern.size() && pattern[pattern_index] == '-') {
-      high = fold_case(pattern[pattern_index + 1], case_sensitivity);
+      range_end = fold_case(pattern[pattern_index + 1], case_sensitivity);
       pattern_index += 2;
     }
-    if (low > high) std::swap(low, high);
-    is_in_class = is_in_class || (low <= c && c <= high);
+    if (range_start > range_end) std::swap(range_start, range_end);
+    is_in_class = is_in_class || (range_start <= c && c <= range_end);
   }
   if (pattern_index < pattern.size()) ++pattern_index;
   return is_in_class != is_negated;
@@ -105,18 +105,18 @@ constexpr bool char_class_matches(std::string_view pattern, std::size_t& pattern
 // character. Moves `pattern_index` past that element.
 constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& pattern_index, char c,
                                        CaseSensitivity case_sensitivity) {
-  const char folded = fold_case(c, case_sensitivity);
+  const char case_folded_char = fold_case(c, case_sensitivity);
   switch (pattern[pattern_index++]) {
     case '?':
       return true;
     case '[':
-      return char_class_matches(pattern, pattern_index, folded, case_sensitivity);
+      return char_class_matches(pattern, pattern_index, case_folded_char, case_sensitivity);
     case '\\':
       if (pattern_index < pattern.size())
-        return fold_case(pattern[pattern_index++], case_sensitivity) == folded;
-      return folded == '\\';
+        return fold_case(pattern[pattern_index++], case_sensitivity) == case_folded_char;
+      return case_folded_char == '\\';
     default:
-      return fold_case(pattern[pattern_index - 1], case_sensitivity) == folded;
+      return fold_case(pattern[pattern_index - 1], case_sensitivity) == case_folded_char;
   }
 }
 

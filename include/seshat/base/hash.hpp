@@ -76,18 +76,18 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
     hash = folded_multiply(sum[0] ^ kMixingConstant1, sum[1] ^ hash);
     hash = folded_multiply(weighted_sum[0] ^ kMixingConstant1, weighted_sum[1] ^ hash);
   }
-  std::uint64_t low = 0;
-  std::uint64_t high = 0;
+  std::uint64_t first_tail_word = 0;
+  std::uint64_t last_tail_word = 0;
   if (bytes_left >= 8) {
-    low = word_at(cursor);
-    high = word_at(cursor + bytes_left - 8);
+    first_tail_word = word_at(cursor);
+    last_tail_word = word_at(cursor + bytes_left - 8);
   } else if (bytes_left >= 4) {
-    low = load_little_endian<std::uint32_t>(cursor);
-    high = load_little_endian<std::uint32_t>(cursor + bytes_left - 4);
+    first_tail_word = load_little_endian<std::uint32_t>(cursor);
+    last_tail_word = load_little_endian<std::uint32_t>(cursor + bytes_left - 4);
   } else {
-    low = read_big_endian({cursor, bytes_left});
+    first_tail_word = read_big_endian({cursor, bytes_left});
   }
-  return folded_multiply(low ^ kMixingConstant1, high ^ hash);
+  return folded_multiply(first_tail_word ^ kMixingConstant1, last_tail_word ^ hash);
 }
 
 }  // namespace seshat

@@ -56,8 +56,8 @@ class Histogram {
   // Returns how many durations were shorter than 2^exponent µs.
   [[nodiscard]] std::uint64_t count_below_pow2(std::size_t exponent) const {
     std::uint64_t count = 0;
-    const std::size_t end = std::min(exponent + 1, kBucketCount);
-    for (std::size_t i = 0; i < end; ++i) count += bucket_counts_[i];
+    const std::size_t end_bucket = std::min(exponent + 1, kBucketCount);
+    for (std::size_t i = 0; i < end_bucket; ++i) count += bucket_counts_[i];
     return count;
   }
   [[nodiscard]] std::uint64_t count() const { return count_below_pow2(kBucketCount); }

@@ -60,8 +60,8 @@ struct KeyedHash {
   }
   // Hashes a number with Dietzfelbinger's multiply-add-shift, a universal hash function.
   [[nodiscard]] std::size_t operator()(std::uint64_t number) const noexcept {
-    const Secret& keys = secret();
-    return static_cast<std::size_t>((keys.multiplier * number + keys.addend) >> 64);
+    const Secret& hash_secret = secret();
+    return static_cast<std::size_t>((hash_secret.multiplier * number + hash_secret.addend) >> 64);
   }
 
  private:

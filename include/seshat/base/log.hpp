@@ -133,7 +133,7 @@ class Logger {
 
   // Limits each message to kMaxRepeatsPerSecond lines per second. Lines count as repeats even if
   // their fields differ. This affects every copy of this logger.
-  void enable_rate_limit() const { shared_state_->is_rate_limited = true; }
+  void enable_rate_limit() const { shared_state_->is_rate_limit_enabled = true; }
   // Logs how many lines the rate limit suppressed in earlier seconds. Call this function
   // periodically; without it, the count appears only when the next line is logged.
   void report_suppressed_lines() const;
@@ -174,16 +174,16 @@ class Logger {
   // The log levels and rate-limit counters that all copies of a Logger share.
   struct SharedState {
     std::array<std::atomic<LogLevel>, kLogComponentNames.size()> levels{};
-    std::atomic<bool> is_rate_limited = false;
+    std::atomic<bool> is_rate_limit_enabled = false;
     std::mutex mutex;                 // guards the members below
     std::int64_t current_second = 0;  // the current second of the steady clock
     // The counts for `current_second`, keyed by message.
-    std::map<std::string, RepeatCounter, std::less<>> repeats_by_message;
+    std::map<std::string, RepeatCounter, std::less<>> counters_by_message;
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
   void write_rate_limited(LogLevel level, std::string_view message, LogFields fields) const {
-    if (!shared_state_->is_rate_limited || passes_rate_limit(level, message)) {
+    if (!shared_state_->is_rate_limit_enabled || passes_rate_limit(level, message)) {
       write_line(level, component_, message, fields);
     }
   }
@@ -244,12 +244,12 @@ namespace log_detail {
              : 0;
 }
 
-// Returns the code point if `sequence` (valid UTF-8) is a control character, otherwise -1.
-[[nodiscard]] inline int control_character_code(std::string_view sequence) {
-  const unsigned last_byte = static_cast<unsigned char>(sequence.back());
-  if (sequence.size() == 1 && (last_byte < 0x20 || last_byte == 0x7F))
+// Returns the code point if `utf8_sequence` (valid UTF-8) is a control character, otherwise -1.
+[[nodiscard]] inline int control_character_code(std::string_view utf8_sequence) {
+  const unsigned last_byte = static_cast<unsigned char>(utf8_sequence.back());
+  if (utf8_sequence.size() == 1 && (last_byte < 0x20 || last_byte == 0x7F))
     return static_cast<int>(last_byte);
-  if (sequence.size() == 2 && sequence.front() == '\xC2' && last_byte < 0xA0) {
+  if (utf8_sequence.size() == 2 && utf8_sequence.front() == '\xC2' && last_byte < 0xA0) {
     return static_cast<int>(last_byte);
   }
   return -1;
@@ -272,16 +272,16 @@ enum class QuoteEscaping : std::uint8_t { kEscaped, kUnescaped };
 inline void append_escaped(std::string& out, std::string_view text, QuoteEscaping quote_escaping) {
   while (!text.empty()) {
     const std::size_t length = utf8_sequence_length(text);
-    const std::string_view sequence = text.substr(0, length == 0 ? 1 : length);
-    text.remove_prefix(sequence.size());
+    const std::string_view utf8_sequence = text.substr(0, length == 0 ? 1 : length);
+    text.remove_prefix(utf8_sequence.size());
     if (length == 0) {
       out += "\xEF\xBF\xBD";  // U+FFFD, the replacement character
-    } else if (const int control_code = control_character_code(sequence); control_code >= 0) {
+    } else if (const int control_code = control_character_code(utf8_sequence); control_code >= 0) {
       append_control_escape(out, control_code);
     } else {
-      const bool is_quote_or_backslash = sequence == "\"" || sequence == "\\";
+      const bool is_quote_or_backslash = utf8_sequence == "\"" || utf8_sequence == "\\";
       if (is_quote_or_backslash && quote_escaping == QuoteEscaping::kEscaped) out += '\\';
-      out += sequence;
+      out += utf8_sequence;
     }
   }
 }
@@ -365,37 +365,37 @@ inline Logger Logger::with_fields(LogFields fields) const {
 
 inline void Logger::report_suppressed_lines() const {
   using std::chrono::steady_clock;
-  const std::int64_t second =
+  const std::int64_t now_secs =
       std::chrono::floor<std::chrono::seconds>(steady_clock::now().time_since_epoch()).count();
-  std::map<std::string, RepeatCounter, std::less<>> previous_repeats;
+  std::map<std::string, RepeatCounter, std::less<>> previous_counters;
   {
     const std::lock_guard lock(shared_state_->mutex);
-    if (shared_state_->current_second == second) return;
-    shared_state_->current_second = second;
-    previous_repeats.swap(shared_state_->repeats_by_message);
+    if (shared_state_->current_second == now_secs) return;
+    shared_state_->current_second = now_secs;
+    previous_counters.swap(shared_state_->counters_by_message);
   }
-  for (const auto& [message, repeats] : previous_repeats) {
-    if (repeats.suppressed_count == 0) continue;
-    write_line(repeats.level, repeats.component, "repeated lines were left out",
-               {{"event", message}, {"lines", repeats.suppressed_count}});
+  for (const auto& [message, counter] : previous_counters) {
+    if (counter.suppressed_count == 0) continue;
+    write_line(counter.level, counter.component, "repeated lines were left out",
+               {{"event", message}, {"lines", counter.suppressed_count}});
   }
 }
 
 inline bool Logger::passes_rate_limit(LogLevel level, std::string_view message) const {
   report_suppressed_lines();
   const std::lock_guard lock(shared_state_->mutex);
-  auto found = shared_state_->repeats_by_message.find(message);
-  if (found == shared_state_->repeats_by_message.end()) {
-    const bool has_room = shared_state_->repeats_by_message.size() < kMaxRepeatCounters;
+  auto found = shared_state_->counters_by_message.find(message);
+  if (found == shared_state_->counters_by_message.end()) {
+    const bool has_room = shared_state_->counters_by_message.size() < kMaxRepeatCounters;
     found =
-        shared_state_->repeats_by_message.try_emplace(has_room ? std::string(message) : "others")
+        shared_state_->counters_by_message.try_emplace(has_room ? std::string(message) : "others")
             .first;
   }
-  RepeatCounter& repeats = found->second;
-  repeats.level = level;
-  repeats.component = component_;
-  if (++repeats.line_count <= kMaxRepeatsPerSecond) return true;
-  ++repeats.suppressed_count;
+  RepeatCounter& counter = found->second;
+  counter.level = level;
+  counter.component = component_;
+  if (++counter.line_count <= kMaxRepeatsPerSecond) return true;
+  ++counter.suppressed_count;
   return false;
 }
 

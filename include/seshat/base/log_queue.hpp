@@ -78,7 +78,7 @@ class LogQueue {
   }
 
   // Waits until all lines are written. Returns false if that takes longer than kFlushTimeoutMs.
-  bool flush() const { return wait_until_idle(*shared_state_); }
+  bool flush() const { return wait_until_flushed(*shared_state_); }
 
   // Installs signal handlers that flush this queue if the process crashes. Only one queue per
   // process can use this.
@@ -96,15 +96,15 @@ class LogQueue {
     std::uint64_t dropped_line_count = 0;
     bool is_closing = false;
     // Whether all queued lines were written. It is atomic because the crash handler must not lock.
-    std::atomic<bool> is_idle = true;
+    std::atomic<bool> is_flushed = true;
   };
 
   static void push(SharedState& state, std::string_view line);
   static void run_writer_thread(SharedState& state);
   // Waits until all lines are written. Returns false if that takes longer than kFlushTimeoutMs.
   // This function polls, because the crash handler may not use a condition variable.
-  static bool wait_until_idle(const SharedState& state) {
-    for (int waited_ms = 0; !state.is_idle; ++waited_ms) {
+  static bool wait_until_flushed(const SharedState& state) {
+    for (int waited_ms = 0; !state.is_flushed; ++waited_ms) {
       if (waited_ms == kFlushTimeoutMs) return false;
       (void)::poll(nullptr, 0, 1);
     }
@@ -135,14 +135,14 @@ namespace log_detail {
 inline std::size_t write_to_fd(int fd, std::string_view text) {
   std::size_t written_bytes = 0;
   while (written_bytes < text.size()) {
-    const ssize_t chunk_bytes =
+    const ssize_t write_result =
         ::write(fd, text.data() + written_bytes, text.size() - written_bytes);
-    if (chunk_bytes > 0) {
-      written_bytes += static_cast<std::size_t>(chunk_bytes);
-    } else if (chunk_bytes < 0 && errno == EAGAIN) {
+    if (write_result > 0) {
+      written_bytes += static_cast<std::size_t>(write_result);
+    } else if (write_result < 0 && errno == EAGAIN) {
       pollfd poll_fd{fd, POLLOUT, 0};
       (void)::poll(&poll_fd, 1, -1);
-    } else if (chunk_bytes == 0 || errno != EINTR) {
+    } else if (write_result == 0 || errno != EINTR) {
       break;
     }
   }
@@ -185,7 +185,7 @@ inline void LogQueue::push(SharedState& state, std::string_view line) {
     ++state.dropped_line_count;
     return;
   }
-  state.is_idle = false;
+  state.is_flushed = false;
   state.queued_lines += line;
   state.queue_changed.notify_all();
 }
@@ -196,28 +196,29 @@ inline void LogQueue::run_writer_thread(SharedState& state) {
   name_this_thread("seshat-log");
   std::uint64_t lost_line_count = 0;
   bool ended_mid_line = false;
-  std::string lines;
-  const Logger loss_logger(LogLevel::kWarn, state.format,
-                           [&](std::string_view line) { lines += line; });
+  std::string text_to_write;
+  const Logger loss_notice_logger(LogLevel::kWarn, state.format,
+                                  [&](std::string_view line) { text_to_write += line; });
   std::unique_lock lock(state.mutex);
   while (true) {
     state.queue_changed.wait(lock, [&] { return !state.queued_lines.empty() || state.is_closing; });
     if (state.queued_lines.empty()) return;
-    lines.assign(ended_mid_line ? 1 : 0, '\n');
-    if (lost_line_count != 0) loss_logger.warn("log lines were lost", {{"lines", lost_line_count}});
-    const std::size_t loss_notice_bytes = lines.size();
-    lines += state.queued_lines;
+    text_to_write.assign(ended_mid_line ? 1 : 0, '\n');
+    if (lost_line_count != 0)
+      loss_notice_logger.warn("log lines were lost", {{"lines", lost_line_count}});
+    const std::size_t loss_notice_bytes = text_to_write.size();
+    text_to_write += state.queued_lines;
     state.queued_lines.clear();
     const std::uint64_t dropped_line_count = std::exchange(state.dropped_line_count, 0);
     lock.unlock();
-    const std::size_t written_bytes = state.write(lines);
-    if (written_bytes != 0) ended_mid_line = lines[written_bytes - 1] != '\n';
+    const std::size_t written_bytes = state.write(text_to_write);
+    if (written_bytes != 0) ended_mid_line = text_to_write[written_bytes - 1] != '\n';
     lost_line_count =
         dropped_line_count + (written_bytes < loss_notice_bytes ? lost_line_count : 0) +
         log_detail::count_lines(
-            std::string_view(lines).substr(std::max(written_bytes, loss_notice_bytes)));
+            std::string_view(text_to_write).substr(std::max(written_bytes, loss_notice_bytes)));
     lock.lock();
-    state.is_idle = state.queued_lines.empty();
+    state.is_flushed = state.queued_lines.empty();
   }
 }
 
@@ -238,7 +239,7 @@ inline void LogQueue::install_crash_flush_handler() const {
 // faulting instruction runs again when this handler returns.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& crash_state = log_detail::crash_handler_state();
-  (void)wait_until_idle(*static_cast<const SharedState*>(crash_state.queue_state.get()));
+  (void)wait_until_flushed(*static_cast<const SharedState*>(crash_state.queue_state.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
     (void)::sigaction(log_detail::kCrashSignals.at(i), &crash_state.previous_actions.at(i),
                       nullptr);

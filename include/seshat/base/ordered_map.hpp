@@ -62,7 +62,7 @@ class OrderedMap {
   using TombstoneRunCallback = std::function<bool(std::string_view key)>;
   // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
   // deleted rows.
-  [[nodiscard]] virtual Lookup scan_with_tombstone_limit(
+  [[nodiscard]] virtual Lookup scan_with_tombstone_callback(
       std::string_view from, std::string_view to, const ScanVisitor& visit,
       const TombstoneRunCallback& /*on_tombstone_run*/) const {
     return scan_with_skips(from, to, visit);

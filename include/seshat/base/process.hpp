@@ -85,7 +85,7 @@ inline void restrict_permissions_to_owner(const std::string& path) {
 inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint64_t>::max();
 
 // Returns the machine's physical memory, or the cgroup limit if that is smaller.
-[[nodiscard]] std::uint64_t machine_memory_bytes();
+[[nodiscard]] std::uint64_t usable_memory_bytes();
 
 // Returns the smallest memory limit of this process' cgroup and its ancestors, or kUnlimitedMemory.
 // Tests pass a `filesystem_root` that contains their own /proc and /sys.
@@ -101,21 +101,21 @@ struct ProcessMemoryUsage {
   std::ifstream statm("/proc/self/statm");
   std::uint64_t total_pages = 0;
   std::uint64_t resident_pages = 0;
-  std::uint64_t file_pages = 0;
-  if (statm >> total_pages >> resident_pages >> file_pages) {
+  std::uint64_t file_backed_pages = 0;
+  if (statm >> total_pages >> resident_pages >> file_backed_pages) {
     const auto page_bytes = static_cast<std::uint64_t>(sysconf(_SC_PAGESIZE));
     return {resident_pages * page_bytes,
-            (resident_pages - std::min(file_pages, resident_pages)) * page_bytes};
+            (resident_pages - std::min(file_backed_pages, resident_pages)) * page_bytes};
   }
 #if __has_include(<sys/resource.h>)
   rusage usage{};
   if (getrusage(RUSAGE_SELF, &usage) == 0) {
 #if defined(__APPLE__)
-    constexpr std::uint64_t kMaxRssUnitBytes = 1;
+    constexpr std::uint64_t kBytesPerRssUnit = 1;
 #else
-    constexpr std::uint64_t kMaxRssUnitBytes = 1024;
+    constexpr std::uint64_t kBytesPerRssUnit = 1024;
 #endif
-    const auto peak_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kMaxRssUnitBytes;
+    const auto peak_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kBytesPerRssUnit;
     return {peak_bytes, peak_bytes};
   }
 #endif
@@ -223,8 +223,8 @@ struct CgroupMount {
                                                              const std::string& filesystem_root) {
   std::string cgroup = cgroup_path(filesystem_root, mount.is_v2);
   if (mount.root_cgroup != "/") {
-    const bool is_visible = (cgroup + "/").starts_with(mount.root_cgroup + "/");
-    cgroup = is_visible ? cgroup.substr(mount.root_cgroup.size()) : "";
+    const bool is_under_root_cgroup = (cgroup + "/").starts_with(mount.root_cgroup + "/");
+    cgroup = is_under_root_cgroup ? cgroup.substr(mount.root_cgroup.size()) : "";
   }
   while (cgroup.ends_with('/')) cgroup.pop_back();
   const std::string full_mount_path = filesystem_root + mount.mount_point;
@@ -252,7 +252,7 @@ inline std::uint64_t cgroup_memory_limit_bytes(const std::string& filesystem_roo
   return limit_bytes;
 }
 
-inline std::uint64_t machine_memory_bytes() {
+inline std::uint64_t usable_memory_bytes() {
   const long page_count = sysconf(_SC_PHYS_PAGES);
   const long page_bytes = sysconf(_SC_PAGESIZE);
   const std::uint64_t limit_bytes = cgroup_memory_limit_bytes();
@@ -331,9 +331,9 @@ class CpuContentionDetector {
       return std::nullopt;
     char* parse_end = text.data();
     const std::uint64_t ran_ns = std::strtoull(parse_end, &parse_end, 10);
-    const char* second_field = parse_end;
-    const std::uint64_t waited_ns = std::strtoull(second_field, &parse_end, 10);
-    if (parse_end == second_field) return std::nullopt;
+    const char* waited_ns_text = parse_end;
+    const std::uint64_t waited_ns = std::strtoull(waited_ns_text, &parse_end, 10);
+    if (parse_end == waited_ns_text) return std::nullopt;
     return SchedulerTimes{static_cast<double>(ran_ns), static_cast<double>(waited_ns)};
   }
 

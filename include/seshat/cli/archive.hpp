@@ -33,19 +33,19 @@ namespace detail {
 inline void check_wal_history(const std::string& history_dir,
                               postgres::WalArchiveReader& wal_reader, ArchiveReport& report) {
   for (auto first_record = wal_reader.find_record_after(0); first_record;) {
-    std::uint64_t first_commit_us = 0;
-    std::uint64_t last_commit_us = 0;
+    std::uint64_t first_commit_at_us = 0;
+    std::uint64_t last_commit_at_us = 0;
     sql::Lsn end_lsn = 0;
     for (auto record = first_record; record; record = wal_reader.read_record(end_lsn)) {
-      if (first_commit_us == 0) first_commit_us = record->committed_at_us;
-      last_commit_us = std::max(last_commit_us, record->committed_at_us);
+      if (first_commit_at_us == 0) first_commit_at_us = record->committed_at_us;
+      last_commit_at_us = std::max(last_commit_at_us, record->committed_at_us);
       end_lsn = record->next_record_lsn;
     }
-    report.restorable_ranges_text += last_commit_us == 0
-                                         ? "  WAL without a commit\n"
-                                         : "  from " + format_iso_time_us(first_commit_us) +
-                                               " to " + format_iso_time_us(last_commit_us) + "\n";
-    for (const std::string& file : wal_reader.damaged_files(first_record->start_lsn, end_lsn))
+    report.restorable_ranges_text +=
+        last_commit_at_us == 0 ? "  WAL without a commit\n"
+                               : "  from " + format_iso_time_us(first_commit_at_us) + " to " +
+                                     format_iso_time_us(last_commit_at_us) + "\n";
+    for (const std::string& file : wal_reader.find_damaged_files(first_record->start_lsn, end_lsn))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
     if (wal_reader.has_wal_after(end_lsn))
       report.problems.push_back(history_dir + " has a gap: " + wal_reader.segment_name_at(end_lsn) +

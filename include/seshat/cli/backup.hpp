@@ -197,8 +197,8 @@ inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& s
   CommandOutcome begin_outcome =
       call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
   if (begin_outcome.exit_code != kDone) return begin_outcome;
-  const Result<void> finished = sql_backup.resume_outbox_and_finish();
-  return finished ? begin_outcome : make_refusal_outcome(finished.error().text);
+  const Result<void> finish_result = sql_backup.resume_outbox_and_finish();
+  return finish_result ? begin_outcome : make_refusal_outcome(finish_result.error().text);
 }
 
 // Sends SESHAT.BACKUP with the given subcommand, and retries after temporary errors.
@@ -279,8 +279,8 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
   if (!result) return make_refusal_outcome(result.error().text);
   if (!includes_users && !is_rdb)
     err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
-  const bool is_full_backup = includes_users && has_sql == (summary.sql_size_bytes != 0);
-  if (is_full_backup && !send_backup_subcommand(options, *client, "DONE"))
+  const bool includes_everything = includes_users && has_sql == (summary.sql_size_bytes != 0);
+  if (includes_everything && !send_backup_subcommand(options, *client, "DONE"))
     err << "seshat: the backup is complete, but the cluster could not record its time\n";
   return {kDone};
 }

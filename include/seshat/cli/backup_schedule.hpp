@@ -64,10 +64,10 @@ inline std::optional<std::string> read_backup_cluster_suffix(const std::string& 
 // dated in the future: they come from a wrong clock and must not delay the next backup.
 inline bool has_recent_backup(const std::vector<std::string>& backup_names,
                               WallClock::time_point now, std::chrono::seconds interval) {
-  const std::string interval_start_name = backup_file_name(now - interval);
-  const std::string current_time_name = backup_file_name(now);
+  const std::string recent_backup_cutoff_name = backup_file_name(now - interval);
+  const std::string future_backup_cutoff_name = backup_file_name(now);
   return std::ranges::any_of(backup_names, [&](const std::string& name) {
-    return name > interval_start_name && name <= current_time_name;
+    return name > recent_backup_cutoff_name && name <= future_backup_cutoff_name;
   });
 }
 
@@ -98,22 +98,22 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
       location.ends_with("/" + file_names->front()))
     return location;
   // Cluster suffix -> name of its newest backup.
-  std::map<std::string, std::string> newest_by_cluster;
+  std::map<std::string, std::string> newest_backup_by_cluster;
   for (const std::string& name : *file_names) {
     const auto cluster_suffix = read_backup_cluster_suffix(location, name);
     if (cluster_suffix && (!until_us || parse_backup_time_us(name) <= until_us))
-      newest_by_cluster[*cluster_suffix] = name;
+      newest_backup_by_cluster[*cluster_suffix] = name;
   }
-  if (newest_by_cluster.size() == 1)
-    return backup::join_path(location, newest_by_cluster.begin()->second);
+  if (newest_backup_by_cluster.size() == 1)
+    return backup::join_path(location, newest_backup_by_cluster.begin()->second);
   if (backup::is_url(location) && file_names->empty())
     return Error{location + ": " += backup::Rclone::kNotFoundMessage};
-  if (newest_by_cluster.empty())
+  if (newest_backup_by_cluster.empty())
     return Error{location + " is a directory without backups of `seshat backup --every`" +
                  (until_us ? " from before that time" : "") + ": name a file"};
   std::string error_text =
       location + " has backups of several clusters or kinds. Name one of their newest:";
-  for (const auto& [cluster_suffix, name] : newest_by_cluster)
+  for (const auto& [cluster_suffix, name] : newest_backup_by_cluster)
     error_text += "\n  " + backup::join_path(location, name);
   return Error{error_text};
 }
@@ -132,12 +132,12 @@ inline Result<void> prune_wal_archive(const std::string& archive_dir,
         return Result<void>(Error{"the rest is not needed"});
       });
   if (!wal_origin) return {};
-  const auto node_folders =
+  const auto node_archive_folders =
       postgres::list_node_archive_folders(backup::join_path(archive_dir, wal_origin->history_id));
-  if (!node_folders) return node_folders.error();
-  if (node_folders->empty())
+  if (!node_archive_folders) return node_archive_folders.error();
+  if (node_archive_folders->empty())
     return Error{archive_dir + " has no WAL of this cluster: check --archive"};
-  for (const std::string& folder : *node_folders) {
+  for (const std::string& folder : *node_archive_folders) {
     const auto file_names = backup::list_folder(folder);
     if (!file_names) return file_names.error();
     for (const std::string& name : *file_names) {
@@ -263,11 +263,12 @@ class BackupScheduler {
   [[nodiscard]] Result<void> delete_old_backups() {
     std::vector<std::string> backups_to_delete =
         detail::sorted_in_deletion_order(cluster_backup_names_, Clock::now());
-    const auto first_kept =
+    const auto kept_backups_begin =
         backups_to_delete.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
                                       options_.backups_to_keep, backups_to_delete.size()));
-    const std::string oldest_kept_backup = *std::min_element(first_kept, backups_to_delete.end());
-    backups_to_delete.erase(first_kept, backups_to_delete.end());
+    const std::string oldest_kept_backup =
+        *std::min_element(kept_backups_begin, backups_to_delete.end());
+    backups_to_delete.erase(kept_backups_begin, backups_to_delete.end());
     const std::string abandoned_upload_cutoff_name =
         detail::backup_file_name(Clock::now() - std::chrono::hours(24));
     for (const std::string& name : file_names_in_folder_) {

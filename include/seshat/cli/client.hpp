@@ -224,8 +224,8 @@ class Client {
   // Appends incoming bytes to a string without parsing them. Waits up to `wait_ms` for bytes to
   // arrive. Receiving nothing is not an error.
   [[nodiscard]] Result<void> receive_raw_bytes(std::string& buffer, int wait_ms) {
-    pollfd poll_request{socket_.native_handle(), POLLIN, 0};
-    if (parsed_bytes_ == input_buffer_.size() && ::poll(&poll_request, 1, wait_ms) > 0) {
+    pollfd poll_fd{socket_.native_handle(), POLLIN, 0};
+    if (parsed_bytes_ == input_buffer_.size() && ::poll(&poll_fd, 1, wait_ms) > 0) {
       if (Result<void> read_result =
               read_from_socket(Deadline::clock::now() + std::chrono::minutes(1));
           !read_result)
@@ -264,9 +264,9 @@ class Client {
     if (!login.client_name.empty())
       hello_command.insert(hello_command.end(), {"SETNAME", login.client_name});
     Result<resp::Value> hello_reply = call(hello_command, deadline);
-    const bool lacks_hello = hello_reply && hello_reply->kind == resp::Kind::kError &&
-                             hello_reply->text.starts_with("ERR unknown command");
-    if (!lacks_hello) return hello_reply;
+    const bool is_hello_unsupported = hello_reply && hello_reply->kind == resp::Kind::kError &&
+                                      hello_reply->text.starts_with("ERR unknown command");
+    if (!is_hello_unsupported) return hello_reply;
     return login.password.empty() ? call({"PING"}, deadline)
                                   : call({"AUTH", login.password}, deadline);
   }
@@ -500,15 +500,15 @@ inline std::string expected_certificate_host(const HostPort& address) {
 inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
   if (options.tls_files) {
-    const Result<void> tls_enabled = client->enable_tls(
+    const Result<void> tls_setup_result = client->enable_tls(
         *options.tls_files,
         options.verifies_host_name ? expected_certificate_host(options.address) : "");
-    if (!tls_enabled) return {kBadUsage, tls_enabled.error().text};
+    if (!tls_setup_result) return {kBadUsage, tls_setup_result.error().text};
   }
   LoginOptions login{options.password, options.user};
   // Name the connection, so that the admin web page can hide it from its list of clients. The
   // connection of `seshat trace` stays unnamed and visible, because it runs the user's own command.
-  if (options.subcommand != nullptr && !options.subcommand->takes_trailing_command) {
+  if (options.subcommand != nullptr && !options.subcommand->takes_redis_command) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
   const Result<void> connected = client->connect(
@@ -571,10 +571,10 @@ inline CommandOutcome call_with_retries(const Options& options,
     request_may_take_effect = request_may_take_effect || outcome.exit_code == kInProgress;
     const bool is_timed_out = SteadyClock::now() + retry_delay > deadline;
     if (!is_temporary_failure(outcome.reply) || is_timed_out) {
-      const bool message_states_uncertainty =
+      const bool error_mentions_unknown_outcome =
           outcome.exit_code == kInProgress && outcome.reply.kind != resp::Kind::kError;
       if (request_may_take_effect) outcome.exit_code = kInProgress;
-      if (request_may_take_effect && !message_states_uncertainty)
+      if (request_may_take_effect && !error_mentions_unknown_outcome)
         outcome.error_message += "; it may still happen";
       if (is_temporary_failure(outcome.reply)) {
         outcome.error_message += "; gave up after " + timeout_text +

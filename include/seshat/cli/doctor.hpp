@@ -208,9 +208,9 @@ class Doctor {
         raise_file_limit_for_clients(config_, config_.limits.max_concurrent_client_connections),
         config_));
 #if __has_include(<sys/timex.h>)
-    timex clock_status{};
-    const int clock_state = ntp_adjtime(&clock_status);
-    if (clock_state >= 0) clock_probe_result_.is_synchronized = clock_state != TIME_ERROR;
+    timex ntp_parameters{};
+    const int ntp_clock_state = ntp_adjtime(&ntp_parameters);
+    if (ntp_clock_state >= 0) clock_probe_result_.is_synchronized = ntp_clock_state != TIME_ERROR;
 #endif
     add_findings(diagnose(clock_probe_result_));
   }
@@ -228,12 +228,12 @@ class Doctor {
     }
     if (is_node_running_) {
       findings_.push_back({Severity::kNote, "the node is running, so its files were not checked"});
-      const Result<resp::Value> members =
+      const Result<resp::Value> members_reply =
           send_request(config_.node.client_addr, {"SESHAT.MEMBERS"});
-      if (members) return set_members_from_reply(*members);
+      if (members_reply) return set_members_from_reply(*members_reply);
       findings_.push_back({Severity::kProblem,
                            "the node is running, but does not answer clients at " +
-                               config_.node.client_addr + ": " + members.error().text,
+                               config_.node.client_addr + ": " + members_reply.error().text,
                            "run this command with the flags of the node, and see its log"});
       return;
     }
@@ -331,10 +331,10 @@ class Doctor {
     std::vector<std::string> client_addrs;
     for (const auto& [id, info] : members_) {
       if (id == local_node_.id || info.state == MemberState::kRemoved) continue;
-      const auto dial_override = config_.cluster.dial.find(id.value);
+      const auto address_override = config_.cluster.dial.find(id.value);
       peers.push_back(
           {id,
-           dial_override == config_.cluster.dial.end() ? info.addr : dial_override->second,
+           address_override == config_.cluster.dial.end() ? info.addr : address_override->second,
            {}});
       client_addrs.push_back(info.client_addr);
     }
@@ -356,10 +356,14 @@ class Doctor {
   void check_leader_is_known() {
     if (!is_node_running_) return;
     completed_checks_.emplace_back("whether the node answers clients and knows a leader");
-    const Result<resp::Value> info = send_request(config_.node.client_addr, {"CLUSTER", "INFO"});
-    if (!info || info->text.find("cluster_state:fail") == std::string::npos) return;
-    const Result<resp::Value> shards = send_request(config_.node.client_addr, {"SESHAT.SHARDS"});
-    if (shards && shards->elements.size() > 1) {
+    const Result<resp::Value> cluster_info_reply =
+        send_request(config_.node.client_addr, {"CLUSTER", "INFO"});
+    if (!cluster_info_reply ||
+        cluster_info_reply->text.find("cluster_state:fail") == std::string::npos)
+      return;
+    const Result<resp::Value> shards_reply =
+        send_request(config_.node.client_addr, {"SESHAT.SHARDS"});
+    if (shards_reply && shards_reply->elements.size() > 1) {
       findings_.push_back({Severity::kProblem,
                            "some shards have no leader, so their keys can't be used",
                            "seshat shards lists them and their nodes"});
@@ -371,9 +375,9 @@ class Doctor {
   }
 
   // Fills `members_` from the local node's reply to SESHAT.MEMBERS.
-  void set_members_from_reply(const resp::Value& members) {
+  void set_members_from_reply(const resp::Value& members_reply) {
     local_node_.is_joining = false;
-    for (const resp::Value& member : members.elements) {
+    for (const resp::Value& member : members_reply.elements) {
       NodeInfo info;
       info.id = NodeId{detail::field_as_number(member, "id").value_or(0)};
       info.addr = detail::field_as_text(member, "addr");
@@ -391,9 +395,9 @@ class Doctor {
     Client client;
     const Config::Client& client_settings = config_.client;
     if (client_settings.tls_only) {
-      const Result<void> tls_enabled =
+      const Result<void> tls_setup_result =
           client.enable_tls(detail::tls_files_from_config(client_settings), "");
-      if (!tls_enabled) return tls_enabled.error();
+      if (!tls_setup_result) return tls_setup_result.error();
       target_address.port = static_cast<std::uint16_t>(client_settings.tls_port);
     }
     const auto deadline = std::chrono::steady_clock::now() + kRequestTimeout;
@@ -432,20 +436,21 @@ class Doctor {
   // peer's client port. Failures are ignored, because that port may be closed to other machines.
   void probe_clock_and_membership(PeerProbeResult& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::system_time_ms()); };
-    const std::int64_t began_ms = now_ms();
+    const std::int64_t request_sent_ms = now_ms();
     const Result<resp::Value> time_reply = send_request(client_addr, {"TIME"});
-    const std::int64_t ended_ms = now_ms();
+    const std::int64_t reply_received_ms = now_ms();
     if (!time_reply || time_reply->elements.size() != 2) return;
     const auto seconds = resp::parse_integer(time_reply->elements[0].text);
     const auto micros = resp::parse_integer(time_reply->elements[1].text);
     if (!seconds || !micros) return;
-    clock_probe_result_.peer_clocks.push_back(
-        {client_addr, *seconds * 1000 + *micros / 1000 - ended_ms,
-         static_cast<std::uint64_t>(std::max<std::int64_t>(ended_ms - began_ms, 0))});
-    const Result<resp::Value> members = send_request(client_addr, {"SESHAT.MEMBERS"});
-    if (!members || members->elements.empty()) return;
+    clock_probe_result_.peer_clocks.push_back({client_addr,
+                                               *seconds * 1000 + *micros / 1000 - reply_received_ms,
+                                               static_cast<std::uint64_t>(std::max<std::int64_t>(
+                                                   reply_received_ms - request_sent_ms, 0))});
+    const Result<resp::Value> members_reply = send_request(client_addr, {"SESHAT.MEMBERS"});
+    if (!members_reply || members_reply->elements.empty()) return;
     peer.local_node_entry.emplace();
-    for (const resp::Value& member : members->elements) {
+    for (const resp::Value& member : members_reply->elements) {
       if (detail::field_as_number(member, "id") != local_node_.id.value) continue;
       peer.local_node_entry = {detail::field_as_text(member, "state"),
                                detail::field_as_text(member, "incarnation")};

@@ -59,12 +59,12 @@ using Findings = std::vector<Finding>;
     if (!finding.advice.empty()) text += "         -> " + finding.advice + "\n";
   }
   for (const std::string& check : completed_checks) text += "checked  " + check + "\n";
-  const auto format_count = [&](Severity severity, const std::string& noun) {
+  const auto format_finding_count = [&](Severity severity, const std::string& noun) {
     const auto finding_count = std::ranges::count(findings, severity, &Finding::severity);
     return std::to_string(finding_count) + " " + noun + (finding_count == 1 ? "" : "s");
   };
-  return text + format_count(Severity::kProblem, "problem") + ", " +
-         format_count(Severity::kWarning, "warning") + "\n";
+  return text + format_finding_count(Severity::kProblem, "problem") + ", " +
+         format_finding_count(Severity::kWarning, "warning") + "\n";
 }
 
 // ---- The machine --------------------------------------------------------------------------------
@@ -189,23 +189,23 @@ struct PortProbeResult {
 // `data_version`. Also checks whether running this program would prevent a downgrade to that
 // release.
 [[nodiscard]] inline Findings check_data_version(std::string_view data_version) {
-  const std::string program_release(kVersion);
-  const std::string data_release(data_version);
-  if (is_older_version(program_release, data_version)) {
-    if (can_read_data_written_by(program_release, data_version)) return {};
+  const std::string program_version(kVersion);
+  const std::string data_version_text(data_version);
+  if (is_older_version(program_version, data_version)) {
+    if (can_read_data_written_by(program_version, data_version)) return {};
     return {{Severity::kProblem,
-             "the data was written by seshat " + data_release + ", and this program is " +
-                 program_release + ", which may be too old to read it",
-             "use seshat " + data_release + " or a newer version"}};
+             "the data was written by seshat " + data_version_text + ", and this program is " +
+                 program_version + ", which may be too old to read it",
+             "use seshat " + data_version_text + " or a newer version"}};
   }
-  if (!is_older_version(data_version, program_release)) return {};  // the same version
-  if (can_read_data_written_by(data_version, program_release)) {
-    return {{Severity::kNote, "the data was written by seshat " + data_release +
-                                  ", and this program is " + program_release +
+  if (!is_older_version(data_version, program_version)) return {};  // the same version
+  if (can_read_data_written_by(data_version, program_version)) {
+    return {{Severity::kNote, "the data was written by seshat " + data_version_text +
+                                  ", and this program is " + program_version +
                                   ". You can go back: both use the same formats"}};
   }
-  return {{Severity::kNote, "the data was written by seshat " + data_release +
-                                ", and this program is " + program_release +
+  return {{Severity::kNote, "the data was written by seshat " + data_version_text +
+                                ", and this program is " + program_version +
                                 ". You can go back until all nodes are upgraded, and with "
                                 "cluster.auto_upgrade = false also after that"}};
 }
@@ -271,27 +271,27 @@ inline std::string describe_peer(const PeerProbeResult& peer) {
 inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer,
                                                      const LocalNodeInfo& local_node) {
   if (!peer.local_node_entry || local_node.is_joining) return std::nullopt;
-  const std::string peer_says_prefix = describe_peer(peer) + " says that ";
+  const std::string description_prefix = describe_peer(peer) + " says that ";
   const std::string local_node_text = "node " + std::to_string(local_node.id.value);
   const std::string rejoin_advice =
       "start this node with an empty data directory, and let it join (seshat join)";
   if (peer.local_node_entry->state.empty()) {
     return Finding{Severity::kProblem,
-                   peer_says_prefix + local_node_text + " is not a member of its cluster",
+                   description_prefix + local_node_text + " is not a member of its cluster",
                    rejoin_advice};
   }
   if (peer.local_node_entry->state == "removed") {
     return Finding{Severity::kProblem,
-                   peer_says_prefix + local_node_text + " was removed from the cluster",
+                   description_prefix + local_node_text + " was removed from the cluster",
                    rejoin_advice};
   }
-  const bool is_other_incarnation =
+  const bool has_incarnation_mismatch =
       local_node.incarnation != 0 && !peer.local_node_entry->incarnation.empty() &&
       peer.local_node_entry->incarnation != to_padded_hex(0) &&
       peer.local_node_entry->incarnation != to_padded_hex(local_node.incarnation);
-  if (!is_other_incarnation) return std::nullopt;
+  if (!has_incarnation_mismatch) return std::nullopt;
   return Finding{Severity::kProblem,
-                 peer_says_prefix + local_node_text + " had another data directory",
+                 description_prefix + local_node_text + " had another data directory",
                  "put the old directory back (node.data_dir), or run `seshat leave " +
                      std::to_string(local_node.id.value) + "` and let it join again"};
 }
@@ -303,7 +303,7 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
 [[nodiscard]] inline Findings diagnose(const std::vector<PeerProbeResult>& peers,
                                        const LocalNodeInfo& local_node) {
   Findings findings;
-  std::size_t reachable_count = 1;  // starts at 1 to count this node
+  std::size_t reachable_member_count = 1;  // starts at 1 to count this node
   bool has_membership_finding = false;
   for (const PeerProbeResult& peer : peers) {
     if (!peer.error.empty()) {
@@ -327,7 +327,7 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
                         "check its address, and the data directories of both"});
       continue;
     }
-    ++reachable_count;
+    ++reachable_member_count;
     if (has_membership_finding) continue;
     if (auto finding = detail::check_local_membership(peer, local_node)) {
       has_membership_finding = true;
@@ -335,9 +335,9 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
     }
   }
   const std::size_t majority_count = raft::majority_of(peers.size() + 1);
-  if (!local_node.is_joining && reachable_count < majority_count) {
+  if (!local_node.is_joining && reachable_member_count < majority_count) {
     findings.push_back({Severity::kProblem,
-                        "only " + std::to_string(reachable_count) + " of " +
+                        "only " + std::to_string(reachable_member_count) + " of " +
                             std::to_string(peers.size() + 1) +
                             " members can be reached, and a majority is " +
                             std::to_string(majority_count) + ": the cluster accepts no writes",

@@ -78,14 +78,14 @@ class ImportCheckpoint {
   [[nodiscard]] bool try_load() {
     std::string run_id;
     std::string cluster_id;
-    std::string saved_position;
+    std::string saved_scan_position;
     std::uint64_t saved_key_count = 0;
     std::ifstream file(path_);
     const bool has_same_servers =
-        file >> run_id >> cluster_id >> saved_position >> saved_key_count &&
+        file >> run_id >> cluster_id >> saved_scan_position >> saved_key_count &&
         run_id == source_run_id_ && cluster_id == target_cluster_id_;
     if (!has_same_servers) return false;
-    scan_position = std::move(saved_position);
+    scan_position = std::move(saved_scan_position);
     copied_key_count = saved_key_count;
     return true;
   }
@@ -228,10 +228,10 @@ inline CommandOutcome verify_import(const Options& options, std::ostream& err,
         source, KeyspaceComparison::kSource, options.source_url.database, progress);
     if (!digested_key_count) return make_refusal_outcome(digested_key_count.error().text);
     std::unique_ptr<Client> client;
-    CommandOutcome begin_outcome =
+    CommandOutcome backup_begin_outcome =
         call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
-    if (begin_outcome.exit_code != kDone) return begin_outcome;
-    NodeBackupReader target(std::move(client), begin_outcome.reply, options);
+    if (backup_begin_outcome.exit_code != kDone) return backup_begin_outcome;
+    NodeBackupReader target(std::move(client), backup_begin_outcome.reply, options);
     digested_key_count = comparison.collect_digests(target, KeyspaceComparison::kTarget,
                                                     options.target_database, progress);
     if (!digested_key_count) return make_refusal_outcome(digested_key_count.error().text);

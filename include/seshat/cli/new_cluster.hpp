@@ -43,8 +43,8 @@ struct NewClusterOptions {
 namespace detail {
 
 // Returns the settings of the in-process node that writes the data. The node opens no ports.
-inline Settings new_cluster_settings(const NewClusterOptions& options,
-                                     const std::filesystem::path& data_dir) {
+inline Settings in_process_node_settings(const NewClusterOptions& options,
+                                         const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMaxMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
                          // This dummy address only lets the settings pass validation. It is cleared
@@ -121,13 +121,13 @@ class NewClusterWriter final : public backup::RecordSink {
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
   static constexpr std::size_t kMaxBatchesInFlight = 4;
-  static constexpr std::chrono::seconds kStartTimeout{30};
+  static constexpr std::chrono::seconds kStartupReplyTimeout{30};
 
   explicit NewClusterWriter(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
   [[nodiscard]] Result<void> create_staging_dir();
   // Opens the in-process node in the staging directory, and runs the node on a new thread.
   [[nodiscard]] Result<void> start_node(const NewClusterOptions& options) {
-    settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
+    settings_ = detail::in_process_node_settings(options, staging_dir() / "node");
     const ConfigLoadResult& config_result = settings_.config_result;
     if (!config_result.problems.empty()) return Error{config_result.problems.front().text()};
     const Logger logger(LogLevel::kError, config_result.config.log.format);
@@ -285,7 +285,7 @@ inline Result<void> NewClusterWriter::create_staging_dir() {
 
 inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& words,
                                                                 std::string_view expected_text) {
-  const auto deadline = std::chrono::steady_clock::now() + 10 * kStartTimeout;
+  const auto deadline = std::chrono::steady_clock::now() + 10 * kStartupReplyTimeout;
   std::string request;
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
@@ -294,7 +294,7 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();
     server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
-    if (reply.wait_for(kStartTimeout) == std::future_status::ready &&
+    if (reply.wait_for(kStartupReplyTimeout) == std::future_status::ready &&
         reply.get().find(expected_text) != std::string::npos)
       return {};
     std::this_thread::sleep_for(std::chrono::milliseconds(10));

@@ -58,16 +58,18 @@ inline std::string roff_escaped(std::string_view text) {
   constexpr std::array kEscapeSequences = {"\\e", "\\-", "\\(aq", "\\(ga"};
   std::string out;
   for (const char c : text) {
-    const bool starts_line = out.empty() || out.back() == '\n';
-    if (starts_line && c == '.') out += "\\&";
-    const std::size_t special_index = kSpecialCharacters.find(c);
-    special_index == std::string_view::npos ? out += c : out += kEscapeSequences.at(special_index);
+    const bool is_at_line_start = out.empty() || out.back() == '\n';
+    if (is_at_line_start && c == '.') out += "\\&";
+    const std::size_t special_character_index = kSpecialCharacters.find(c);
+    special_character_index == std::string_view::npos
+        ? out += c
+        : out += kEscapeSequences.at(special_character_index);
   }
   return out;
 }
 
 // Appends `text` as roff paragraphs, split at empty lines. Indented lines are kept verbatim.
-inline void append_paragraphs(std::string& out, std::string_view text) {
+inline void append_roff_paragraphs(std::string& out, std::string_view text) {
   while (!text.empty()) {
     const std::size_t line_end = std::min(text.find('\n'), text.size());
     const std::string_view line = text.substr(0, line_end);
@@ -83,8 +85,8 @@ inline void append_paragraphs(std::string& out, std::string_view text) {
 }
 
 // Appends a roff list item: a term in bold, and its description.
-inline void append_list_item(std::string& out, std::string_view term,
-                             std::string_view description) {
+inline void append_roff_list_item(std::string& out, std::string_view term,
+                                  std::string_view description) {
   out += ".TP\n\\fB" + roff_escaped(term) + "\\fR\n" + roff_escaped(description) + "\n";
 }
 
@@ -102,30 +104,32 @@ inline std::string flag_with_argument(std::string_view flag, std::string_view ar
 
 inline void append_options_section(std::string& out) {
   out += ".SH OPTIONS\n";
-  append_list_item(out, flag_with_argument(config::kConfigFlag, "FILE"), config::kConfigFlagHelp);
+  append_roff_list_item(out, flag_with_argument(config::kConfigFlag, "FILE"),
+                        config::kConfigFlagHelp);
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
-    append_list_item(out, flag.name, flag.description);
+    append_roff_list_item(out, flag.name, flag.description);
   }
   for (const config::SettingDefinition& setting : config::setting_definitions()) {
     if (!setting.flag.empty())
-      append_list_item(out, flag_with_argument(setting.flag, "VALUE"), setting.help_text);
+      append_roff_list_item(out, flag_with_argument(setting.flag, "VALUE"), setting.help_text);
   }
-  append_list_item(out, config::kSettingFlagSyntax, "any setting of seshat.toml(5)");
+  append_roff_list_item(out, config::kSettingFlagSyntax, "any setting of seshat.toml(5)");
   out += ".PP\n";
-  append_paragraphs(out, config::kPrecedenceHelp);
+  append_roff_paragraphs(out, config::kPrecedenceHelp);
 }
 
 inline void append_subcommands_section(std::string& out) {
   out += ".SH SUBCOMMANDS\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    append_list_item(out, format_subcommand_usage(subcommand), subcommand.summary);
+    append_roff_list_item(out, format_subcommand_usage(subcommand), subcommand.summary);
     out += ".RS\n.PP\n";
-    append_paragraphs(out, subcommand.details);
+    append_roff_paragraphs(out, subcommand.details);
     out += ".RE\n";
   }
   out += ".SS Options of subcommands\n";
   for (const SubcommandFlag& flag : kSubcommandFlags) {
-    append_list_item(out, flag_with_argument(flag.name, flag.value_placeholder), flag.help_text);
+    append_roff_list_item(out, flag_with_argument(flag.name, flag.value_placeholder),
+                          flag.help_text);
   }
 }
 
@@ -159,7 +163,7 @@ inline std::string default_value_text(const config::SettingDefinition& setting) 
   detail::append_subcommands_section(out);
   out += ".SH EXIT STATUS\nOf a subcommand:\n";
   for (std::size_t code = 0; code < kExitCodeDescriptions.size(); ++code) {
-    detail::append_list_item(out, std::to_string(code), kExitCodeDescriptions[code]);
+    detail::append_roff_list_item(out, std::to_string(code), kExitCodeDescriptions[code]);
   }
   return out + ".SH SEE ALSO\n.BR seshat.toml (5),\n.BR redis\\-cli (1)\n";
 }
@@ -169,12 +173,12 @@ inline std::string default_value_text(const config::SettingDefinition& setting) 
   std::string out = detail::man_page_header("SESHAT.TOML", '5', "File Formats");
   out += "seshat.toml \\- the configuration of a Seshat node\n.SH DESCRIPTION\n";
   out += "A TOML file. Every setting is optional.\n.PP\n";
-  detail::append_paragraphs(out, config::kPrecedenceHelp);
+  detail::append_roff_paragraphs(out, config::kPrecedenceHelp);
   for (const std::string_view section : config::section_names()) {
     out += ".SH [" + detail::roff_escaped(section) + "]\n";
     for (const config::SettingDefinition& setting : config::setting_definitions()) {
       if (setting.section() != section) continue;
-      detail::append_list_item(out, setting.name(), setting.help_text);
+      detail::append_roff_list_item(out, setting.name(), setting.help_text);
       out += ".br\nValue: " + detail::roff_escaped(config::describe_valid_values(setting)) + "\n";
       out += ".br\nDefault: " + detail::roff_escaped(detail::default_value_text(setting)) + "\n";
     }

@@ -83,7 +83,8 @@ inline std::string describe_data_loss(const RecoveryLosses& losses) {
        {KeySet{losses.lost_keys.slots}, KeySet{{}, losses.lost_keys.databases}}) {
     if (!keys.empty())
       text += "- LOST: all keys of " +
-              keys.to_string(keys.slots.empty() ? kMaxListedDatabases : kKeyUnitCount) + ".\n";
+              keys.to_string(keys.slots.empty() ? kMaxListedDatabases : kSlotAndDatabaseCount) +
+              ".\n";
   }
   if (!losses.missing_shards.empty()) {
     text += "  This node has replicas of only some shards; it lacks " +
@@ -176,7 +177,8 @@ inline std::optional<std::string> data_dir_from_arguments(const Arguments& argum
   for (const ConfigDiagnostic& problem : config_result.problems)
     err << "seshat recover: " << problem.text() << "\n";
   if (!config_result.problems.empty()) return std::nullopt;
-  if (config_result.locations.contains("node.data_dir")) return config_result.config.node.data_dir;
+  if (config_result.setting_locations.contains("node.data_dir"))
+    return config_result.config.node.data_dir;
   err << "seshat recover: which data directory? Use --data-dir DIR, or --config FILE\n";
   return std::nullopt;
 }
@@ -218,14 +220,14 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
   };
   const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);
   if (!node) return refuse(node.error().text);
-  if (!node->has_replicas_on_lost_nodes) {
+  if (!node->has_replicas_on_leaving_nodes) {
     return refuse(
         "no shard depends on this node alone. Start the node, run seshat leave for all other "
         "members of the shard, also for learners, and stop it again. Nothing was changed");
   }
-  if (!node->lagging_shards.empty()) {
+  if (!node->shards_behind_shard_map.empty()) {
     return refuse("keys have moved, and this node's replicas of these shards have missed that: " +
-                  shard_list_text(node->lagging_shards) +
+                  shard_list_text(node->shards_behind_shard_map) +
                   ". They would lack old keys. Restore a backup; seshat recover without --shards "
                   "shows what this node alone can keep. Nothing was changed");
   }

@@ -83,8 +83,8 @@ inline std::vector<Options> fetch_member_connect_options(const Options& options,
 // how many such commands the nodes have run so far.
 inline std::string build_cross_shard_warning(const std::vector<Options>& options_per_member,
                                              bool splits_database_0) {
-  std::uint64_t cross_slot_count = 0;
-  std::uint64_t cross_database_count = 0;
+  std::uint64_t cross_slot_command_count = 0;
+  std::uint64_t cross_database_command_count = 0;
   std::size_t responding_node_count = 0;
   for (const Options& member : options_per_member) {
     std::unique_ptr<Client> client;
@@ -93,8 +93,8 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& options
     for (const std::string_view line : split(info_outcome.reply.text, "\r\n")) {
       const std::uint64_t count =
           parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
-      if (line.starts_with("cross_slot_commands:")) cross_slot_count += count;
-      if (line.starts_with("cross_database_commands:")) cross_database_count += count;
+      if (line.starts_with("cross_slot_commands:")) cross_slot_command_count += count;
+      if (line.starts_with("cross_database_commands:")) cross_database_command_count += count;
     }
   }
   std::string text =
@@ -103,10 +103,10 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& options
       std::to_string(responding_node_count) + " of " + std::to_string(options_per_member.size()) +
       " nodes have counted:\n\n";
   if (splits_database_0)
-    text += "  " + format_with_commas(cross_slot_count) +
+    text += "  " + format_with_commas(cross_slot_command_count) +
             " commands that need keys of different slots in database 0 together (RENAME, SUNION, "
             "scripts ...)\n";
-  text += "  " + format_with_commas(cross_database_count) +
+  text += "  " + format_with_commas(cross_database_command_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do it anyway, add --force.";
   if (splits_database_0 && options_per_member[0].subcommand->is_reshard)
@@ -122,7 +122,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& options
 inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& options_per_member,
                                            std::uint64_t plan_id, std::uint64_t no_reply_timeout_ms,
                                            std::ostream& err) {
-  Deadline deadline = deadline_after_ms(no_reply_timeout_ms);
+  Deadline no_reply_deadline = deadline_after_ms(no_reply_timeout_ms);
   Deadline next_report_at = deadline_after_ms(5'000);
   std::string last_copy_step;
   for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
@@ -131,13 +131,13 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& options_p
         options_per_member[member_index % options_per_member.size()], {"SESHAT.MOVES"}, client);
     if (moves_outcome.exit_code != kDone ||
         field_as_number(moves_outcome.reply, "plan") < plan_id) {
-      if (++member_index >= options_per_member.size() && SteadyClock::now() > deadline)
+      if (++member_index >= options_per_member.size() && SteadyClock::now() > no_reply_deadline)
         return {kInProgress,
                 "no node reports the progress. The change continues when the cluster runs; see "
                 "`seshat shards`"};
       continue;
     }
-    deadline = deadline_after_ms(no_reply_timeout_ms);
+    no_reply_deadline = deadline_after_ms(no_reply_timeout_ms);
     if (field_as_number(moves_outcome.reply, "plan") > plan_id)
       return {kInProgress, "another change has begun since; see `seshat shards`"};
     if (field_as_text(moves_outcome.reply, "state") != "active") return moves_outcome;

@@ -60,12 +60,12 @@ inline Result<void> copy_backup_to(backup::RecordSink& sink, backup::RecordSourc
                                    const backup::InputFile& file, std::ostream& err,
                                    BackupSummary& summary) {
   ProgressLine progress(err);
-  const Result<std::uint64_t> copied_count =
+  const Result<std::uint64_t> copied_key_count =
       backup::copy_records(source, sink, make_progress_callback(file, progress));
-  if (!copied_count) return copied_count.error();
+  if (!copied_key_count) return copied_key_count.error();
   report_skipped_keys(source, err);
   summary.info = source.info();
-  summary.key_count = *copied_count;
+  summary.key_count = *copied_key_count;
   summary.size_bytes = file.bytes_read();
   return {};
 }
@@ -170,14 +170,14 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   if (options.sql_restore_until_us && !sql_restorer)
     return Error{"--until needs a backup with an SQL database"};
   if (sql_restorer) {
-    const Result<std::uint64_t> restored_to_us = sql_restorer->replay_wal_and_finish(
+    const Result<std::uint64_t> restored_until_us = sql_restorer->replay_wal_and_finish(
         info.taken_at_ms, options.sql_restore_until_us, options.is_forced);
-    if (!restored_to_us) return restored_to_us.error();
+    if (!restored_until_us) return restored_until_us.error();
     for (const std::string& database_name : sql_restorer->unusable_databases())
       err << "seshat: the database " << database_name << " is restored, but can't be opened\n";
     if (options.sql_restore_until_us)
       summary.sql_restored_until_us =
-          *restored_to_us != 0 ? *restored_to_us : info.taken_at_ms * 1000;
+          *restored_until_us != 0 ? *restored_until_us : info.taken_at_ms * 1000;
   }
   const std::uint64_t shard_count =
       options.shard_count != 0

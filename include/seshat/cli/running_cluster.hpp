@@ -54,15 +54,15 @@ inline const resp::Value* find_error(const resp::Value& reply) {
 
 using Words = std::vector<std::string_view>;
 
-// Calls `emit_command` with the commands that write the next batch of a collection's elements.
-// Returns whether more elements may remain.
+// Calls `emit_command` with the commands that write the next elements of a collection, for one
+// transaction. Returns whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record,
                                   backup::ElementReader& element_reader,
                                   const std::function<void(const Words&)>& emit_command) {
   // This limit keeps a write far below limits.max_steps_per_write, even if each element touches a
   // different storage page. It does not apply to lists: their elements are all appended at the end,
   // so they touch few pages.
-  constexpr std::size_t kMaxElementsPerBatch = 500;
+  constexpr std::size_t kMaxElementsPerTransaction = 500;
   constexpr std::array kAddCommandByType = {
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
       "", "HSET"};  // indexed by backup::RecordType
@@ -70,7 +70,7 @@ inline bool emit_element_commands(const backup::Record& record,
   std::deque<std::string> score_texts;
   std::size_t element_count = 0;
   for (backup::Element element;
-       element_count < kMaxElementsPerBatch && element_reader.next(element);) {
+       element_count < kMaxElementsPerTransaction && element_reader.next(element);) {
     if (record.type != backup::RecordType::kList) ++element_count;
     if (element.expires_at_ms != 0) {
       const std::string expiry_ms_text =
@@ -85,7 +85,7 @@ inline bool emit_element_commands(const backup::Record& record,
     if (is_hash(record.type)) words.push_back(element.value);
   }
   if (words.size() > 2) emit_command(words);
-  return element_count == kMaxElementsPerBatch;
+  return element_count == kMaxElementsPerTransaction;
 }
 
 // Calls `emit_command` with each Redis command that is needed to restore `record`. A large
@@ -108,12 +108,12 @@ inline void emit_record_commands(const backup::Record& record,
                : emit_command({"SET", record.key, record.value});
   }
   backup::ElementReader element_reader(record);
-  for (bool is_first_batch = true, has_more_elements = true; has_more_elements;
-       is_first_batch = false) {
+  for (bool is_first_transaction = true, has_more_elements = true; has_more_elements;
+       is_first_transaction = false) {
     emit_command({"MULTI"});
-    if (is_first_batch && !record.is_continuation()) {
+    if (is_first_transaction && !record.is_continuation()) {
       emit_command({"DEL", record.key});
-    } else if (is_first_batch && record.type == backup::RecordType::kList) {
+    } else if (is_first_transaction && record.type == backup::RecordType::kList) {
       emit_command(
           {"LTRIM", record.key, "0", std::to_string(element_reader.first_element_index() - 1)});
     }
@@ -230,9 +230,9 @@ class RunningClusterWriter final : public backup::RecordSink {
     backup::Record target_record = record;
     if (options_.target_database) target_record.database = *options_.target_database;
     batch_.add(target_record);
-    const bool is_full =
+    const bool is_batch_full =
         batch_.size_bytes() >= kBatchSizeBytes || batch_.request_count() >= kMaxBatchRequests;
-    return is_full ? send_batch() : Result<void>();
+    return is_batch_full ? send_batch() : Result<void>();
   }
 
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
@@ -247,7 +247,7 @@ class RunningClusterWriter final : public backup::RecordSink {
     const Result<void> send_result = retry_at_leader([&] {
       replies = client_->send_pipeline(encoded_requests, request_count,
                                        detail::deadline_after_ms(options_.reply_timeout_ms));
-      if (!replies) return connection_lost_error(replies.error());
+      if (!replies) return connection_lost_outcome(replies.error());
       for (const resp::Value& reply : *replies) {
         if (reply.kind == resp::Kind::kError && classify_error(reply).exit_code == kInProgress)
           return classify_error(reply);
@@ -311,7 +311,7 @@ class RunningClusterWriter final : public backup::RecordSink {
     for (const HostPort& node_address : std::vector<HostPort>(node_addresses_)) {
       outcome = connect(node_address);
       if (outcome.exit_code != kDone) continue;
-      const detail::CommandOutcome slots_outcome = call_once({"CLUSTER", "SLOTS"});
+      const detail::CommandOutcome slots_outcome = call_without_retry({"CLUSTER", "SLOTS"});
       if (slots_outcome.exit_code == kNotReachable) continue;
       if (slots_outcome.error_message.ends_with("support disabled"))
         return {kRefused, "--into names a server that is not Seshat"};
@@ -325,8 +325,9 @@ class RunningClusterWriter final : public backup::RecordSink {
       node_addresses_ = member_addresses;
       outcome = connect(member_addresses.front());
       const bool has_multiple_shards = slots_outcome.reply.elements.size() > 1;
-      return outcome.exit_code == kDone && has_multiple_shards ? call_once({"SESHAT.FORWARD"})
-                                                               : outcome;
+      return outcome.exit_code == kDone && has_multiple_shards
+                 ? call_without_retry({"SESHAT.FORWARD"})
+                 : outcome;
     }
     if (outcome.exit_code == kDone) outcome = {kInProgress, "the cluster has no leader"};
     client_.reset();
@@ -339,14 +340,14 @@ class RunningClusterWriter final : public backup::RecordSink {
   }
 
   // Sends a command and waits for its reply. An error reply or a lost connection is a failure.
-  [[nodiscard]] detail::CommandOutcome call_once(const std::vector<std::string>& words) {
+  [[nodiscard]] detail::CommandOutcome call_without_retry(const std::vector<std::string>& words) {
     Result<resp::Value> reply =
         client_->call(words, detail::deadline_after_ms(options_.reply_timeout_ms));
-    if (!reply) return connection_lost_error(reply.error());
+    if (!reply) return connection_lost_outcome(reply.error());
     if (reply->kind == resp::Kind::kError) return classify_error(*reply);
     return {kDone, {}, *std::move(reply)};
   }
-  [[nodiscard]] static detail::CommandOutcome connection_lost_error(const Error& cause) {
+  [[nodiscard]] static detail::CommandOutcome connection_lost_outcome(const Error& cause) {
     return {kNotReachable, "the connection to the cluster was lost: " + cause.text};
   }
 
@@ -355,18 +356,19 @@ class RunningClusterWriter final : public backup::RecordSink {
   [[nodiscard]] detail::CommandOutcome check_empty(std::uint32_t database,
                                                    const std::string& error_hint) {
     detail::CommandOutcome outcome = check_database_exists(database);
-    if (outcome.exit_code == kDone) outcome = call_once({"SELECT", std::to_string(database)});
-    if (outcome.exit_code == kDone) outcome = call_once({"DBSIZE"});
+    if (outcome.exit_code == kDone)
+      outcome = call_without_retry({"SELECT", std::to_string(database)});
+    if (outcome.exit_code == kDone) outcome = call_without_retry({"DBSIZE"});
     if (outcome.exit_code != kDone) return outcome;
-    if (outcome.reply.integer == 0) return call_once({"SELECT", "0"});
+    if (outcome.reply.integer == 0) return call_without_retry({"SELECT", "0"});
     return {kRefused, "database " + std::to_string(database) + " is not empty: it has " +
                           std::to_string(outcome.reply.integer) + " keys. " + error_hint};
   }
   [[nodiscard]] detail::CommandOutcome check_empty(const std::string& error_hint) {
     if (options_.target_database) return check_empty(*options_.target_database, error_hint);
-    detail::CommandOutcome dbsize_outcome = call_once({"DBSIZE"});
+    detail::CommandOutcome dbsize_outcome = call_without_retry({"DBSIZE"});
     if (dbsize_outcome.exit_code != kDone) return dbsize_outcome;
-    detail::CommandOutcome keyspace_outcome = call_once({"INFO", "keyspace"});
+    detail::CommandOutcome keyspace_outcome = call_without_retry({"INFO", "keyspace"});
     if (keyspace_outcome.exit_code == kNotReachable) return keyspace_outcome;
     auto key_count = static_cast<std::uint64_t>(dbsize_outcome.reply.integer);
     for (const detail::DatabaseSize& database_size :
@@ -383,7 +385,8 @@ class RunningClusterWriter final : public backup::RecordSink {
   [[nodiscard]] detail::CommandOutcome check_database_exists(std::uint32_t highest_database) {
     if (highest_database == 0) return {kDone};
     for (const std::uint32_t database : {highest_database, 0U}) {
-      detail::CommandOutcome select_outcome = call_once({"SELECT", std::to_string(database)});
+      detail::CommandOutcome select_outcome =
+          call_without_retry({"SELECT", std::to_string(database)});
       if (select_outcome.exit_code == kDone) continue;
       if (select_outcome.exit_code != kRefused) return select_outcome;
       return {kRefused, "the data has keys in database " + std::to_string(highest_database) +
@@ -400,7 +403,7 @@ class RunningClusterWriter final : public backup::RecordSink {
   // does not report the setting, for example because the server is not Seshat.
   [[nodiscard]] detail::CommandOutcome check_size_limit_at_least(const char* setting,
                                                                  std::size_t needed_bytes) {
-    detail::CommandOutcome outcome = call_once({"CONFIG", "GET", setting});
+    detail::CommandOutcome outcome = call_without_retry({"CONFIG", "GET", setting});
     if (outcome.exit_code == kNotReachable) return outcome;
     const std::string limit_text = detail::field_as_text(outcome.reply, setting);
     const auto limit_bytes = resp::parse_integer(limit_text);
@@ -425,7 +428,7 @@ class RunningClusterWriter final : public backup::RecordSink {
     const Result<std::vector<resp::Value>> replies =
         client_->send_pipeline(batch_.encoded_requests(), batch_.request_count(),
                                detail::deadline_after_ms(options_.reply_timeout_ms));
-    if (!replies) return connection_lost_error(replies.error());
+    if (!replies) return connection_lost_outcome(replies.error());
     for (const resp::Value& reply : *replies) {
       if (const resp::Value* error = detail::find_error(reply)) return classify_error(*error);
     }

@@ -70,7 +70,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
                {"SIZE", Align::kRight},
                {"WRITES/S", Align::kRight}});
   for (const resp::Value& shard : shards_reply.elements) {
-    const auto number_field = [&](const char* field_name) {
+    const auto number_field_or_zero = [&](const char* field_name) {
       return detail::field_as_number(shard, field_name).value_or(0);
     };
     std::string replicas = detail::format_integer_list(shard, "replicas", 9);
@@ -80,9 +80,9 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
     table.add_row({field_as_text(shard, "shard"), detail::format_slot_ranges(shard),
                    detail::format_integer_list(shard, "databases", 4),
                    field_as_text(shard, "leader"), field_as_text(shard, "preferred-leader"),
-                   replicas, has_stats ? format_with_commas(number_field("keys")) : "-",
-                   has_stats ? format_byte_size(number_field("bytes")) : "-",
-                   has_stats ? format_with_commas(number_field("writes-per-sec")) : "-"});
+                   replicas, has_stats ? format_with_commas(number_field_or_zero("keys")) : "-",
+                   has_stats ? format_byte_size(number_field_or_zero("bytes")) : "-",
+                   has_stats ? format_with_commas(number_field_or_zero("writes-per-sec")) : "-"});
   }
   return table.text();
 }

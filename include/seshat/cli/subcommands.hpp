@@ -43,7 +43,7 @@ struct Subcommand {
   bool is_backup = false;
   bool is_restore = false;
   // True if a Redis command follows, as in `seshat trace SET key value`.
-  bool takes_trailing_command = false;
+  bool takes_redis_command = false;
   // True for `seshat import`. That subcommand also sets `is_restore`, so that it accepts the flags
   // of `seshat restore`.
   bool is_import = false;
@@ -283,7 +283,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "trace",
      .resp_command = "SESHAT.TRACE",
      .argument_placeholder = "COMMAND",
-     .takes_trailing_command = true,
+     .takes_redis_command = true,
      .summary = "run a command and show where its time went",
      .details =
          "For example: seshat trace SET key value. If another node leads, the command is sent to\n"
@@ -456,7 +456,7 @@ inline void append_option_help(std::string& out, std::string_view option,
 // Returns the usage line, for example "seshat leave ID [--force] [--addr HOST:PORT]".
 [[nodiscard]] inline std::string format_subcommand_usage(const Subcommand& subcommand) {
   std::string usage = "seshat " + std::string(subcommand.name);
-  if (subcommand.takes_trailing_command) {
+  if (subcommand.takes_redis_command) {
     return usage + " [--addr HOST:PORT] " + std::string(subcommand.argument_placeholder) +
            " [ARGUMENT]...";
   }
@@ -474,9 +474,9 @@ inline void append_option_help(std::string& out, std::string_view option,
 [[nodiscard]] inline std::string format_subcommand_list() {
   std::string out = "\nSubcommands (for details: seshat SUBCOMMAND --help):\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    const std::string name =
+    const std::string name_and_placeholder =
         std::string(subcommand.name) + " " + std::string(subcommand.argument_placeholder);
-    detail::append_option_help(out, name, subcommand.summary);
+    detail::append_option_help(out, name_and_placeholder, subcommand.summary);
   }
   return out;
 }

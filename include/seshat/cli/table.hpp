@@ -220,7 +220,7 @@ class ProgressLine {
   ProgressLine(const ProgressLine&) = delete;
   ProgressLine& operator=(const ProgressLine&) = delete;
   ~ProgressLine() {
-    if (is_shown_) err_ << "\r\x1b[K" << std::flush;
+    if (has_drawn_line_) err_ << "\r\x1b[K" << std::flush;
   }
 
   // Returns whether it is time to call redraw(). Always returns false if the output is not a
@@ -234,7 +234,7 @@ class ProgressLine {
   void redraw(std::uint64_t done_amount, std::uint64_t total_amount, std::uint64_t key_count,
               std::uint64_t copied_bytes) {
     last_drawn_at_ = Clock::now();
-    is_shown_ = true;
+    has_drawn_line_ = true;
     err_ << '\r';
     if (total_amount != 0)
       err_ << std::min<std::uint64_t>(done_amount * 100 / total_amount, 99) << "%  ";
@@ -258,7 +258,7 @@ class ProgressLine {
   const bool is_terminal_;
   const Clock::time_point started_at_ = Clock::now();
   Clock::time_point last_drawn_at_ = Clock::now();
-  bool is_shown_ = false;
+  bool has_drawn_line_ = false;
 };
 
 }  // namespace seshat::cli

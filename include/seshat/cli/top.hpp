@@ -64,32 +64,30 @@ inline constexpr std::size_t kMaxTableRows = 5;  // row limit of the command tab
 struct CallStats {
   std::uint64_t count = 0;
   // Latency histogram: the number of calls in each bucket, by the bucket's upper limit.
-  std::map<std::uint64_t, std::uint64_t> count_by_bucket_limit_us = {};
+  std::map<std::uint64_t, std::uint64_t> latency_histogram = {};
 
   void add(const CallStats& other) {
     count += other.count;
-    for (const auto& [bucket_limit_us, call_count] : other.count_by_bucket_limit_us)
-      count_by_bucket_limit_us[bucket_limit_us] += call_count;
+    for (const auto& [bucket_limit_us, call_count] : other.latency_histogram)
+      latency_histogram[bucket_limit_us] += call_count;
   }
   // Returns the calls made since `earlier_stats`. Returns all calls if the counters were reset in
   // between, by CONFIG RESETSTAT or a restart.
   [[nodiscard]] CallStats delta_since(CallStats earlier_stats) const {
     if (count < earlier_stats.count) return *this;
     CallStats delta{count - earlier_stats.count};
-    for (const auto& [bucket_limit_us, call_count] : count_by_bucket_limit_us) {
-      delta.count_by_bucket_limit_us[bucket_limit_us] =
-          call_count -
-          std::min(call_count, earlier_stats.count_by_bucket_limit_us[bucket_limit_us]);
+    for (const auto& [bucket_limit_us, call_count] : latency_histogram) {
+      delta.latency_histogram[bucket_limit_us] =
+          call_count - std::min(call_count, earlier_stats.latency_histogram[bucket_limit_us]);
     }
     return delta;
   }
   // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
   [[nodiscard]] std::string format_latency_percentile(std::uint64_t percent) const {
     std::uint64_t total_count = 0;
-    for (const auto& [bucket_limit_us, call_count] : count_by_bucket_limit_us)
-      total_count += call_count;
+    for (const auto& [bucket_limit_us, call_count] : latency_histogram) total_count += call_count;
     std::uint64_t cumulative_count = 0;
-    for (const auto& [bucket_limit_us, call_count] : count_by_bucket_limit_us) {
+    for (const auto& [bucket_limit_us, call_count] : latency_histogram) {
       cumulative_count += call_count;
       if (cumulative_count == 0 || cumulative_count * 100 < total_count * percent) continue;
       if (bucket_limit_us < 1000) return "<" + std::to_string(bucket_limit_us) + "us";
@@ -114,8 +112,7 @@ inline CallStatsByCommand parse_latency_histograms(const resp::Value& reply) {
     std::uint64_t previous_cumulative_count = 0;
     for (std::size_t j = 0; buckets != nullptr && j + 1 < buckets->elements.size(); j += 2) {
       const auto cumulative_count = static_cast<std::uint64_t>(buckets->elements[j + 1].integer);
-      call_stats
-          .count_by_bucket_limit_us[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
+      call_stats.latency_histogram[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
           cumulative_count - previous_cumulative_count;
       previous_cumulative_count = cumulative_count;
     }
@@ -241,23 +238,23 @@ class LargestKeyScanner {
     last_error_.clear();
     for (const detail::DatabaseSize& database_size : databases)
       total_key_count_ += database_size.key_count;
-    const std::uint64_t target_scanned_count = scanned_key_count_ + kKeysPerBatch;
+    const std::uint64_t scanned_count_goal = scanned_key_count_ + kKeysPerBatch;
     for (const detail::DatabaseSize& database_size : databases) {
       if (database_size.database < current_database_) continue;
       if (database_size.database > current_database_) cursor_ = "0";
       current_database_ = database_size.database;
-      if (scanned_key_count_ >= target_scanned_count) return;
+      if (scanned_key_count_ >= scanned_count_goal) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
       for (std::size_t page_count = 0; page_count < kMaxScanCallsPerBatch; ++page_count) {
         if (!scan_next_page(leader_poller)) last_error_ = leader_poller.last_error();
         if (!last_error_.empty() || cursor_ == "0" ||
-            scanned_key_count_ + kKeysPerBatch / 2 >= target_scanned_count)
+            scanned_key_count_ + kKeysPerBatch / 2 >= scanned_count_goal)
           break;
       }
       if (!last_error_.empty() || cursor_ != "0") return;
       ++current_database_;
     }
-    largest_of_last_scan_ = std::exchange(largest_so_far_, {});
+    last_scan_largest_keys_ = std::exchange(current_scan_largest_keys_, {});
     current_database_ = 0;
     cursor_ = "0";
     scanned_key_count_ = 0;
@@ -265,18 +262,18 @@ class LargestKeyScanner {
 
   // Formats the table of the largest keys, or a line that says why there is no table.
   [[nodiscard]] std::string format_table() const {
-    const std::vector<ScannedKey>& keys =
-        largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
+    const std::vector<ScannedKey>& largest_keys =
+        last_scan_largest_keys_.empty() ? current_scan_largest_keys_ : last_scan_largest_keys_;
     if (!last_error_.empty()) return "The largest keys are unknown: " + last_error_ + "\n";
     if (total_key_count_ == 0) return "There are no keys.\n";
     Table table({{"LARGEST-KEY"}, {"DB", Align::kRight}, {"TYPE"}, {"SIZE", Align::kRight}});
-    for (const ScannedKey& key : keys) {
+    for (const ScannedKey& key : largest_keys) {
       constexpr std::size_t kMaxKeyNameWidth = 48;
       table.add_row(
           {key.name.substr(0, kMaxKeyNameWidth) + (key.name.size() > kMaxKeyNameWidth ? "..." : ""),
            std::to_string(key.database), key.type, format_byte_size(key.size_bytes)});
     }
-    if (!largest_of_last_scan_.empty()) return table.text();
+    if (!last_scan_largest_keys_.empty()) return table.text();
     return table.text() + "These are the largest among the first " +
            format_with_commas(scanned_key_count_) + " of " + format_with_commas(total_key_count_) +
            " keys.\n";
@@ -314,7 +311,7 @@ class LargestKeyScanner {
       record_if_among_largest({requests[i].back(), current_database_,
                                static_cast<std::uint64_t>(size_replies[i].integer)});
     }
-    for (ScannedKey& key : largest_so_far_) {
+    for (ScannedKey& key : current_scan_largest_keys_) {
       if (!key.type.empty() || key.database != current_database_) continue;
       key.type =
           leader_poller.send_command("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
@@ -325,21 +322,21 @@ class LargestKeyScanner {
   }
 
   void record_if_among_largest(ScannedKey key) {
-    std::erase_if(largest_so_far_, [&](const ScannedKey& other) {
+    std::erase_if(current_scan_largest_keys_, [&](const ScannedKey& other) {
       return other.database == key.database && other.name == key.name;
     });
     const auto first_smaller_key = std::ranges::find_if(
-        largest_so_far_,
+        current_scan_largest_keys_,
         [&](const ScannedKey& other) { return other.size_bytes < key.size_bytes; });
-    largest_so_far_.insert(first_smaller_key, std::move(key));
-    if (largest_so_far_.size() > kMaxTableRows) largest_so_far_.pop_back();
+    current_scan_largest_keys_.insert(first_smaller_key, std::move(key));
+    if (current_scan_largest_keys_.size() > kMaxTableRows) current_scan_largest_keys_.pop_back();
   }
 
   std::uint64_t total_key_count_ = 0;
-  std::string last_error_;                        // the error of the last batch; empty: none
-  std::vector<ScannedKey> largest_of_last_scan_;  // empty until a scan has completed
+  std::string last_error_;                          // the error of the last batch; empty: none
+  std::vector<ScannedKey> last_scan_largest_keys_;  // empty until a scan has completed
   // State of the scan that is in progress
-  std::vector<ScannedKey> largest_so_far_;  // sorted by size, largest first
+  std::vector<ScannedKey> current_scan_largest_keys_;  // sorted by size, largest first
   std::uint32_t current_database_ = 0;
   std::string cursor_ = "0";
   std::uint64_t scanned_key_count_ = 0;
@@ -511,10 +508,11 @@ class ScreenBuilder {
     if (cells[2] == "leader") leader_sample_ = {&poller, sample->info};
     const std::uint64_t applied_index =
         parse_info_number(sample->info, "raft_group_1_applied_index");
-    const std::uint64_t commit_index =
+    const std::uint64_t leader_commit_index =
         parse_info_number(leader_sample_.info, "raft_group_1_commit_index");
     if (leader_sample_.poller != nullptr)
-      cells[6] = format_with_commas(commit_index - std::min(commit_index, applied_index));
+      cells[6] =
+          format_with_commas(leader_commit_index - std::min(leader_commit_index, applied_index));
     if (state != "active") cells[2] += "," + state;
     return cells;
   }
@@ -561,14 +559,15 @@ class RawTerminal {
     const bool is_size_known =
         ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &window_size) == 0 && window_size.ws_row != 0;
     const std::size_t column_count = is_size_known ? window_size.ws_col : screen_text.size();
-    std::string text = "\x1b[H";
+    std::string terminal_output = "\x1b[H";
     for (std::size_t row = 1; !screen_text.empty() && (!is_size_known || row < window_size.ws_row);
          ++row) {
       const std::size_t line_end = std::min(screen_text.find('\n'), screen_text.size() - 1);
-      text.append("\x1b[K").append(screen_text.substr(0, std::min(line_end, column_count))) += '\n';
+      terminal_output.append("\x1b[K").append(
+          screen_text.substr(0, std::min(line_end, column_count))) += '\n';
       screen_text.remove_prefix(line_end + 1);
     }
-    out << text << "\x1b[J" << std::flush;
+    out << terminal_output << "\x1b[J" << std::flush;
   }
 
   // Waits for one refresh interval or a key press. Returns false if the user wants to quit.

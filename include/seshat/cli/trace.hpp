@@ -46,12 +46,12 @@ struct TracedReply {
     return TracedReply{*trace_id_reply, {}};  // tracing was refused
   Result<resp::Value> reply = client.call(words, deadline);
   if (!reply) return reply.error();
-  const std::vector<std::string> get_trace_command = {"SESHAT.TRACE", "GET",
-                                                      std::to_string(trace_id_reply->integer)};
+  const std::vector<std::string> trace_request = {"SESHAT.TRACE", "GET",
+                                                  std::to_string(trace_id_reply->integer)};
   const auto poll_deadline =
       std::min(deadline, std::chrono::steady_clock::now() + std::chrono::seconds(3));
   while (true) {
-    Result<resp::Value> traces_reply = client.call(get_trace_command, deadline);
+    Result<resp::Value> traces_reply = client.call(trace_request, deadline);
     if (!traces_reply) return traces_reply.error();
     if (!traces_reply->elements.empty())
       return TracedReply{*std::move(reply), traces_reply->elements.front()};
@@ -129,22 +129,24 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
   using trace_detail::format_us_as_ms;
   using trace_detail::pad_to_width;
   const std::vector<trace_detail::SpanRow> rows = trace_detail::parse_span_rows(trace);
-  std::size_t name_width = 4;
+  std::size_t name_column_width = 4;
   std::uint64_t trace_end_us = 0;
   for (const trace_detail::SpanRow& row : rows) {
-    name_width = std::max(name_width, 2 * row.depth + row.name.size());
+    name_column_width = std::max(name_column_width, 2 * row.depth + row.name.size());
     trace_end_us = std::max(trace_end_us, row.begin_us + row.duration_us);
   }
-  const std::size_t time_width = std::max<std::size_t>(format_us_as_ms(trace_end_us).size(), 8);
-  std::string out = pad_to_width("STEP", name_width, Align::kLeft) + "  NODE  " +
-                    pad_to_width("START-MS", time_width, Align::kRight) + "  " +
-                    pad_to_width("TOOK-MS", time_width, Align::kRight) + "\n";
+  const std::size_t time_column_width =
+      std::max<std::size_t>(format_us_as_ms(trace_end_us).size(), 8);
+  std::string out = pad_to_width("STEP", name_column_width, Align::kLeft) + "  NODE  " +
+                    pad_to_width("START-MS", time_column_width, Align::kRight) + "  " +
+                    pad_to_width("TOOK-MS", time_column_width, Align::kRight) + "\n";
   for (const trace_detail::SpanRow& row : rows) {
-    out += pad_to_width(std::string(2 * row.depth, ' ') + row.name, name_width, Align::kLeft) +
-           "  " + pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
-           pad_to_width(format_us_as_ms(row.begin_us), time_width, Align::kRight) + "  " +
-           pad_to_width(format_us_as_ms(row.duration_us), time_width, Align::kRight) + "  " +
-           trace_detail::format_timeline_bar(row, trace_end_us) + "\n";
+    out +=
+        pad_to_width(std::string(2 * row.depth, ' ') + row.name, name_column_width, Align::kLeft) +
+        "  " + pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
+        pad_to_width(format_us_as_ms(row.begin_us), time_column_width, Align::kRight) + "  " +
+        pad_to_width(format_us_as_ms(row.duration_us), time_column_width, Align::kRight) + "  " +
+        trace_detail::format_timeline_bar(row, trace_end_us) + "\n";
   }
   return out;
 }

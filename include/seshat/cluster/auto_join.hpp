@@ -43,7 +43,7 @@ namespace seshat {
           hash_bootstrap_settings(identity.origin.initial_members, identity.shard_count),
           false,
           !identity.cluster_id.empty(),
-          identity.origin.incarnations};
+          identity.origin.initial_member_incarnations};
 }
 
 // Decides whether a node without data should create a new cluster with the other initial members.
@@ -61,14 +61,14 @@ class BootstrapDecider {
     return own_report_;
   }
   // Records that a cluster already exists, for example because a node with data has connected.
-  void note_cluster_exists() { own_report_.knows_cluster = true; }
+  void note_cluster_exists() { own_report_.knows_cluster_exists = true; }
 
   // Marks the start of a join request. Only one request may be in flight.
   void on_join_request_started() { has_reported_no_cluster_ = false; }
   // Handles the reply to a join request. This node decides to bootstrap if the reply's bootstrap
   // list has its incarnation, unless `has_reported_no_cluster_` is set.
   void on_join_reply(const CallReply& reply) {
-    if (!reply.initial_member_report || reply.initial_member_report->knows_cluster)
+    if (!reply.initial_member_report || reply.initial_member_report->knows_cluster_exists)
       note_cluster_exists();
     if (!reply.initial_member_report) return;
     const InitialMemberReport& peer_report = *reply.initial_member_report;
@@ -76,13 +76,15 @@ class BootstrapDecider {
       node_with_different_settings_ = peer_report.id;
       return;
     }
-    if (peer_report.is_undecided) undecided_nodes_[peer_report.id] = peer_report.incarnation;
-    const auto own_incarnation_entry = peer_report.incarnations.find(own_report_.id);
+    if (peer_report.awaits_bootstrap_or_join)
+      undecided_nodes_[peer_report.id] = peer_report.incarnation;
+    const auto own_incarnation_entry = peer_report.initial_member_incarnations.find(own_report_.id);
     const bool is_listed_as_initial_member =
-        own_incarnation_entry != peer_report.incarnations.end() &&
+        own_incarnation_entry != peer_report.initial_member_incarnations.end() &&
         own_incarnation_entry->second == own_report_.incarnation;
-    if (is_listed_as_initial_member && own_report_.is_undecided && !has_reported_no_cluster_)
-      decide_to_bootstrap(peer_report.incarnations);
+    if (is_listed_as_initial_member && own_report_.awaits_bootstrap_or_join &&
+        !has_reported_no_cluster_)
+      decide_to_bootstrap(peer_report.initial_member_incarnations);
   }
   // Ends a round in which each initial member was sent a join request. Returns a description of
   // what this node still waits for, or "" if a cluster already exists.
@@ -106,7 +108,7 @@ class BootstrapDecider {
   // Records the decision to create a new cluster, with the incarnation of each member.
   void decide_to_bootstrap(const Incarnations& initial_member_incarnations) {
     node_origin_ = {settings_.initial_members, {}, initial_member_incarnations};
-    own_report_.is_undecided = false;
+    own_report_.awaits_bootstrap_or_join = false;
   }
 
   BootstrapSettings settings_;
@@ -121,9 +123,9 @@ class BootstrapDecider {
   // A node that reported different initial members or a different shard count.
   NodeId node_with_different_settings_;
   // The initial members that have answered "I have no cluster" in every round since
-  // `candidates_unchanged_since_ms_`.
-  Incarnations initial_member_candidates_;
-  std::uint64_t candidates_unchanged_since_ms_ = 0;
+  // `undecided_nodes_stable_since_ms_`.
+  Incarnations last_round_undecided_nodes_;
+  std::uint64_t undecided_nodes_stable_since_ms_ = 0;
   std::optional<NodeOrigin> node_origin_;
 };
 
@@ -146,12 +148,12 @@ inline std::string BootstrapDecider::end_join_round(std::uint64_t now_ms) {
   }
   undecided_nodes_.clear();
   node_with_different_settings_ = {};
-  if (std::exchange(initial_member_candidates_, initial_member_incarnations) !=
+  if (std::exchange(last_round_undecided_nodes_, initial_member_incarnations) !=
       initial_member_incarnations)
-    candidates_unchanged_since_ms_ = now_ms;
-  if (own_report_.knows_cluster) return {};
+    undecided_nodes_stable_since_ms_ = now_ms;
+  if (own_report_.knows_cluster_exists) return {};
   if (missing_members_text.empty() && own_report_.id == lowest_initial_member_id() &&
-      now_ms >= candidates_unchanged_since_ms_ + kBootstrapDelayMs)
+      now_ms >= undecided_nodes_stable_since_ms_ + kBootstrapDelayMs)
     decide_to_bootstrap(initial_member_incarnations);
   return "a cluster, or all initial members" + missing_members_text;
 }
@@ -174,10 +176,11 @@ inline std::string BootstrapDecider::end_join_round(std::uint64_t now_ms) {
     const GroupInfo& shard_info = *placement.shard_map_entry(shard);
     // Require both a leader and a running majority. Checking for a leader is not enough: after
     // losing its majority, a leader keeps its role for one more election timeout.
-    const bool has_majority = leader != NodeId{} && leader != node &&
-                              2 * std::ranges::count_if(shard_info.replicas, is_running) >
-                                  std::ssize(shard_info.replicas);
-    if (shard_info.owns_keys() && !has_majority)
+    const bool has_leader_and_majority =
+        leader != NodeId{} && leader != node &&
+        2 * std::ranges::count_if(shard_info.replicas, is_running) >
+            std::ssize(shard_info.replicas);
+    if (shard_info.owns_keys() && !has_leader_and_majority)
       return node_name + " has lost its disk, but shard " + std::to_string(shard.value) +
              " has no majority without it: start the other nodes, or see docs/recovery.md";
   }

@@ -111,7 +111,7 @@ class ClusterChangeCoordinator {
   // Returns the shard map changes that operators have asked this leader to make.
   [[nodiscard]] Placement::OperatorOverrides placement_overrides() const {
     Placement::OperatorOverrides overrides;
-    for (const auto& [shard, leader_and_epoch] : leader_requests_by_shard_)
+    for (const auto& [shard, leader_and_epoch] : preferred_leader_requests_)
       overrides.requested_leaders[shard] = leader_and_epoch.first;
     for (const auto& [node, requested_change] : requested_member_states_) {
       if (requested_change.state == MemberState::kLeaving) overrides.leaving_nodes.push_back(node);
@@ -150,9 +150,10 @@ class ClusterChangeCoordinator {
   };
   // The state of a requested leadership transfer in one group.
   struct LeadershipTransfer {
-    Term requested_in_term;
+    Term last_attempt_term;
     int attempt_count = 0;
-    bool target_has_led = false;  // the requested leader has led the group since the request
+    bool has_target_become_leader =
+        false;  // the requested leader has led the group since the request
   };
 
   // Returns this node's replica of the system group, which stores the members and the shard map.
@@ -233,7 +234,7 @@ class ClusterChangeCoordinator {
   }
   void handle_key_move_request(const AdminRequest& request, ReplyCallback on_reply);
   // Handles a request to record `backup_time_ms` as the time of the cluster's last backup.
-  void record_backup_time(std::uint64_t backup_time_ms, ReplyCallback on_reply);
+  void handle_record_backup_request(std::uint64_t backup_time_ms, ReplyCallback on_reply);
   void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback on_reply);
   // Makes `request.node` the leader of the cluster-wide groups that this node leads. If
   // `includes_all_groups` is set, also asks the leaders of the other cluster-wide groups to
@@ -246,7 +247,7 @@ class ClusterChangeCoordinator {
                                                          bool includes_all_groups,
                                                          LeadershipTransfer& transfer);
   // Asks `leader` to transfer leadership to `target_node`, and ignores the reply.
-  void ask_leader_to_transfer(NodeId leader, NodeId target_node) {
+  void send_leadership_transfer_request(NodeId leader, NodeId target_node) {
     other_nodes_.call(leader, make_admin_rpc({AdminAction::kTransferLeader, target_node}),
                       [](const CallReply&) {});
   }
@@ -259,7 +260,7 @@ class ClusterChangeCoordinator {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
     SystemHeartbeatBaseline& baseline = system_heartbeat_baselines_[group];
-    if (baseline.elected_in_term != raft.current_term()) {
+    if (baseline.group_term != raft.current_term()) {
       baseline = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
     }
     return system_raft.current_term() > baseline.system_term ||
@@ -295,7 +296,7 @@ class ClusterChangeCoordinator {
       const auto successor = std::find_if(voters.begin(), voters.end(), [&](NodeId voter) {
         return membership_.member_state(voter) == MemberState::kActive;
       });
-      if (successor != voters.end()) ask_leader_to_transfer(raft.leader(), *successor);
+      if (successor != voters.end()) send_leadership_transfer_request(raft.leader(), *successor);
     }
   }
   // Returns whether the system group's Raft configuration is committed and agrees with the
@@ -345,7 +346,7 @@ class ClusterChangeCoordinator {
   // Returns whether every cluster-wide group would still have a voter without `node`. If not,
   // `node` must not begin to leave. As a group's only voter it is also the leader, and a leaving
   // leader makes no membership changes. So no other voter could ever be added.
-  [[nodiscard]] bool would_any_voter_remain_without(NodeId node) const {
+  [[nodiscard]] bool has_voter_other_than(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
@@ -422,7 +423,7 @@ class ClusterChangeCoordinator {
   // The system group's term and heartbeat round, saved after this node wins an election in another
   // Raft group. has_heard_from_system_leader() checks whether they have advanced since.
   struct SystemHeartbeatBaseline {
-    Term elected_in_term;
+    Term group_term;
     Term system_term;
     std::uint64_t heartbeat_round = 0;  // the last heartbeat round received in the system group
   };
@@ -435,7 +436,7 @@ class ClusterChangeCoordinator {
   std::map<NodeId, Hello> pending_joins_;
   std::map<NodeId, RequestedMemberState> requested_member_states_;
   // For each shard: the requested leader, and the shard map's epoch at the time of the request.
-  std::map<GroupId, std::pair<NodeId, std::uint64_t>> leader_requests_by_shard_;
+  std::map<GroupId, std::pair<NodeId, std::uint64_t>> preferred_leader_requests_;
   // The pending request about moving keys between shards, if any.
   std::optional<AdminRequest> pending_key_move_request_;
   // A backup time that is not stored in the membership record yet.
@@ -492,8 +493,8 @@ inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& req
   const Hello& hello = request.hello;
   CallReply reply = membership_.make_join_reply(hello);
   if (reply.status != CallStatus::kAccepted) return on_reply(std::move(reply));
-  const bool is_recorded = !membership_.membership_with_new_member(hello, 0).has_value();
-  if (is_recorded) return on_reply(std::move(reply));
+  const bool is_already_member = !membership_.membership_with_new_member(hello, 0).has_value();
+  if (is_already_member) return on_reply(std::move(reply));
   pending_joins_[hello.node_id] = hello;
   add_pending_request(
       hello.node_id,
@@ -503,10 +504,10 @@ inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& req
       },
       // Check the join again before replying: another node with this id may have joined first.
       [this, hello, on_reply = std::move(on_reply)](CallReply final_reply) {
-        const bool is_recorded = final_reply.status == CallStatus::kAccepted;
-        if (!is_recorded)
+        const bool is_join_recorded = final_reply.status == CallStatus::kAccepted;
+        if (!is_join_recorded)
           final_reply.status = CallStatus::kNotReady;  // makes the joining node retry
-        on_reply(is_recorded ? membership_.make_join_reply(hello) : std::move(final_reply));
+        on_reply(is_join_recorded ? membership_.make_join_reply(hello) : std::move(final_reply));
       });
 }
 
@@ -519,7 +520,7 @@ inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& r
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
     return handle_key_move_request(request, std::move(on_reply));
   if (request.action == AdminAction::kRecordBackup)
-    return record_backup_time(request.backup_taken_at_ms, std::move(on_reply));
+    return handle_record_backup_request(request.backup_taken_at_ms, std::move(on_reply));
   const bool is_leave = request.action == AdminAction::kLeave;
   if (!is_leave && request.action != AdminAction::kPromote) {
     return on_reply({CallStatus::kRefused, "this action can't be sent to another node"});
@@ -545,8 +546,8 @@ inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& r
   requested_change.force = requested_change.force || request.force;
   const auto poll_stage = [this, node, wanted_state] {
     const auto state = membership_.member_state(node);
-    const bool is_removed_self = was_self_removed_ && node == membership_.self().node_id;
-    if (is_removed_self || state == MemberState::kRemoved) return RequestStage::kDone;
+    const bool was_this_node_removed = was_self_removed_ && node == membership_.self().node_id;
+    if (was_this_node_removed || state == MemberState::kRemoved) return RequestStage::kDone;
     if (wanted_state == MemberState::kLeaving && is_draining(node)) return RequestStage::kRecorded;
     if (state != wanted_state) return RequestStage::kRequested;
     return wanted_state == MemberState::kActive && is_cluster_wide_voter(node)
@@ -573,8 +574,8 @@ inline std::optional<std::string> ClusterChangeCoordinator::why_cannot_promote(N
   return why_no_reachable_majority(voters);
 }
 
-inline void ClusterChangeCoordinator::record_backup_time(std::uint64_t backup_time_ms,
-                                                         ReplyCallback on_reply) {
+inline void ClusterChangeCoordinator::handle_record_backup_request(std::uint64_t backup_time_ms,
+                                                                   ReplyCallback on_reply) {
   pending_backup_time_ms_ = backup_time_ms;
   add_pending_request(
       {},
@@ -642,7 +643,7 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
   }
   if (placement_->choose_leader_by_priority(*shard_replicas_.at(shard), node) != node)
     return on_reply({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
-  leader_requests_by_shard_[shard] = {node, placement_->shard_map()->epoch};
+  preferred_leader_requests_[shard] = {node, placement_->shard_map()->epoch};
   const auto poll_stage = [this, node, shard] {
     if (placement_->shard_map_entry(shard)->preferred_leader != node)
       return RequestStage::kRequested;
@@ -673,12 +674,12 @@ inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& re
                      "node " + std::to_string(target_node.value) +
                          " has no current copy of the SQL database; see seshat sql status"});
   }
-  const auto transfers = std::make_shared<std::map<GroupId, LeadershipTransfer>>();
-  const auto poll_stage = [this, target_node, includes_all_groups, transfers] {
+  const auto transfers_by_group = std::make_shared<std::map<GroupId, LeadershipTransfer>>();
+  const auto poll_stage = [this, target_node, includes_all_groups, transfers_by_group] {
     bool is_done = true;
     for (const auto& [id, replica] : cluster_wide_replicas_) {
-      const RequestStage group_stage =
-          advance_leadership_transfer(*replica, target_node, includes_all_groups, (*transfers)[id]);
+      const RequestStage group_stage = advance_leadership_transfer(
+          *replica, target_node, includes_all_groups, (*transfers_by_group)[id]);
       if (group_stage == RequestStage::kGivenUp) return group_stage;
       is_done = is_done && group_stage == RequestStage::kDone;
     }
@@ -700,22 +701,23 @@ inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& re
 inline ClusterChangeCoordinator::RequestStage ClusterChangeCoordinator::advance_leadership_transfer(
     Replica& replica, NodeId target_node, bool includes_all_groups, LeadershipTransfer& transfer) {
   const raft::Raft& raft = replica.raft();
-  const bool is_local_leader = raft.is_leader();
-  transfer.target_has_led = transfer.target_has_led || raft.leader() == target_node;
-  if (transfer.target_has_led || (!is_local_leader && !includes_all_groups))
+  const bool is_this_node_leader = raft.is_leader();
+  transfer.has_target_become_leader =
+      transfer.has_target_become_leader || raft.leader() == target_node;
+  if (transfer.has_target_become_leader || (!is_this_node_leader && !includes_all_groups))
     return RequestStage::kDone;
   if (raft.leader() == NodeId{} || replica.is_transferring_leadership())
     return RequestStage::kTransferring;
-  if (transfer.requested_in_term == raft.current_term()) {
+  if (transfer.last_attempt_term == raft.current_term()) {
     // If this node still leads, the transfer has timed out.
-    return is_local_leader ? RequestStage::kGivenUp : RequestStage::kTransferring;
+    return is_this_node_leader ? RequestStage::kGivenUp : RequestStage::kTransferring;
   }
-  transfer.requested_in_term = raft.current_term();
+  transfer.last_attempt_term = raft.current_term();
   if (++transfer.attempt_count > kMaxLeaderTransferAttempts) return RequestStage::kGivenUp;
-  if (is_local_leader) {
+  if (is_this_node_leader) {
     replica.request_leadership_transfer(target_node);
   } else {
-    ask_leader_to_transfer(raft.leader(), target_node);
+    send_leadership_transfer_request(raft.leader(), target_node);
   }
   return RequestStage::kTransferring;
 }
@@ -756,10 +758,10 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
   }
   while (!pending_joins_.empty()) {
     const Hello hello = pending_joins_.begin()->second;
-    const bool is_still_accepted =
+    const bool is_join_still_valid =
         membership_.make_join_reply(hello).status == CallStatus::kAccepted;
     auto next_record =
-        is_still_accepted ? membership_.membership_with_new_member(hello, time_ms) : std::nullopt;
+        is_join_still_valid ? membership_.membership_with_new_member(hello, time_ms) : std::nullopt;
     if (next_record) return next_record;
     pending_joins_.erase(pending_joins_.begin());
   }
@@ -771,20 +773,20 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
     // Entries from an earlier leader may have changed the membership, so check the request again.
     const bool is_last_voter =
         membership_.desired_configuration().voters == std::vector<NodeId>{node};
-    const bool is_applicable = current_state && *current_state != MemberState::kRemoved &&
-                               *current_state != wanted_state &&
-                               !(wanted_state == MemberState::kLeaving && is_last_voter);
+    const bool is_request_still_valid = current_state && *current_state != MemberState::kRemoved &&
+                                        *current_state != wanted_state &&
+                                        !(wanted_state == MemberState::kLeaving && is_last_voter);
     // If the change can't be made yet, the next tick tries again. Even with FORCE, a node is
     // promoted only after it has applied the current Raft configurations.
     const bool can_change_now =
-        is_applicable &&
+        is_request_still_valid &&
         (wanted_state != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
         (wanted_state != MemberState::kLeaving ||
-         (would_any_voter_remain_without(node) && is_drained(node) &&
+         (has_voter_other_than(node) && is_drained(node) &&
           (request->second.force || can_elect_leader_without(node))));
     if (can_change_now)
       return membership_.membership_with_member_state(node, wanted_state, time_ms);
-    request = is_applicable ? std::next(request) : requested_member_states_.erase(request);
+    request = is_request_still_valid ? std::next(request) : requested_member_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
     const bool should_auto_promote = info.state == MemberState::kJoining && options_.auto_promote;
@@ -812,9 +814,9 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
   }
   // If this node is leaving, let another leader make the change. This node will stop receiving the
   // system group's log, so its membership record will become stale.
-  const bool is_leaving =
+  const bool is_this_node_leaving =
       membership_.member_state(membership_.self().node_id) == MemberState::kLeaving;
-  if (is_leaving) return transfer_leadership_away(replica);
+  if (is_this_node_leaving) return transfer_leadership_away(replica);
   const raft::Raft& system_raft = system_replica().raft();
   const bool is_system_replica_current =
       system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
@@ -854,10 +856,10 @@ inline void ClusterChangeCoordinator::answer_pending_requests() {
   if (!leads_system_group()) {
     pending_joins_.clear();
     requested_member_states_.clear();
-    leader_requests_by_shard_.clear();
+    preferred_leader_requests_.clear();
     pending_backup_time_ms_.reset();
   }
-  std::erase_if(leader_requests_by_shard_, [this](const auto& leader_request) {
+  std::erase_if(preferred_leader_requests_, [this](const auto& leader_request) {
     const GroupInfo& shard_info = *placement_->shard_map_entry(leader_request.first);
     const auto [node, epoch_at_request] = leader_request.second;
     return (shard_info.preferred_leader == node &&

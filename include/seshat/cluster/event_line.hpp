@@ -68,16 +68,16 @@ enum class EventKind : std::uint8_t {
 };
 
 // The name of each event kind in JSON, indexed by EventKind.
-inline constexpr std::array<std::string_view, 32> kEventNames = {
+inline constexpr std::array<std::string_view, 32> kEventKindNames = {
     "start",      "state",        "follower", "pre_candidate", "candidate", "leader",    "timer",
     "vote_given", "vote_refused", "appended", "truncated",     "durable",   "committed", "applied",
     "progress",   "lease",        "members",  "snapshot",      "compacted", "sent",      "received",
     "lost",       "crash",        "stop",     "partition",     "fault",     "request",   "reply",
     "cluster",    "figures",      "left_out", "violation"};
-static_assert(kEventNames.size() == static_cast<std::size_t>(EventKind::kViolation) + 1);
+static_assert(kEventKindNames.size() == static_cast<std::size_t>(EventKind::kViolation) + 1);
 
-[[nodiscard]] constexpr std::string_view event_name(EventKind kind) {
-  return kEventNames[static_cast<std::size_t>(kind)];
+[[nodiscard]] constexpr std::string_view event_kind_name(EventKind kind) {
+  return kEventKindNames[static_cast<std::size_t>(kind)];
 }
 
 // Receives each event as a line of JSON.
@@ -109,7 +109,7 @@ class EventLine {
     if (context.node != NodeId{}) add("node", context.node);
     if (context.group) add("group", *context.group);
     if (context.group) add("term", context.term);
-    add("kind", event_name(kind));
+    add("kind", event_kind_name(kind));
   }
 
   EventLine& add(std::string_view name, std::string_view value) {

@@ -2,7 +2,7 @@
 // seshat/cluster/event_writer.hpp - reports what a node's Raft groups do as a stream of events.
 //
 //                 on_message_received
-//   raft::Raft ── on_step ──────────────> EventWriter ── lines of JSON ──> EventSink
+//   raft::Raft ── on_raft_step ─────────> EventWriter ── lines of JSON ──> EventSink
 //                 before_message_sent
 //
 // After each step, the writer compares the Raft core's state with the last reported state. It
@@ -16,7 +16,7 @@
 // Replica calls the writer through RaftListener. A program that drives raft::Raft itself does this:
 //
 //   writer.on_message_received(group, message);  // before raft.step(message)
-//   writer.on_step(group, raft);                 // after each call that changes `raft`
+//   writer.on_raft_step(group, raft);            // after each call that changes `raft`
 //   writer.before_message_sent(group, message);  // for each of Ready::messages
 //
 // Cost:    none, unless a writer is installed as the node's listener.
@@ -54,8 +54,8 @@ namespace seshat {
     return "it is already in term " + std::to_string(term.value);
   }
   // A node with a live leader refuses votes, except in a leadership transfer (thesis 4.2.3, 6.4).
-  const bool is_transfer = request.transfer && !request.pre_vote;
-  if (!is_transfer && raft.withholds_votes(now_ms)) {
+  const bool is_leadership_transfer = request.transfer && !request.pre_vote;
+  if (!is_leadership_transfer && raft.withholds_votes(now_ms)) {
     if (raft.is_leader()) return "it leads, and a majority has just answered it";
     if (raft.leader() == NodeId{}) return "a leader's lease may still rely on it";
     return "it has just heard from the leader, node " + std::to_string(raft.leader().value);
@@ -96,9 +96,9 @@ class EventWriter final : public RaftListener {
     std::uint64_t event_time_us = 0;  // the timestamp for events
     std::uint64_t raft_time_ms = 0;   // the time on the Raft core's clock
   };
-  using ReadClocks = std::function<ClockReadings()>;
+  using ClockReader = std::function<ClockReadings()>;
 
-  EventWriter(NodeId node, ReadClocks read_clocks, EventSink& sink)
+  EventWriter(NodeId node, ClockReader read_clocks, EventSink& sink)
       : node_(node), read_clocks_(std::move(read_clocks)), sink_(sink) {
     is_listening = true;
   }
@@ -119,7 +119,7 @@ class EventWriter final : public RaftListener {
   void set_client_request_number(std::uint64_t number) { client_request_number_ = number; }
 
   // ---- RaftListener
-  void on_step(GroupId group, const raft::Raft& raft) override;
+  void on_raft_step(GroupId group, const raft::Raft& raft) override;
   void on_message_received(GroupId group, const raft::Message& message) override;
   void before_message_sent(GroupId group, raft::Message& message) override {
     if (!reported_states_.contains(group) || !sink_.wants_event(EventKind::kSent)) return;
@@ -174,11 +174,11 @@ class EventWriter final : public RaftListener {
     bool has_unreported_timer_restart = false;
     bool is_installing_snapshot = false;
     bool has_lost_leader_connection = false;
-    // The followers' progress at the last on_step(), even if it was not reported.
+    // The followers' progress at the last on_raft_step(), even if it was not reported.
     std::vector<PeerProgress> latest_peer_progress;
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message_being_handled = nullptr;
-    std::optional<VoteDecision> pending_vote;
+    std::optional<VoteDecision> unreported_vote;
   };
 
   // The explanation of a role change, with the section of the Raft paper that covers it.
@@ -217,8 +217,8 @@ class EventWriter final : public RaftListener {
                                                      const raft::Raft& raft) const;
   // Writes the event for a granted or refused vote, if one is pending.
   void report_vote(ReportedGroupState& reported) {
-    if (!reported.pending_vote) return;
-    const VoteDecision vote = *std::exchange(reported.pending_vote, std::nullopt);
+    if (!reported.unreported_vote) return;
+    const VoteDecision vote = *std::exchange(reported.unreported_vote, std::nullopt);
     const EventKind kind = vote.refusal_reason ? EventKind::kVoteRefused : EventKind::kVoteGiven;
     EventLine line = this->begin_line(kind, reported);
     line.add("to", vote.candidate).add("pre", vote.is_pre_vote);
@@ -256,16 +256,17 @@ class EventWriter final : public RaftListener {
   void report_snapshot_transfer(const ReportedGroupState& reported, const PeerProgress& peer) {
     const auto previous_progress =
         std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
-    const bool needed_snapshot = previous_progress != reported.latest_peer_progress.end() &&
-                                 previous_progress->needs_snapshot;
-    if (needed_snapshot == peer.needs_snapshot) return;
+    const bool was_sending_snapshot = previous_progress != reported.latest_peer_progress.end() &&
+                                      previous_progress->needs_snapshot;
+    if (was_sending_snapshot == peer.needs_snapshot) return;
     // Tell a failed transfer from a successful one by next_index. A failure resets next_index to
     // match_index + 1, but a success moves it past the snapshot.
-    const bool has_failed = needed_snapshot && peer.next_index == peer.match_index + 1;
-    if (needed_snapshot && !has_failed)
+    const bool has_transfer_failed =
+        was_sending_snapshot && peer.next_index == peer.match_index + 1;
+    if (was_sending_snapshot && !has_transfer_failed)
       return;  // the peer reports a successful installation itself
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);
-    line.add("what", needed_snapshot ? "failed" : "sending").add("to", peer.id);
+    line.add("what", was_sending_snapshot ? "failed" : "sending").add("to", peer.id);
     write_line(EventKind::kSnapshot, line, "7");
   }
   // Writes an event if the end time of the leader's lease has changed.
@@ -308,7 +309,7 @@ class EventWriter final : public RaftListener {
   }
 
   NodeId node_;
-  ReadClocks read_clocks_;
+  ClockReader read_clocks_;
   EventSink& sink_;
   ClockReadings now_;  // the timestamp for the events that are being written
   std::map<GroupId, ReportedGroupState> reported_states_;
@@ -404,7 +405,7 @@ inline void EventWriter::on_message_received(GroupId group, const raft::Message&
   reported.message_being_handled = &message;
   const auto* request = std::get_if<raft::RequestVote>(&message.body);
   if (request == nullptr) return;
-  reported.pending_vote = {
+  reported.unreported_vote = {
       message.from, request->pre_vote,
       why_vote_is_refused(*reported.raft, now_.raft_time_ms, message, *request)};
 }
@@ -461,7 +462,7 @@ inline std::string members_json(Index index, const raft::Configuration& configur
 
 // Formats `list` as JSON such as [[1,2],[3,4]]. `row_of` returns the row for each element.
 template <class List, class RowOf>
-std::string number_rows_json(const List& list, RowOf row_of) {
+std::string nested_number_arrays_json(const List& list, RowOf row_of) {
   std::string json = "[";
   for (const auto& element : list) {
     if (json.size() > 1) json += ',';
@@ -479,12 +480,12 @@ std::string number_rows_json(const List& list, RowOf row_of) {
 // Formats each peer's id, next index and match index as JSON.
 template <class Peers>
 std::string peer_progress_json(const Peers& peers) {
-  return number_rows_json(peers, [](const auto& peer) {
+  return nested_number_arrays_json(peers, [](const auto& peer) {
     return std::array{peer.id.value, peer.next_index.value, peer.match_index.value};
   });
 }
 
-inline EventKind event_kind_of(raft::Role role) {
+inline EventKind event_kind_for_role(raft::Role role) {
   switch (role) {
     case raft::Role::kFollower:
       return EventKind::kFollower;
@@ -510,13 +511,13 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& re
   now_ = read_clocks_();
   copy_raft_state(reported, raft);
   EventLine line = this->begin_line(kind, reported);
-  line.add("role", event_name(event_detail::event_kind_of(reported.role)))
+  line.add("role", event_kind_name(event_detail::event_kind_for_role(reported.role)))
       .add("leader", reported.leader);
   line.add("vote", raft.voted_for());
-  line.add_json("log",
-                event_detail::number_rows_json(reported.log_term_runs, [](const TermRun& run) {
-                  return std::array{run.first_index.value, run.term.value};
-                }));
+  line.add_json("log", event_detail::nested_number_arrays_json(
+                           reported.log_term_runs, [](const TermRun& run) {
+                             return std::array{run.first_index.value, run.term.value};
+                           }));
   line.add("last", reported.last_index)
       .add("durable", reported.durable_index)
       .add("committed", reported.commit_index);
@@ -552,7 +553,7 @@ inline void EventWriter::copy_raft_state(ReportedGroupState& reported, const raf
 
 // ---- Steps --------------------------------------------------------------------------------------
 
-inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
+inline void EventWriter::on_raft_step(GroupId group, const raft::Raft& raft) {
   const auto found = reported_states_.find(group);
   if (found == reported_states_.end()) return;
   ReportedGroupState& reported = found->second;
@@ -591,7 +592,7 @@ inline void EventWriter::report_role_change(ReportedGroupState& reported, const 
   reported.role = raft.role();
   reported.term = raft.current_term();
   reported.leader = raft.leader();
-  const EventKind kind = event_detail::event_kind_of(reported.role);
+  const EventKind kind = event_detail::event_kind_for_role(reported.role);
   EventLine line = this->begin_line(kind, reported);
   if (kind == EventKind::kFollower) line.add("leader", reported.leader);
   write_line(kind, line.add("why", reason.text), reason.paper_section);
@@ -602,7 +603,7 @@ inline EventWriter::RoleChangeReason EventWriter::why_role_changed(
   const raft::Configuration& configuration = raft.configuration();
   const bool is_only_voter =
       !configuration.is_joint() && configuration.voters == std::vector{raft.id()};
-  const bool got_timeout_now =
+  const bool received_timeout_now_rpc =
       reported.message_being_handled != nullptr &&
       std::holds_alternative<raft::TimeoutNow>(reported.message_being_handled->body);
   switch (raft.role()) {
@@ -614,7 +615,7 @@ inline EventWriter::RoleChangeReason EventWriter::why_role_changed(
       return {"its election timer has ended", "thesis 9.6"};
     case raft::Role::kCandidate:
       if (is_only_voter) return {"it is the only voter", "5.2"};
-      if (got_timeout_now) return {"the leader hands over to it", "thesis 3.10"};
+      if (received_timeout_now_rpc) return {"the leader hands over to it", "thesis 3.10"};
       return {"a majority would vote for it", "thesis 9.6"};
     case raft::Role::kLeader:
       break;
@@ -638,7 +639,7 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
     return {"its disk does not answer", ""};
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
-  if (reported.pending_vote && !reported.pending_vote->refusal_reason)
+  if (reported.unreported_vote && !reported.unreported_vote->refusal_reason)
     return {"it votes for another node", "5.2"};
   // Distinguish an election timeout from a broken connection: only a timeout restarts the timer.
   const bool has_timer_expired =

@@ -141,7 +141,7 @@ class RequestForwarder {
   void forward_read_to_leader(GroupId group, std::uint64_t after_write_id, std::string body,
                               Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_write_id)) {
-      sent_requests_.at(after_write_id).dependent_reads.emplace_back(std::move(body), &waiter);
+      sent_requests_.at(after_write_id).held_back_reads.emplace_back(std::move(body), &waiter);
       return;
     }
     const Leadership leadership = leadership_of(group);
@@ -203,7 +203,7 @@ class RequestForwarder {
       return;  // the request has timed out
     auto extracted_request = take_sent_request(found);
     complete_sent_request(extracted_request.mapped(), reply);
-    for (auto& [body, read_waiter] : extracted_request.mapped().dependent_reads) {
+    for (auto& [body, read_waiter] : extracted_request.mapped().held_back_reads) {
       forward_read_to_leader(extracted_request.mapped().group, reply.id, std::move(body),
                              *read_waiter);
     }
@@ -248,7 +248,7 @@ class RequestForwarder {
     Waiter* waiter = nullptr;                                // the waiter of a write or an RPC
     std::vector<Waiter*> read_waiters{};                     // the waiters of a batch of reads
     // Remote reads that are held back until the leader has answered this write.
-    std::vector<std::pair<std::string, Waiter*>> dependent_reads{};
+    std::vector<std::pair<std::string, Waiter*>> held_back_reads{};
   };
   using SentRequestMap = std::map<std::uint64_t, SentRequest>;
   // Reads of one group that are sent to the leader as one request. Reads that follow an unanswered
@@ -278,7 +278,7 @@ class RequestForwarder {
     std::string body;                        // the payload of an RPC
     std::uint64_t deadline_ms = 0;           // when the sender of a remote read stops waiting
     std::uint64_t client_connection_id = 0;  // see RpcRequest::connection_id
-    bool is_running = false;
+    bool is_running_remote_read = false;
     Index index;        // the log index of a write
     TraceHandle trace;  // set if the sender has requested a trace
   };
@@ -356,14 +356,15 @@ class RequestForwarder {
   // Returns the lowest trace threshold among `waiters`, or 0 if no waiter is traced. The leader
   // sends spans back only for a request that takes at least that many microseconds.
   [[nodiscard]] std::uint32_t lowest_trace_threshold_us(const std::vector<Waiter*>& waiters) const {
-    std::uint32_t lowest_us = 0;
+    std::uint32_t lowest_threshold_us = 0;
     for (const Waiter* waiter : waiters) {
       const TraceHandle handle = waiter->trace_handle();
       if (handle)
-        lowest_us =
-            lowest_us == 0 ? handle.min_duration_us : std::min(lowest_us, handle.min_duration_us);
+        lowest_threshold_us = lowest_threshold_us == 0
+                                  ? handle.min_duration_us
+                                  : std::min(lowest_threshold_us, handle.min_duration_us);
     }
-    return lowest_us;
+    return lowest_threshold_us;
   }
   // Registers a request to the node `to` as in flight, and sets its deadline.
   SentRequest& track_sent_request(std::uint64_t id, GroupId group, NodeId to, Term term,
@@ -464,18 +465,20 @@ class RequestForwarder {
   }
   // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
   void finish_incoming_request(IncomingRequest& incoming, ForwardedReply reply) {
-    const IncomingRequestId key{incoming.from, incoming.group, incoming.id};
+    const IncomingRequestId request_key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
       reply.spans =
           raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
     const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
-    if (incoming.is_running)
-      std::erase(remote_read_queues_[{key.from, key.group}].running_reads, &incoming);
-    (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
-    --incoming_request_counts_[{key.from, key.group}];
-    reply.id = key.id;
-    if (send_reply(key.from, rpc_kind, std::move(reply)) != SendResult::kTooLarge) return;
-    send_refusal(key.from, rpc_kind, key.id, Refusal::kReplyTooLarge);
+    if (incoming.is_running_remote_read)
+      std::erase(remote_read_queues_[{request_key.from, request_key.group}].running_reads,
+                 &incoming);
+    (incoming.is_read ? incoming_reads_ : incoming_writes_)
+        .erase(request_key);  // this deletes `incoming`
+    --incoming_request_counts_[{request_key.from, request_key.group}];
+    reply.id = request_key.id;
+    if (send_reply(request_key.from, rpc_kind, std::move(reply)) != SendResult::kTooLarge) return;
+    send_refusal(request_key.from, rpc_kind, request_key.id, Refusal::kReplyTooLarge);
   }
 
   std::map<GroupId, Replica*> replicas_;
@@ -618,8 +621,8 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
       return request.waiter->on_failed(Refusal::kOutcomeUnknown);
     }
-    Index& answered_index = last_answered_write_index_[request.group];
-    answered_index = std::max(answered_index, reply.index);
+    Index& highest_answered_index = last_answered_write_index_[request.group];
+    highest_answered_index = std::max(highest_answered_index, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow,
                     std::move(reply.called_commands)};
@@ -641,9 +644,9 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
 // on_failed() callback. Those requests are not affected.
 template <class Predicate>
 void RequestForwarder::fail_requests_if(Predicate should_fail, Refusal write_refusal) {
-  const std::uint64_t last_existing_id = last_request_id_;
+  const std::uint64_t last_id_to_check = last_request_id_;
   for (auto position = sent_requests_.begin();
-       position != sent_requests_.end() && position->first <= last_existing_id;) {
+       position != sent_requests_.end() && position->first <= last_id_to_check;) {
     const std::uint64_t id = position->first;
     if (should_fail(position->second)) {
       auto extracted_request = take_sent_request(position);
@@ -651,7 +654,7 @@ void RequestForwarder::fail_requests_if(Predicate should_fail, Refusal write_ref
       fail_waiters(extracted_request.mapped(), write_refusal,
                    is_timeout ? Refusal::kTimeout
                               : refusal_for_unknown_leader(extracted_request.mapped().group));
-      for (const auto& read : extracted_request.mapped().dependent_reads)
+      for (const auto& read : extracted_request.mapped().held_back_reads)
         read.second->on_failed(Refusal::kNotLeader);
     }
     position = sent_requests_.upper_bound(id);
@@ -705,10 +708,10 @@ inline void RequestForwarder::serve_delayed_requests() {
   for (auto& [group, queue] : delayed_requests_) {
     for (; !queue.empty(); queue.pop_front()) {
       const DelayedRequest& oldest_request = queue.front();
-      const bool may_wait = clock_.now_ms() < oldest_request.deadline_ms &&
-                            delayed_request_bytes_ <= kMaxDelayedRequestBytes &&
-                            host_.accepts_forwarded_requests();
-      if (may_wait && raft_of(group).log_is_full()) break;
+      const bool can_keep_waiting = clock_.now_ms() < oldest_request.deadline_ms &&
+                                    delayed_request_bytes_ <= kMaxDelayedRequestBytes &&
+                                    host_.accepts_forwarded_requests();
+      if (can_keep_waiting && raft_of(group).log_is_full()) break;
       delayed_request_bytes_ -= oldest_request.size_bytes();
       serve_incoming_request(oldest_request.from, oldest_request.request, std::nullopt);
     }
@@ -719,27 +722,29 @@ inline void RequestForwarder::serve_delayed_requests() {
 inline void RequestForwarder::serve_incoming_request(NodeId from, const ForwardedRequest& request,
                                                      std::optional<EncodedMessageKind> rpc_kind,
                                                      std::uint64_t connection_id) {
-  const IncomingRequestId key{from, request.group, request.id};
+  const IncomingRequestId request_key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc_kind;
   const bool is_backup_request = rpc_kind == EncodedMessageKind::kBackupRequest;
   IncomingRequestMap& incoming_requests = is_read ? incoming_reads_ : incoming_writes_;
   const bool is_in_current_term =
       replicas_.contains(request.group) && request.term == raft_of(request.group).current_term();
   const bool can_serve = (is_in_current_term || is_backup_request) &&
-                         host_.accepts_forwarded_requests() && !incoming_requests.contains(key);
+                         host_.accepts_forwarded_requests() &&
+                         !incoming_requests.contains(request_key);
   if (!can_serve) return send_refusal(from, rpc_kind, request.id, Refusal::kNotLeader);
   std::size_t& request_count = incoming_request_counts_[{from, request.group}];
   if (request_count >= kMaxPendingRequests)
     return send_refusal(from, rpc_kind, request.id, Refusal::kBusy);
   ++request_count;
-  IncomingRequest& incoming = *(incoming_requests[key] = std::make_unique<IncomingRequest>(
+  IncomingRequest& incoming = *(incoming_requests[request_key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
   if (request.trace_threshold_us != 0 && raft_listener_ != nullptr) {
     incoming.trace = raft_listener_->begin_forwarded_trace(request.trace_threshold_us);
   }
   if (!is_read) {
     const Index index = host_.propose_forwarded_write(request.group, request.operation, incoming);
-    const auto found = incoming_writes_.find(key);  // not found if the write was already answered
+    const auto found =
+        incoming_writes_.find(request_key);  // not found if the write was already answered
     if (found != incoming_writes_.end()) found->second->index = index;
     return;
   }
@@ -750,12 +755,12 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   incoming.client_connection_id = connection_id;
   incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
-  const Index after_index =
+  const Index preceding_write_index =
       request.after_write_id == 0
           ? Index{}
           : last_incoming_write_index({from, request.group, request.after_write_id});
-  if (replica.can_read_now(after_index)) return incoming.on_read_allowed();
-  replica.start_linearizable_read(after_index, incoming);
+  if (replica.can_read_now(preceding_write_index)) return incoming.on_read_allowed();
+  replica.start_linearizable_read(preceding_write_index, incoming);
 }
 
 // Executes queued remote reads, a few at a time. Pauses while the send queue to the requesting node
@@ -775,7 +780,7 @@ inline void RequestForwarder::run_remote_reads() {
         break;
       read_queue.waiting_reads.erase(read_queue.waiting_reads.begin() +
                                      static_cast<std::ptrdiff_t>(queue_index));
-      incoming.is_running = true;
+      incoming.is_running_remote_read = true;
       read_queue.running_reads.push_back(&incoming);
       clock_.now_ms() > incoming.deadline_ms
           ? incoming.on_failed(Refusal::kTimeout)

@@ -104,12 +104,12 @@ class ClusterJoiner {
     if (bootstrap_decider_) bootstrap_decider_->on_join_reply(*reply);
     if (bootstrap_decider_ && bootstrap_decider_->node_origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
-    if (reply->initial_member_report && reply->initial_member_report->is_undecided)
+    if (reply->initial_member_report && reply->initial_member_report->awaits_bootstrap_or_join)
       return try_next_address();
     switch (reply->status) {
       case CallStatus::kAccepted:
         if (reply->membership) membership_ = *reply->membership;
-        shard_map_ = reply->map.value_or(initial_shard_map(1));
+        shard_map_ = reply->shard_map.value_or(initial_shard_map(1));
         if (!membership_)
           fatal_error_ = addr + " accepted this node, but did not send the list of members";
         return;

@@ -254,7 +254,7 @@ class Membership {
   // Sets the initial members and their addresses, and updates their hash for the handshake.
   void set_initial_members(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
-    self_.members_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
+    self_.bootstrap_settings_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
@@ -319,7 +319,8 @@ class Membership {
   // forgotten if it already belongs to a cluster with our initial members. Otherwise this node
   // could create a second cluster while that peer is down.
   void reset_peer_silence_timer(const Hello& hello) {
-    if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
+    if (!hello.cluster_id.empty() &&
+        hello.bootstrap_settings_hash == self_.bootstrap_settings_hash) {
       peer_silence_secs_.erase(hello.node_id);
     } else {
       peer_silence_secs_[hello.node_id] = 0;
@@ -413,15 +414,15 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
     return node_name + " belongs to cluster " + hello.cluster_id + ", this node to cluster " +
            self_.cluster_id + ": check addresses and data directories";
   }
-  if (hello.members_hash == self_.members_hash) return std::nullopt;
+  if (hello.bootstrap_settings_hash == self_.bootstrap_settings_hash) return std::nullopt;
   // The hashes may differ within one cluster. A node that has joined hashes the members at the time
   // of its join, but an initial member that starts late hashes the initial members. So accept the
   // sender if it has the same cluster id as a peer that is already accepted.
-  const bool matches_accepted_peer =
+  const bool shares_cluster_with_accepted_peer =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
                   [&](const auto& peer) { return peer.second.cluster_id == hello.cluster_id; });
-  if (matches_accepted_peer) return std::nullopt;
+  if (shares_cluster_with_accepted_peer) return std::nullopt;
   return node_name + " has other cluster.initial_members than this node: use the same list " +
          "on every node";
 }
@@ -429,9 +430,9 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
 // Records that a peer has refused this node, which usually means that this node has lost its data.
 // Ignores the refusal if the peer has no data and merely has a different list of initial members.
 inline void Membership::on_refused_by_peer(const Hello& hello) {
-  const bool is_bootstrapping_other_cluster = hello.has_no_log_or_vote &&
-                                              hello.cluster_id.empty() &&
-                                              hello.members_hash != self_.members_hash;
+  const bool is_bootstrapping_other_cluster =
+      hello.has_no_log_or_vote && hello.cluster_id.empty() &&
+      hello.bootstrap_settings_hash != self_.bootstrap_settings_hash;
   if (is_bootstrapping_other_cluster) return on_accepted_by_peer(hello.node_id);
   peers_that_refused_us_.insert(hello.node_id);
   reset_peer_silence_timer(hello);
@@ -481,19 +482,20 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
 
 inline std::optional<ClusterMembership> Membership::membership_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
-  ClusterVersion common_version = self_.max_cluster_version();
-  if (!stored_membership_ || common_version <= cluster_version() || self_.blocks_version_upgrade)
+  ClusterVersion max_common_version = self_.max_cluster_version();
+  if (!stored_membership_ || max_common_version <= cluster_version() ||
+      self_.blocks_version_upgrade)
     return std::nullopt;
   for (const auto& [id, info] : stored_membership_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
     const auto peer = peer_hellos_.find(id);
     if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.blocks_version_upgrade)
       return std::nullopt;
-    common_version = std::min(common_version, peer->second.max_cluster_version());
+    max_common_version = std::min(max_common_version, peer->second.max_cluster_version());
   }
-  if (common_version <= cluster_version()) return std::nullopt;
+  if (max_common_version <= cluster_version()) return std::nullopt;
   ClusterMembership next_record = *stored_membership_;
-  next_record.version = record_format_version(common_version);
+  next_record.version = record_format_version(max_common_version);
   ++next_record.membership_version;
   return next_record;
 }

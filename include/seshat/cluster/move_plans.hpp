@@ -39,9 +39,9 @@ inline constexpr std::string_view kSeparatesDatabasesErrorPrefix =
 }
 
 // Assigns exactly `keys` to group `id`. Group 1 is a special case, because it is on every node.
-// It is listed in `map.shards` while it has keys, and in `map.other_groups` while it has none.
+// It is listed in `map.shards` while it has keys, and in `map.non_shard_groups` while it has none.
 inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
-  if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
+  if (std::erase_if(map.non_shard_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->keys_changed_epoch = epoch;
@@ -52,7 +52,7 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
   shard->databases = keys.databases;
   if (shard->is_partially_replicated || !keys.empty()) return;
   map.shards.erase(shard);
-  map.other_groups.push_back({id});
+  map.non_shard_groups.push_back({id});
 }
 
 namespace detail {
@@ -71,32 +71,34 @@ namespace detail {
   return unused_group_id(map, used_ids);
 }
 
-// Divides `unit_count` key units (slots or databases), starting at `first_unit`, evenly among
-// `target_shards`. Each shard keeps as many of its current units as possible. Units that change
+// Divides `unit_count` slots or databases, starting at `first_unit`, evenly among
+// `target_shards`. Each shard keeps as many of its current ones as possible. Those that change
 // their shard are added to `incoming_keys`, under the new shard's id.
-inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit,
-                                 KeyUnit unit_count, const std::set<GroupId>& target_shards,
-                                 std::map<GroupId, KeySet>& incoming_keys) {
+inline void distribute_slots_or_databases(const RoutingTable& routing, SlotOrDatabase first_unit,
+                                          SlotOrDatabase unit_count,
+                                          const std::set<GroupId>& target_shards,
+                                          std::map<GroupId, KeySet>& incoming_keys) {
   // How many more slots or databases each shard may own.
   std::map<GroupId, std::size_t> remaining_quotas;
-  const auto share_start_of = [&](std::size_t i) {
+  const auto sum_of_quotas_before = [&](std::size_t i) {
     return (i * unit_count + target_shards.size() - 1) / target_shards.size();
   };
   for (std::size_t i = 0; const GroupId id : target_shards) {
-    remaining_quotas[id] =
-        unit_count < target_shards.size() ? 1 : share_start_of(i + 1) - share_start_of(i);
+    remaining_quotas[id] = unit_count < target_shards.size()
+                               ? 1
+                               : sum_of_quotas_before(i + 1) - sum_of_quotas_before(i);
     ++i;
   }
-  std::vector<KeyUnit> surplus_units;
-  for (KeyUnit unit = first_unit; unit < first_unit + unit_count; ++unit) {
+  std::vector<SlotOrDatabase> surplus_slots_or_databases;
+  for (SlotOrDatabase unit = first_unit; unit < first_unit + unit_count; ++unit) {
     std::size_t& quota = remaining_quotas[routing.shard_of(unit)];
-    quota == 0 ? surplus_units.push_back(unit) : void(--quota);
+    quota == 0 ? surplus_slots_or_databases.push_back(unit) : void(--quota);
   }
-  auto next_quota = remaining_quotas.begin();
-  for (const KeyUnit unit : surplus_units) {
-    while (next_quota->second == 0) ++next_quota;
-    --next_quota->second;
-    incoming_keys[next_quota->first].append(unit);
+  auto receiver_and_quota = remaining_quotas.begin();
+  for (const SlotOrDatabase unit : surplus_slots_or_databases) {
+    while (receiver_and_quota->second == 0) ++receiver_and_quota;
+    --receiver_and_quota->second;
+    incoming_keys[receiver_and_quota->first].append(unit);
   }
 }
 
@@ -110,7 +112,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
     return KeySet{shard.slots}.to_bitset().count();
   };
   std::set<GroupId> shards;
-  if (request.keeps_database_0)
+  if (request.keeps_database_0_unsharded)
     shards = {std::ranges::max_element(map.shards, {}, slot_count_of)->id};
   if (request.shard_count == 1) shards = {kFirstDataGroup};
   const std::set<GroupId> database_0_shards = shards;
@@ -119,14 +121,17 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
   }
   while (shards.size() < request.shard_count) shards.insert(pick_empty_or_new_shard(map, shards));
   std::map<GroupId, KeySet> incoming_keys;
-  distribute_key_units(routing, 0, kSlotCount,
-                       database_0_shards.empty() ? shards : database_0_shards, incoming_keys);
-  if (request.keeps_database_0 && shards.size() > 1) shards.erase(*database_0_shards.begin());
-  const auto units_per_round = static_cast<KeyUnit>(shards.size());
-  for (KeyUnit first_unit = key_unit_of(1, 0); first_unit < kKeyUnitCount;
-       first_unit += units_per_round)
-    distribute_key_units(routing, first_unit, std::min(units_per_round, kKeyUnitCount - first_unit),
-                         shards, incoming_keys);
+  distribute_slots_or_databases(routing, 0, kSlotCount,
+                                database_0_shards.empty() ? shards : database_0_shards,
+                                incoming_keys);
+  if (request.keeps_database_0_unsharded && shards.size() > 1)
+    shards.erase(*database_0_shards.begin());
+  const auto databases_per_round = static_cast<SlotOrDatabase>(shards.size());
+  for (SlotOrDatabase first_unit = slot_or_database_of(1, 0); first_unit < kSlotAndDatabaseCount;
+       first_unit += databases_per_round)
+    distribute_slots_or_databases(routing, first_unit,
+                                  std::min(databases_per_round, kSlotAndDatabaseCount - first_unit),
+                                  shards, incoming_keys);
   return incoming_keys;
 }
 
@@ -151,15 +156,15 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
   if (!key_owning_groups(map).contains(request.shard))
     return Error{"there is no shard " + std::to_string(request.shard.value) +
                  "; seshat shards lists them, and --to new adds one"};
-  const KeySet missing_keys = keys - keys_owned_by_shard(map, request.shard);
-  return missing_keys.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing_keys}};
+  const KeySet keys_to_move = keys - keys_owned_by_shard(map, request.shard);
+  return keys_to_move.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, keys_to_move}};
 }
 
 // Describes a reshard or move request in words, such as "reshard to 4 shards".
 [[nodiscard]] inline std::string describe_move_request(const AdminRequest& request) {
   if (request.action == AdminAction::kReshard)
     return "reshard to " + format_shard_count(request.shard_count) +
-           (request.keeps_database_0 ? ", with database 0 in one of them" : "");
+           (request.keeps_database_0_unsharded ? ", with database 0 in one of them" : "");
   return "move " + request.keys->to_string() +
          (request.shard == GroupId{} ? " to a new shard"
                                      : " to shard " + std::to_string(request.shard.value));
@@ -174,10 +179,10 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first_unit
     map.shards.front().databases.push_back(i);
   const auto incoming_keys = incoming_keys_by_shard(map, request);
   if (!incoming_keys) return incoming_keys.error();
-  map.plan = {.goal = describe_move_request(request)};
+  map.plan = {.description = describe_move_request(request)};
   for (const auto& [target_shard, keys] : *incoming_keys) {
     map.plan->targets.push_back({target_shard, keys});
-    map.plan->total_units += static_cast<std::uint32_t>(keys.to_bitset().count());
+    map.plan->total_slots_and_databases += static_cast<std::uint32_t>(keys.to_bitset().count());
   }
   if (!is_valid(map))
     return Error{"all ids of shards are used up: restore a backup into a new cluster"};
@@ -220,7 +225,7 @@ inline void commit_or_cancel_move(ShardMap& map, bool should_commit, std::uint64
   set_shard_keys(map, move.to, keys_owned_by_shard(map, move.to) + move.keys, epoch);
   set_shard_keys(map, move.from, keys_owned_by_shard(map, move.from) - move.keys, epoch);
   map.routing_epoch = epoch;
-  plan.moved_units += static_cast<std::uint32_t>(move.keys.to_bitset().count());
+  plan.moved_slots_and_databases += static_cast<std::uint32_t>(move.keys.to_bitset().count());
   KeySet& remaining_keys = plan.targets.front().keys;
   remaining_keys = remaining_keys - move.keys;
   if (remaining_keys.empty()) plan.targets.erase(plan.targets.begin());
@@ -238,11 +243,11 @@ inline void commit_or_cancel_move(ShardMap& map, bool should_commit, std::uint64
     return CallReply{CallStatus::kRefused, "the request names no keys"};
   if (has_pending_key_moves(map)) {
     if (is_cancel && !map.plan->targets.empty()) return std::nullopt;
-    if (is_cancel ||
-        (!map.plan->is_cancelled && map.plan->goal == detail::describe_move_request(request)))
+    if (is_cancel || (!map.plan->is_cancelled &&
+                      map.plan->description == detail::describe_move_request(request)))
       return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
     return CallReply{CallStatus::kRefused,
-                     "another change is under way (" + map.plan->goal +
+                     "another change is under way (" + map.plan->description +
                          "): wait for it, or end it with seshat reshard --cancel"};
   }
   if (is_cancel && map.plan && map.plan->is_cancelled)
@@ -266,20 +271,22 @@ inline void commit_or_cancel_move(ShardMap& map, bool should_commit, std::uint64
 // must have keys left to move.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted_keys] = map.plan->targets.front();
-  const KeyUnitBitset candidate_units =
+  const SlotAndDatabaseBitset wanted_slots_or_databases =
       (wanted_keys.slots.empty() ? wanted_keys : KeySet{wanted_keys.slots}).to_bitset();
   for (const GroupInfo& shard : map.shards) {
-    const KeyUnitBitset movable_units = candidate_units & shard.owned_keys().to_bitset();
-    if (movable_units.none()) continue;
+    const SlotAndDatabaseBitset movable_slots_or_databases =
+        wanted_slots_or_databases & shard.owned_keys().to_bitset();
+    if (movable_slots_or_databases.none()) continue;
     const bool can_split_move =
         wanted_keys.slots.empty() || script_key_scope_of(map) == KeyScope::Kind::kSlot;
-    std::size_t remaining_unit_count = std::max<std::size_t>(
-        movable_units.count() >> (can_split_move ? map.plan->recent_failure_count : 0), 1);
+    std::size_t slots_or_databases_to_add = std::max<std::size_t>(
+        movable_slots_or_databases.count() >> (can_split_move ? map.plan->recent_failure_count : 0),
+        1);
     Move move{.from = shard.id, .to = to};
-    for (KeyUnit unit = 0; remaining_unit_count != 0; ++unit) {
-      if (!movable_units[unit]) continue;
+    for (SlotOrDatabase unit = 0; slots_or_databases_to_add != 0; ++unit) {
+      if (!movable_slots_or_databases[unit]) continue;
       move.keys.append(unit);
-      --remaining_unit_count;
+      --slots_or_databases_to_add;
     }
     return move;
   }
@@ -288,7 +295,7 @@ inline void commit_or_cancel_move(ShardMap& map, bool should_commit, std::uint64
 
 // The inputs of advance_plan(): the cluster's state as the leader of the system group sees it.
 struct PlannerInputs {
-  std::uint64_t epoch = 0;              // the epoch (version) that the changed shard map will have
+  std::uint64_t next_map_epoch = 0;     // the epoch (version) that the changed shard map will have
   std::optional<AdminRequest> request;  // an operator's pending request, if any
   MoveReport report;                    // the latest progress report from the node that sends keys
   // Identifies the last key move that has finished on both the source and the destination shard.
@@ -309,7 +316,7 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
     detail::cancel_plan(*map.plan);
   } else if (has_new_request) {
     map = *detail::map_with_move_plan(map, *inputs.request);
-    map.plan->number = inputs.epoch;
+    map.plan->number = inputs.next_map_epoch;
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
     using State = MoveReport::State;
     const Move& move = *map.move;
@@ -324,7 +331,8 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
         inputs.can_reach(move.sender) &&
         (has_report_for_move || inputs.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_move_wanted || !is_sender_active)
-      detail::commit_or_cancel_move(map, state == State::kComplete && is_move_wanted, inputs.epoch);
+      detail::commit_or_cancel_move(map, state == State::kComplete && is_move_wanted,
+                                    inputs.next_map_epoch);
   } else if (map.move) {
     if (inputs.finished_move_number == map.move->number) map.move.reset();
   } else if (has_pending_key_moves(map) &&
@@ -332,7 +340,7 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
     detail::replace_target_shard(map, inputs.unusable_shards);
   } else if (has_pending_key_moves(map)) {
     Move move = next_move(map);
-    move.number = inputs.epoch;
+    move.number = inputs.next_map_epoch;
     move.sender = inputs.leader_of(move.from);
     if (std::ranges::count(all_groups_of(map), move.to, &GroupInfo::id) == 0) {
       map.shards.push_back({.id = move.to, .is_partially_replicated = true});
@@ -343,7 +351,7 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
     }
   }
   if (script_key_scope_of(map) != old_key_scope)
-    map.routing_epoch = map.key_scope_epoch = inputs.epoch;
+    map.routing_epoch = map.key_scope_epoch = inputs.next_map_epoch;
 }
 
 }  // namespace seshat::move_plans

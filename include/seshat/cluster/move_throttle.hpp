@@ -78,7 +78,7 @@ class MoveThrottle {
     [[nodiscard]] double requests_per_second() const {
       return 1000 * request_count / std::max(duration_ms, 1.0);
     }
-    [[nodiscard]] bool has_clients() const { return requests_per_second() >= 10; }
+    [[nodiscard]] bool has_client_traffic() const { return requests_per_second() >= 10; }
     // Returns the mean latency, plus 1 ms as an estimate for the network and the client itself.
     [[nodiscard]] double estimated_round_trip_us() const {
       return 1000 + total_latency_us / std::max(reply_count, 1.0);
@@ -110,8 +110,8 @@ class MoveThrottle {
     if (pause_ends_at_ms_ == period_ends_at_ms_) {  // a baseline period has just ended
       baseline_traffic_.decay_and_add(last_period);
       periods_since_baseline_ = 0;
-    } else if (last_period.has_clients() || baseline_traffic_.has_clients()) {
-      const bool needs_baseline = !baseline_traffic_.has_clients() ||
+    } else if (last_period.has_client_traffic() || baseline_traffic_.has_client_traffic()) {
+      const bool needs_baseline = !baseline_traffic_.has_client_traffic() ||
                                   ++periods_since_baseline_ == kMaxPeriodsBetweenBaselines;
       pause_ms = needs_baseline ? kBaselinePauseMs
                                 : next_pause_duration_ms(last_period, now_ms - pause_ends_at_ms_);
@@ -126,10 +126,10 @@ class MoveThrottle {
   [[nodiscard]] double relative_client_speed(const PeriodTraffic& period) const {
     // This value is added to both request rates to damp noise. A period is too short to measure
     // lower rates reliably.
-    constexpr double kNoiseRequestsPerSec = 50;
+    constexpr double kSmoothingRequestsPerSec = 50;
     return std::min(baseline_traffic_.estimated_round_trip_us() / period.estimated_round_trip_us(),
-                    (period.requests_per_second() + kNoiseRequestsPerSec) /
-                        (baseline_traffic_.requests_per_second() + kNoiseRequestsPerSec));
+                    (period.requests_per_second() + kSmoothingRequestsPerSec) /
+                        (baseline_traffic_.requests_per_second() + kSmoothingRequestsPerSec));
   }
 
   // Returns how long to pause so that clients run at kTargetClientSpeedRatio of their normal speed.
@@ -153,12 +153,13 @@ class MoveThrottle {
     // move.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
-    if (now_us < resume_at_us_) return true;
+    if (now_us < rate_limit_resume_at_us_) return true;
     const std::uint64_t sent_bytes = std::exchange(bytes_since_rate_check_, 0);
     if (std::exchange(is_paused_by_rate_limit_, false)) return false;
-    resume_at_us_ += std::min(sent_bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
-    if (resume_at_us_ + kMaxCatchUpUs < now_us) resume_at_us_ = now_us - kMaxCatchUpUs;
-    is_paused_by_rate_limit_ = now_us < resume_at_us_;
+    rate_limit_resume_at_us_ += std::min(sent_bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
+    if (rate_limit_resume_at_us_ + kMaxCatchUpUs < now_us)
+      rate_limit_resume_at_us_ = now_us - kMaxCatchUpUs;
+    is_paused_by_rate_limit_ = now_us < rate_limit_resume_at_us_;
     return is_paused_by_rate_limit_;
   }
 
@@ -174,7 +175,7 @@ class MoveThrottle {
   // State for pacing at a fixed rate
   bool is_paused_by_rate_limit_ = false;
   std::uint64_t bytes_since_rate_check_ = 0;
-  std::uint64_t resume_at_us_ = 0;
+  std::uint64_t rate_limit_resume_at_us_ = 0;
 };
 
 }  // namespace seshat

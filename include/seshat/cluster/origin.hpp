@@ -62,7 +62,7 @@ struct StoredBootstrapState {
   NodeOrigin origin;                                   // how the node was first started
   std::string cluster_id;                              // empty: not in a cluster yet
   std::optional<ClusterMembership> membership_record;  // the system group's membership record
-  bool is_empty = true;                                // the node has no log and no vote
+  bool has_no_log_or_vote = true;                      // the node has no log and no vote
   std::size_t bootstrap_shard_count = 1;  // the cluster's initial shard count; 0: unknown
 
   [[nodiscard]] bool belongs_to_cluster() const { return !cluster_id.empty() || membership_record; }
@@ -104,7 +104,7 @@ namespace bootstrap_detail {
 using InitialMemberAddrs = std::map<NodeId, std::string>;
 
 // Formats the initial members as on the command line: "1=a:7379,2=b:7379".
-inline std::string to_text(const InitialMemberAddrs& initial_members) {
+inline std::string format_initial_members(const InitialMemberAddrs& initial_members) {
   std::string text;
   for (const auto& [id, addr] : initial_members) {
     text += (text.empty() ? "" : ",") + std::to_string(id.value) + "=" + addr;
@@ -112,10 +112,11 @@ inline std::string to_text(const InitialMemberAddrs& initial_members) {
   return text;
 }
 
-inline std::string to_text(const NodeOrigin& origin) {
+inline std::string describe_origin(const NodeOrigin& origin) {
   if (origin.has_join_address()) return "it was started to join the cluster of " + origin.join_addr;
   if (origin.initial_members.size() == 1) return "it was started as the only member of a cluster";
-  return "it was started with cluster.initial_members " + to_text(origin.initial_members);
+  return "it was started with cluster.initial_members " +
+         format_initial_members(origin.initial_members);
 }
 
 // Returns whether `settings` contradict how the node was first started. The only member of a
@@ -135,15 +136,16 @@ inline Error conflicting_settings_error(const StoredBootstrapState& stored,
                                         const BootstrapSettings& settings) {
   const std::string setting_name =
       settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr";
-  const std::string configured_value =
-      settings.join_addr.empty() ? to_text(settings.initial_members) : settings.join_addr;
+  const std::string configured_value = settings.join_addr.empty()
+                                           ? format_initial_members(settings.initial_members)
+                                           : settings.join_addr;
   std::string message =
       setting_name + " = " + configured_value +
-      " contradicts how this node was first started: " + to_text(stored.origin) +
+      " contradicts how this node was first started: " + describe_origin(stored.origin) +
       ", and that cluster may already exist. Start it with the old settings, or without " +
       setting_name + ". ";
   message +=
-      stored.is_empty || stored.origin.has_join_address()
+      stored.has_no_log_or_vote || stored.origin.has_join_address()
           ? "If the first start was a mistake, delete the data directory (node.data_dir) and "
             "start it again"
           : "If the first start was a mistake, stop all nodes in that list, delete their data "
@@ -154,7 +156,7 @@ inline Error conflicting_settings_error(const StoredBootstrapState& stored,
 inline std::string ignored_setting_warning(const NodeOrigin& origin,
                                            const BootstrapSettings& settings) {
   return std::string(settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr") +
-         " is ignored, because this node already belongs to a cluster: " + to_text(origin) +
+         " is ignored, because this node already belongs to a cluster: " + describe_origin(origin) +
          ". You can remove the setting: it counts only with an empty data directory "
          "(node.data_dir)";
 }

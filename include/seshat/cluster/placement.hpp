@@ -73,7 +73,7 @@ class Placement {
   struct OperatorOverrides {
     std::map<GroupId, NodeId> requested_leaders = {};  // the requested leader of each shard
     std::vector<NodeId> leaving_nodes = {};            // nodes that were asked to leave the cluster
-    bool wants_sql = false;
+    bool wants_sql_group = false;
     // A request to reshard, to move keys, or to cancel the moves.
     std::optional<AdminRequest> key_move_request = {};
   };
@@ -141,11 +141,12 @@ class Placement {
       preferred_leader_enforcer_.delay_transfer_to_new_target(replica.group(), preferred_node,
                                                               dependencies_.clock.now_ms());
     }
-    const bool must_transfer = is_self_partially_partitioned() && replica.raft().is_leader();
-    if (must_transfer) preferred_node = pick_fully_connected_voter(replica);
+    const bool is_partitioned_leader =
+        is_self_partially_partitioned() && replica.raft().is_leader();
+    if (is_partitioned_leader) preferred_node = pick_fully_connected_voter(replica);
     preferred_leader_enforcer_.tick(
         replica, preferred_node, has_no_writes, dependencies_.clock.now_ms(),
-        info != nullptr ? info->preferred_leader_epoch : 0, must_transfer);
+        info != nullptr ? info->preferred_leader_epoch : 0, is_partitioned_leader);
   }
 
   // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
@@ -335,11 +336,11 @@ class Placement {
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
                                                 std::size_t min_host_count) const;
-  [[nodiscard]] MoveStatus key_move_status(const ShardMap& map) const;
+  [[nodiscard]] KeyMoveStatus key_move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId shard_id,
-                                                          Index catch_up_index) const;
+                                                          Index min_match_index) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   // Returns the shard's leader, term and quorum state according to other nodes' status reports.
   [[nodiscard]] Leadership reported_leadership(const ShardState& shard) const;
@@ -393,9 +394,10 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
   for (GroupInfo& shard : map.shards) {
     if (!shard.is_partially_replicated) shard.replicas = cluster_voters();
   }
-  if (overrides.wants_sql &&
-      std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
-    map.other_groups.push_back({.id = move_plans::unused_group_id(map), .kind = GroupKind::kSql});
+  if (overrides.wants_sql_group &&
+      std::ranges::count(map.non_shard_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
+    map.non_shard_groups.push_back(
+        {.id = move_plans::unused_group_id(map), .kind = GroupKind::kSql});
   }
   if (map != shard_map_) map.epoch = next_shard_map_epoch();
   return map;
@@ -408,11 +410,12 @@ inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_partially_replicated(info.id) || !is_empty_and_leaderless(shard_state(info.id)))
       continue;
-    const bool blocks_change = !map.leaving_nodes.empty() ||
-                               key_owning_groups(map).contains(info.id) ||
-                               (map.move && map.move->from == info.id);
-    if (blocks_change && dependencies_.clock.now_ms() >=
-                             shard_state(info.id).had_leader_at_ms + kAbandonEmptyShardAfterMs)
+    const bool blocks_move_or_removal = !map.leaving_nodes.empty() ||
+                                        key_owning_groups(map).contains(info.id) ||
+                                        (map.move && map.move->from == info.id);
+    if (blocks_move_or_removal &&
+        dependencies_.clock.now_ms() >=
+            shard_state(info.id).had_leader_at_ms + kAbandonEmptyShardAfterMs)
       info.is_abandoned = true;
   }
 }
@@ -514,17 +517,18 @@ inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
   return live_hosts;
 }
 
-inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
+inline KeyMoveStatus Placement::key_move_status(const ShardMap& map) const {
   if (!map.plan) return {};
   const MovePlan& plan = *map.plan;
-  MoveStatus status{plan.number,
-                    plan.goal,
-                    has_pending_key_moves(map),
-                    plan.is_cancelled,
-                    100 * plan.moved_units / std::max(plan.total_units, 1U),
-                    {},
-                    0,
-                    {}};
+  KeyMoveStatus status{
+      plan.number,
+      plan.description,
+      has_pending_key_moves(map),
+      plan.is_cancelled,
+      100 * plan.moved_slots_and_databases / std::max(plan.total_slots_and_databases, 1U),
+      {},
+      0,
+      {}};
   if (!status.is_active) return status;
   const Move move = map.move ? *map.move : move_plans::next_move(map);
   const auto shard_name = [](GroupId id) { return "shard " + std::to_string(id.value); };
@@ -537,10 +541,11 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
   if (latest_move_report_.move_number == move.number) {
     status.sent_bytes = latest_move_report_.sent_bytes;
     status.problem = latest_move_report_.problem;
-    const std::size_t moving_unit_count =
+    const std::size_t moving_slot_or_database_count =
         move.decision == Move::Decision::kNone ? move.keys.to_bitset().count() : 0;
-    status.percent_done += static_cast<std::uint32_t>(
-        moving_unit_count * latest_move_report_.percent / plan.total_units);
+    status.percent_done += static_cast<std::uint32_t>(moving_slot_or_database_count *
+                                                      latest_move_report_.percent_copied /
+                                                      plan.total_slots_and_databases);
   }
   if (status.problem.empty() && last_ended_move_report_.move_number > plan.number)
     status.problem = last_ended_move_report_.problem;
@@ -596,16 +601,17 @@ inline bool Placement::try_recover_as_sole_voter(GroupId shard_id) {
   if (!shard_map_ || !shard.has_replica ||
       configuration == raft::Configuration{{self_id()}, {}, {}})
     return false;
-  bool are_others_fenced = true;
+  bool are_lost_nodes_fenced = true;
   for (const auto& [node, info] : membership.record()->members) {
     if (node == self_id() || !configuration.has(node) || info.state != MemberState::kActive)
       continue;
     if (dependencies_.status_of(node) && !shard.replica_reports.contains(node)) continue;
     if (!is_node_leaving(node) || dependencies_.can_reach(node)) return false;
-    are_others_fenced = are_others_fenced && membership.is_incarnation_fenced(info.incarnation);
+    are_lost_nodes_fenced =
+        are_lost_nodes_fenced && membership.is_incarnation_fenced(info.incarnation);
   }
   shard.wants_recovery =
-      !are_others_fenced || shard_map_entry(shard_id)->sole_voter_candidate != self_id();
+      !are_lost_nodes_fenced || shard_map_entry(shard_id)->sole_voter_candidate != self_id();
   if (!shard.wants_recovery) shard.replica->recover_as_sole_voter();
   return !shard.wants_recovery;
 }
@@ -621,18 +627,18 @@ inline void Placement::reconcile_members(Replica& replica) {
   if (!shard_map_ || !is_leader_with_committed_config(raft) || now_ms < shard.next_reconcile_at_ms)
     return;
   shard.next_reconcile_at_ms = now_ms + kReconcileIntervalMs;
-  const Index catch_up_index =
+  const Index min_match_index =
       std::exchange(shard.commit_index_at_last_reconcile, raft.commit_index());
   const std::vector<NodeId>& wanted_replicas = shard_map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
-  std::vector<NodeId> joining_nodes;
-  std::ranges::set_difference(wanted_replicas, voters, std::back_inserter(joining_nodes));
-  if (raft.configuration().learners != joining_nodes)
-    return (void)replica.change_members(voters, joining_nodes);
+  std::vector<NodeId> nodes_to_add;
+  std::ranges::set_difference(wanted_replicas, voters, std::back_inserter(nodes_to_add));
+  if (raft.configuration().learners != nodes_to_add)
+    return (void)replica.change_members(voters, nodes_to_add);
   if (voters == wanted_replicas) return;
-  std::vector<NodeId> ready_members = members_ready_to_vote(raft, shard.id(), catch_up_index);
+  std::vector<NodeId> ready_members = members_ready_to_vote(raft, shard.id(), min_match_index);
   std::erase_if(ready_members, [&](NodeId node) { return !contains_node(wanted_replicas, node); });
-  if (!std::ranges::includes(ready_members, joining_nodes) ||
+  if (!std::ranges::includes(ready_members, nodes_to_add) ||
       ready_members.size() < raft::majority_of(wanted_replicas.size()))
     return;
   if (contains_node(wanted_replicas, self_id()))
@@ -643,7 +649,7 @@ inline void Placement::reconcile_members(Replica& replica) {
     shard.next_reconcile_at_ms = now_ms + kLeaderTransferRetryIntervalMs;
     return;
   }
-  voters.insert(voters.end(), joining_nodes.begin(), joining_nodes.end());
+  voters.insert(voters.end(), nodes_to_add.begin(), nodes_to_add.end());
   (void)replica.change_members(voters, {});
 }
 
@@ -695,22 +701,22 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
 }
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
-// `catch_up_index`. The member must also have applied the shard's configuration and the system
+// `min_match_index`. The member must also have applied the shard's configuration and the system
 // group's log.
 inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft,
                                                             GroupId shard_id,
-                                                            Index catch_up_index) const {
+                                                            Index min_match_index) const {
   std::vector<NodeId> ready_members = {self_id()};
   for (const raft::PeerStatus& peer : raft.peers()) {
     const std::optional<NodeStatus> status = dependencies_.status_of(peer.id);
-    if (!status || !peer.reachable || peer.match_index < catch_up_index) continue;
-    const auto has_applied = [&](GroupId group, Index index) {
+    if (!status || !peer.reachable || peer.match_index < min_match_index) continue;
+    const auto peer_has_applied = [&](GroupId group, Index index) {
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       return found != status->groups.end() && found->applied_index >= index &&
-             !found->lacks_replica && !found->has_forgotten_entries;
+             !found->lacks_replica && !found->has_lost_acked_entries;
     };
-    if (has_applied(shard_id, raft.configuration_index()) &&
-        has_applied(kSystemGroup, system_group_applied_index())) {
+    if (peer_has_applied(shard_id, raft.configuration_index()) &&
+        peer_has_applied(kSystemGroup, system_group_applied_index())) {
       ready_members.push_back(peer.id);
     }
   }
@@ -841,12 +847,12 @@ inline Leadership Placement::reported_leadership(const ShardState& shard) const 
       static_cast<std::size_t>(std::ranges::count_if(voters, dependencies_.can_reach));
   // Report a lost quorum only if this node is a voter and is not leaving the cluster. A leaving
   // node loses its connections, so healthy peers would appear to be down.
-  const bool is_remaining_voter =
+  const bool is_non_leaving_voter =
       !is_node_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
-  return {
-      {},
-      shard.last_leader_term,
-      is_remaining_voter && !voters.empty() && reachable_count < raft::majority_of(voters.size())};
+  return {{},
+          shard.last_leader_term,
+          is_non_leaving_voter && !voters.empty() &&
+              reachable_count < raft::majority_of(voters.size())};
 }
 
 inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {

@@ -37,8 +37,8 @@ inline std::ptrdiff_t count_shards_preferring(const std::vector<GroupInfo>& shar
 }
 
 // Returns the node in `nodes` that is the preferred leader of the fewest shards.
-inline NodeId least_preferred_node(const std::vector<GroupInfo>& shards,
-                                   const std::vector<NodeId>& nodes) {
+inline NodeId node_with_fewest_shards(const std::vector<GroupInfo>& shards,
+                                      const std::vector<NodeId>& nodes) {
   return std::ranges::min(nodes, {},
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
@@ -53,7 +53,7 @@ inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards,
   const NodeId old_leader = visited_nodes.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != old_leader) continue;
-    const NodeId new_leader = least_preferred_node(shards, shard.replicas);
+    const NodeId new_leader = node_with_fewest_shards(shards, shard.replicas);
     if (count_shards_preferring(shards, new_leader) > max_shard_count) continue;
     shard.preferred_leader = new_leader;
     return true;
@@ -82,7 +82,7 @@ inline void balance_preferred_leaders(std::vector<GroupInfo>& shards) {
     const bool has_valid_preferred_leader =
         std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
     if (!has_valid_preferred_leader)
-      shard.preferred_leader = leaders_detail::least_preferred_node(shards, shard.replicas);
+      shard.preferred_leader = leaders_detail::node_with_fewest_shards(shards, shard.replicas);
   }
   std::vector<NodeId> preferred_leaders(shards.size());
   const auto try_offload_one_shard = [&](NodeId node) {
@@ -155,10 +155,10 @@ class PreferredLeaderEnforcer {
 
   // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each
   // shard. `has_no_writes` means that no client has written to the shard, so a transfer disturbs
-  // nobody. `preference_epoch` is the shard map epoch in which an operator last chose the leader.
-  // `is_urgent` skips the waiting period, as an operator's request does.
+  // nobody. `operator_choice_epoch` is the shard map epoch in which an operator last chose the
+  // leader. `is_urgent` skips the waiting period, as an operator's request does.
   void tick(Replica& replica, NodeId preferred_node, bool has_no_writes, std::uint64_t now_ms,
-            std::uint64_t preference_epoch = 0, bool is_urgent = false) {
+            std::uint64_t operator_choice_epoch = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
       transfers_.erase(replica.group());
@@ -166,13 +166,16 @@ class PreferredLeaderEnforcer {
     }
     TransferState& transfer =
         transfers_
-            .try_emplace(replica.group(), TransferState{preferred_node, preference_epoch, now_ms})
+            .try_emplace(replica.group(),
+                         TransferState{preferred_node, operator_choice_epoch, now_ms})
             .first->second;
     if (std::exchange(transfer.preferred_node, preferred_node) != preferred_node)
       transfer.has_preference_changed = true;
-    if (std::exchange(transfer.preference_epoch, preference_epoch) != preference_epoch || is_urgent)
-      transfer.is_urgent_or_requested = true;
-    if (preferred_node == raft.id()) transfer.is_urgent_or_requested = false;
+    if (std::exchange(transfer.operator_choice_epoch, operator_choice_epoch) !=
+            operator_choice_epoch ||
+        is_urgent)
+      transfer.skips_waiting_period = true;
+    if (preferred_node == raft.id()) transfer.skips_waiting_period = false;
     if (preferred_node == raft.id() || raft.transferring() || now_ms < transfer.next_check_at_ms)
       return;
     transfer.next_check_at_ms = now_ms + kCheckIntervalMs;
@@ -180,13 +183,14 @@ class PreferredLeaderEnforcer {
       transfer.healthy_since_ms = now_ms;
       return;
     }
-    const bool is_transfer_due = has_no_writes || transfer.is_urgent_or_requested ||
+    const bool is_transfer_due = has_no_writes || transfer.skips_waiting_period ||
                                  transfer.has_preference_changed ||
                                  now_ms - transfer.healthy_since_ms >= kMinHealthyBeforeTransferMs;
     if (!is_transfer_due) return;
     replica.request_leadership_transfer(preferred_node);
     // Delay the next attempt, in case this transfer fails.
-    transfer = {preferred_node, preference_epoch, now_ms, now_ms + kMinHealthyBeforeTransferMs};
+    transfer = {preferred_node, operator_choice_epoch, now_ms,
+                now_ms + kMinHealthyBeforeTransferMs};
   }
   // Makes a newly preferred node wait kMinHealthyBeforeTransferMs before it gets the leadership.
   // Call this function before tick() if `preferred_node` was chosen by its priority. Such a node
@@ -194,7 +198,7 @@ class PreferredLeaderEnforcer {
   void delay_transfer_to_new_target(GroupId group, NodeId preferred_node, std::uint64_t now_ms) {
     const auto found = transfers_.find(group);
     if (found != transfers_.end() && found->second.preferred_node != preferred_node)
-      found->second = {preferred_node, found->second.preference_epoch, now_ms};
+      found->second = {preferred_node, found->second.operator_choice_epoch, now_ms};
   }
 
  private:
@@ -207,17 +211,17 @@ class PreferredLeaderEnforcer {
   struct TransferState {
     NodeId preferred_node;
     // The shard map epoch in which an operator last chose the leader.
-    std::uint64_t preference_epoch = 0;
+    std::uint64_t operator_choice_epoch = 0;
     std::uint64_t healthy_since_ms = 0;
     std::uint64_t next_check_at_ms = 0;
     // The preferred node has changed since the last transfer attempt.
     bool has_preference_changed = false;
-    bool is_urgent_or_requested = false;  // the transfer is urgent, or an operator has requested it
+    bool skips_waiting_period = false;  // the transfer is urgent, or an operator has requested it
     // The preferred node counts as caught up when it has applied this log index. The value trails
-    // the commit index: it advances to `next_catch_up_index` every kMaxLagMs.
-    std::optional<Index> catch_up_index = {};
-    Index next_catch_up_index = {};
-    std::uint64_t next_index_update_at_ms = 0;
+    // the commit index: it advances to `next_min_applied_index` every kMaxLagMs.
+    std::optional<Index> min_applied_index = {};
+    Index next_min_applied_index = {};
+    std::uint64_t min_index_expires_at_ms = 0;
   };
 
   // Returns whether the preferred node can take over as leader. The node must be a healthy,
@@ -225,11 +229,11 @@ class PreferredLeaderEnforcer {
   [[nodiscard]] bool is_preferred_node_ready(const Replica& replica, TransferState& transfer,
                                              std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();
-    if (now_ms >= transfer.next_index_update_at_ms) {
-      transfer.catch_up_index =
-          transfer.catch_up_index ? transfer.next_catch_up_index : raft.commit_index();
-      transfer.next_catch_up_index = raft.commit_index();
-      transfer.next_index_update_at_ms = now_ms + kMaxLagMs;
+    if (now_ms >= transfer.min_index_expires_at_ms) {
+      transfer.min_applied_index =
+          transfer.min_applied_index ? transfer.next_min_applied_index : raft.commit_index();
+      transfer.next_min_applied_index = raft.commit_index();
+      transfer.min_index_expires_at_ms = now_ms + kMaxLagMs;
     }
     const std::vector<raft::PeerStatus> peers = raft.peers();
     const auto peer = std::ranges::find(peers, transfer.preferred_node, &raft::PeerStatus::id);
@@ -237,10 +241,10 @@ class PreferredLeaderEnforcer {
     const std::optional<NodeStatus> status = lookup_node_status_(transfer.preferred_node);
     if (!status || status->is_stopping || status->disk_low || status->is_partially_partitioned)
       return false;
-    if (status->disk_has_stalled && !transfer.is_urgent_or_requested) return false;
+    if (status->disk_has_stalled && !transfer.skips_waiting_period) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
-    return group != status->groups.end() && !group->has_forgotten_entries &&
-           !group->is_restoring_snapshot && group->applied_index >= *transfer.catch_up_index &&
+    return group != status->groups.end() && !group->has_lost_acked_entries &&
+           !group->is_restoring_snapshot && group->applied_index >= *transfer.min_applied_index &&
            raft.configuration().is_voter(peer->id);
   }
 

@@ -77,7 +77,7 @@ class PubSubRelay {
   // At lower rates, stopping is not worth the risk: a new subscriber can miss a message that is
   // published before the peers resume.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
-  static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
+  static constexpr std::uint64_t kSubscriberCountTimeoutMs = 1'000;
   // The limit on the queue of received messages. Above the limit, the messages are delivered
   // without waiting for the next deliver_received_messages() call.
   static constexpr std::size_t kMaxQueuedMessages = 4096;
@@ -142,7 +142,7 @@ class PubSubRelay {
   }
 
   // Sends `request` to all connected nodes. Calls `done` with the answers that arrive within
-  // kQueryTimeoutMs. `done` may run before this function returns.
+  // kSubscriberCountTimeoutMs. `done` may run before this function returns.
   void query_peer_subscriber_counts(const std::string& request,
                                     std::function<void(const SubscriberCountReplies&)> done);
 
@@ -199,7 +199,7 @@ class PubSubRelay {
   };
 
   // A request in flight to all peers. It ends when all have answered, or at `deadline_ms`.
-  struct PeerQuery {
+  struct SubscriberCountQuery {
     std::set<NodeId> awaited_peers;
     SubscriberCountReplies answers;
     std::uint64_t deadline_ms = 0;
@@ -258,7 +258,7 @@ class PubSubRelay {
   }
   // Handles a peer's Pub/Sub message, or a control message such as a pause or a subscriber count.
   void handle_message(NodeId from, PubSubMessage& message);
-  void handle_query_reply(NodeId node, std::uint64_t query_number, std::string answer) {
+  void handle_subscriber_count_reply(NodeId node, std::uint64_t query_number, std::string answer) {
     const auto query = pending_queries_.find(query_number);
     if (query == pending_queries_.end() || query->second.awaited_peers.erase(node) == 0) return;
     query->second.answers.push_back(std::move(answer));
@@ -270,7 +270,7 @@ class PubSubRelay {
     for (auto it = pending_queries_.lower_bound(query_number); it != pending_queries_.end();) {
       query_number = it->first;
       if (it->second.awaited_peers.empty() || clock_.now_ms() >= it->second.deadline_ms) {
-        const PeerQuery query = std::move(it->second);
+        const SubscriberCountQuery query = std::move(it->second);
         pending_queries_.erase(it);
         query.done(query.answers);
       }
@@ -292,7 +292,7 @@ class PubSubRelay {
   std::set<NodeId> peers_that_requested_pause_;  // peers that want no messages from this node
   // The peers that this node has asked to stop sending Pub/Sub messages.
   std::map<NodeId, PausedPeer> peers_asked_to_pause_;
-  std::map<std::uint64_t, PeerQuery> pending_queries_;
+  std::map<std::uint64_t, SubscriberCountQuery> pending_queries_;
   std::uint64_t last_request_number_ = 0;
   // How many messages have arrived in the current one-second window while this node had no
   // subscribers.
@@ -333,8 +333,8 @@ inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view chan
 inline void PubSubRelay::query_peer_subscriber_counts(
     const std::string& request, std::function<void(const SubscriberCountReplies&)> done) {
   const std::uint64_t query_number = ++last_request_number_;
-  PeerQuery& query = pending_queries_[query_number];
-  query.deadline_ms = clock_.now_ms() + kQueryTimeoutMs;
+  SubscriberCountQuery& query = pending_queries_[query_number];
+  query.deadline_ms = clock_.now_ms() + kSubscriberCountTimeoutMs;
   query.done = std::move(done);
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
@@ -367,7 +367,7 @@ inline void PubSubRelay::handle_message(NodeId from, PubSubMessage& message) {
                  subscribers_ != nullptr ? subscribers_->answer_subscriber_count_query(message.body)
                                          : ""});
     case PubSubMessageKind::kCountReply:
-      return handle_query_reply(from, message.number, std::move(message.body));
+      return handle_subscriber_count_reply(from, message.number, std::move(message.body));
     case PubSubMessageKind::kMessage:
     case PubSubMessageKind::kShardMessage:
       break;

@@ -89,7 +89,7 @@ class RaftListener {
   virtual void on_request_event(const RequestEvent& /*event*/) {}
   // Called when the Raft core has handled an input or produced output. The listener may keep the
   // reference `raft` for as long as it gets calls for `group`.
-  virtual void on_step(GroupId /*group*/, const raft::Raft& /*raft*/) {}
+  virtual void on_raft_step(GroupId /*group*/, const raft::Raft& /*raft*/) {}
   // Called when `message` has arrived, before Raft handles it.
   virtual void on_message_received(GroupId group, const raft::Message& message) = 0;
   // Called before `message` is sent. The listener may add timing data (raft::FollowerTimes) to the

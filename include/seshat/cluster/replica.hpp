@@ -244,8 +244,8 @@ class Replica {
   [[nodiscard]] std::uint64_t leader_change_count() const { return leader_change_count_; }
 
  private:
-  // A proposal's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
-  static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
+  // A proposal's timeout grows by 1 ms for every kMinReplicationBytesPerMs bytes of its size.
+  static constexpr std::size_t kMinReplicationBytesPerMs = 4'000;
 
   struct PendingProposal {
     Index index;
@@ -290,7 +290,7 @@ class Replica {
   }
   // Passes the current Raft state to the listener, if one is listening.
   void report_raft_state() const {
-    if (has_active_listener()) dependencies_.listener->on_step(group_, raft_);
+    if (has_active_listener()) dependencies_.listener->on_raft_step(group_, raft_);
   }
   // Returns the reason to give when this replica can't serve a request as the leader.
   [[nodiscard]] Refusal current_refusal_reason() const {
@@ -311,7 +311,8 @@ class Replica {
   // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
     AwaitedEntries awaited_entries = awaited_entries_in(entries);
-    if (const auto outcomes = dependencies_.applier.apply_now(group_, entries, awaited_entries)) {
+    if (const auto outcomes =
+            dependencies_.applier.try_apply_now(group_, entries, awaited_entries)) {
       return on_applied(entries.back().index, *outcomes);
     }
     dependencies_.applier.apply(group_, std::move(entries), std::move(awaited_entries));
@@ -324,7 +325,7 @@ class Replica {
     for (const PendingProposal& proposal : pending_proposals_) {
       if (proposal.index > entries.back().index) break;
       const bool is_awaited = proposal.waiter != nullptr && proposal.waiter->wants_reply();
-      if (!is_awaited) awaited_entries.skipped_indexes.push_back(proposal.index);
+      if (!is_awaited) awaited_entries.indexes_without_reply.push_back(proposal.index);
     }
     return awaited_entries;
   }
@@ -413,17 +414,17 @@ inline Index Replica::propose(std::string data, Waiter& waiter) {
   }
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   const std::uint64_t deadline_ms =
-      now_ms + request_timeout_ms_ + data.size() / kMinTransferBytesPerMs;
-  const raft::Proposed proposed =
+      now_ms + request_timeout_ms_ + data.size() / kMinReplicationBytesPerMs;
+  const raft::Proposed propose_result =
       raft_.propose(now_ms, std::make_shared<const std::string>(std::move(data)));
-  if (proposed.status == raft::ProposeStatus::kAccepted) {
+  if (propose_result.status == raft::ProposeStatus::kAccepted) {
     if (has_active_listener())
-      report_event(RaftEvent::Kind::kProposed, proposed.index, proposed.index);
+      report_event(RaftEvent::Kind::kProposed, propose_result.index, propose_result.index);
     report_raft_state();
-    pending_proposals_.push_back({proposed.index, proposed.term, deadline_ms, &waiter});
-    return proposed.index;
+    pending_proposals_.push_back({propose_result.index, propose_result.term, deadline_ms, &waiter});
+    return propose_result.index;
   }
-  const bool is_log_full = proposed.status == raft::ProposeStatus::kLogFull;
+  const bool is_log_full = propose_result.status == raft::ProposeStatus::kLogFull;
   fail_proposal(waiter, is_log_full ? Refusal::kLogFull : current_refusal_reason());
   return {};
 }
@@ -456,9 +457,9 @@ inline void Replica::notify_reader_when_applied(Index index, Waiter& waiter) {
 inline bool Replica::try_begin_snapshot_install(const raft::Snapshot& snapshot) {
   if (has_disk_failed_) return false;
   process_ready();
-  const bool has_begun = raft_.begin_install(dependencies_.clock.now_ms(), snapshot);
+  const bool has_install_begun = raft_.begin_install(dependencies_.clock.now_ms(), snapshot);
   report_raft_state();
-  return has_begun;
+  return has_install_begun;
 }
 
 inline void Replica::on_applied(Index last_applied_index, const std::vector<Outcome>& outcomes) {

@@ -148,11 +148,11 @@ inline void decode_integer_or_detail(Outcome& outcome, std::int64_t encoded_numb
 struct AwaitedEntries {
   Index first_index = {};  // the first awaited entry
   // Indexes after `first_index` that need no reply; sorted.
-  std::vector<Index> skipped_indexes = {};
+  std::vector<Index> indexes_without_reply = {};
 
   [[nodiscard]] bool includes(Index index) const {
     return index >= first_index &&
-           !std::binary_search(skipped_indexes.begin(), skipped_indexes.end(), index);
+           !std::binary_search(indexes_without_reply.begin(), indexes_without_reply.end(), index);
   }
 };
 
@@ -167,7 +167,7 @@ class Applier {
                      AwaitedEntries awaited_entries) = 0;
   // Applies all `entries` synchronously and returns their outcomes. If that would be slow or need
   // the disk, does nothing and returns nullopt.
-  [[nodiscard]] virtual std::optional<std::vector<Outcome>> apply_now(
+  [[nodiscard]] virtual std::optional<std::vector<Outcome>> try_apply_now(
       GroupId /*group*/, const std::vector<raft::Entry>& /*entries*/,
       const AwaitedEntries& /*awaited_entries*/) {
     return std::nullopt;

@@ -157,12 +157,14 @@ class SnapshotExchange final : public SnapshotSender {
   struct IncomingTransfer {
     SnapshotMetadata metadata;
     std::shared_ptr<SnapshotWriter> writer;
-    std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
+    std::uint64_t disconnected_at_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> send_reply;
 
     // Returns whether the transfer is interrupted and no connection uses `writer`. Both checks are
     // needed, because the sender may reconnect before the old connection is reported as broken.
-    [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
+    [[nodiscard]] bool is_idle() const {
+      return disconnected_at_ms != 0 && writer.use_count() <= 1;
+    }
   };
 
   [[nodiscard]] Replica* find_replica(GroupId group) const {
@@ -192,7 +194,7 @@ class SnapshotExchange final : public SnapshotSender {
     for (const auto& [group, incoming] : incoming_transfers_) {
       if (!incoming.is_idle()) continue;
       const bool is_needed = find_replica(group)->raft().needs(incoming.metadata.snapshot);
-      if (!is_needed || now_ms > incoming.idle_since_ms + kIdleSnapshotTimeoutMs)
+      if (!is_needed || now_ms > incoming.disconnected_at_ms + kIdleSnapshotTimeoutMs)
         stale_groups.push_back(group);
     }
     for (const GroupId group : stale_groups) drop_incoming_snapshot(group);
@@ -230,12 +232,12 @@ class SnapshotExchange final : public SnapshotSender {
     return total_bytes > limit_bytes ? limit_bytes / (replicas_.size() - 1) : limit_bytes;
   }
   [[nodiscard]] std::uint64_t effective_log_limit_bytes(GroupId group) const {
-    std::uint64_t retained_bytes = 0;
+    std::uint64_t extra_log_bytes = 0;
     for (const auto& [group_and_peer, retention] : log_retentions_) {
       if (group_and_peer.first == group)
-        retained_bytes = std::max(retained_bytes, retention.snapshot_size_bytes);
+        extra_log_bytes = std::max(extra_log_bytes, retention.snapshot_size_bytes);
     }
-    return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : retained_bytes);
+    return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : extra_log_bytes);
   }
   // Erases each LogRetention whose peer no longer needs the extra log entries.
   void expire_log_retentions() {
@@ -364,7 +366,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::shared_ptr<SnapshotWriter> writer = std::move(incoming->second.writer);
     incoming_transfers_.erase(incoming);
     if (!writer) return;
-    dependencies_.store.discard_snapshot(std::move(writer));
+    dependencies_.store.discard_snapshot_writer(std::move(writer));
   }
   [[nodiscard]] static SnapshotReply make_refusal_reply(std::string reason) {
     return {SnapshotReply::Status::kRefused, std::move(reason)};
@@ -439,36 +441,37 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
   const LogStats log_stats = dependencies_.store.log_stats(group);
   const Index compacted_index =
       std::max(requested_compaction_indexes_[group], log_stats.first_index - 1);
-  Index target_index = replica.raft().compactable_index();
-  if (is_log_filling_quickly(group, log_stats, target_index))
+  Index compact_up_to_index = replica.raft().compactable_index();
+  if (is_log_filling_quickly(group, log_stats, compact_up_to_index))
     threshold_bytes = std::min(threshold_bytes, early_compaction_threshold_bytes());
   const std::uint64_t log_limit_bytes = effective_log_limit_bytes(group);
   const bool is_over_size_limit = log_stats.size_bytes > log_limit_bytes;
   if (is_over_size_limit)
-    target_index = std::max(target_index,
-                            dependencies_.store.compaction_index_for_size(group, log_limit_bytes));
+    compact_up_to_index = std::max(
+        compact_up_to_index, dependencies_.store.compaction_index_for_size(group, log_limit_bytes));
   const bool has_many_removable_entries =
-      target_index > compacted_index &&
-      target_index - compacted_index >
+      compact_up_to_index > compacted_index &&
+      compact_up_to_index - compacted_index >
           kSnapshotIntervalsBeforeFlush * options_.snapshot_interval_entries;
-  if (target_index > log_stats.durable_applied_index &&
+  if (compact_up_to_index > log_stats.durable_applied_index &&
       (has_many_removable_entries || log_stats.size_bytes > threshold_bytes)) {
     dependencies_.store.request_flush(group);
   }
-  target_index = std::min(target_index, log_stats.durable_applied_index);
-  if (target_index <= compacted_index) return;
+  compact_up_to_index = std::min(compact_up_to_index, log_stats.durable_applied_index);
+  if (compact_up_to_index <= compacted_index) return;
   // A small compaction is worthwhile only if the log is over its size limit (`threshold_bytes`),
   // and the compaction frees at least a tenth of that limit.
-  if (target_index - compacted_index < options_.snapshot_interval_entries) {
+  if (compact_up_to_index - compacted_index < options_.snapshot_interval_entries) {
     const SnapshotStore& store = dependencies_.store;
     if (log_stats.size_bytes <= threshold_bytes) return;
-    if (store.log_bytes_up_to(group, target_index) - store.log_bytes_up_to(group, compacted_index) <
+    if (store.log_bytes_up_to(group, compact_up_to_index) -
+            store.log_bytes_up_to(group, compacted_index) <
         threshold_bytes / 10)
       return;
   }
-  requested_compaction_indexes_[group] = target_index;
+  requested_compaction_indexes_[group] = compact_up_to_index;
   compacted_at_ms_by_group_[group] = dependencies_.clock.now_ms();
-  dependencies_.store.compact_log(group, target_index);
+  dependencies_.store.compact_log(group, compact_up_to_index);
 }
 
 // ---- Sending ------------------------------------------------------------------------------------
@@ -491,10 +494,10 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (!status || !status->reachable) return schedule_transfer_retry(group_and_peer);
   const auto newest_snapshot = dependencies_.store.newest_snapshot(group);
   const Index first_log_index = dependencies_.store.log_stats(group).first_index;
-  const Index min_index =
+  const Index min_snapshot_index =
       std::max({first_log_index, requested_compaction_indexes_[group],
                 min_snapshot_index_for(group_and_peer).value_or(first_log_index)});
-  if (newest_snapshot && newest_snapshot->snapshot.last_included_index >= min_index) {
+  if (newest_snapshot && newest_snapshot->snapshot.last_included_index >= min_snapshot_index) {
     return begin_transfer(group, peer, *newest_snapshot);
   }
   peers_awaiting_snapshot_[group].insert(peer);
@@ -524,8 +527,8 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
 inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
                                              const SnapshotMetadata& metadata) {
   const GroupAndPeer group_and_peer{group, peer};
-  const std::optional<Index> min_index = min_snapshot_index_for(group_and_peer);
-  if (!min_index || metadata.snapshot.last_included_index < *min_index)
+  const std::optional<Index> min_snapshot_index = min_snapshot_index_for(group_and_peer);
+  if (!min_snapshot_index || metadata.snapshot.last_included_index < *min_snapshot_index)
     return schedule_transfer_retry(group_and_peer);
   OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer];
   outgoing = {};
@@ -585,8 +588,8 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer,
   const auto found = outgoing_transfers_.find(group_and_peer);
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt_id) return;
   const auto [group, peer] = group_and_peer;
-  const SnapshotProgress progress =
-      found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
+  const SnapshotTransferProgress progress =
+      found->second.transfer ? found->second.transfer->progress() : SnapshotTransferProgress{};
   if (!installed_index) {
     if (progress.is_snapshot_unreadable)
       remove_damaged_snapshot(group, found->second.snapshot_index);
@@ -705,7 +708,7 @@ inline void SnapshotExchange::on_snapshot_offered(
   }
   if (!incoming->second.writer)
     return send_decision({make_refusal_reply("the transfer has already begun"), {}});
-  incoming->second.idle_since_ms = 0;
+  incoming->second.disconnected_at_ms = 0;
   send_decision({{SnapshotReply::Status::kContinue}, incoming->second.writer});
 }
 
@@ -722,9 +725,9 @@ inline void SnapshotExchange::start_receiving_snapshot(
                                 send_decision = std::move(send_decision)](
                                    const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     const auto incoming = incoming_transfers_.find(group);
-    const bool is_still_expected =
+    const bool is_current_transfer =
         incoming != incoming_transfers_.end() && incoming->second.metadata == metadata;
-    if (!is_still_expected)
+    if (!is_current_transfer)
       return send_decision({make_refusal_reply("it was replaced by another snapshot"), {}});
     if (!writer) {
       incoming_transfers_.erase(incoming);
@@ -779,7 +782,7 @@ inline void SnapshotExchange::on_connection_lost(GroupId group,
   const auto incoming = incoming_transfers_.find(group);
   if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) return;
   logger_.info("the connection for a snapshot broke", {{"group", group}, {"reason", reason}});
-  incoming->second.idle_since_ms = dependencies_.clock.now_ms();
+  incoming->second.disconnected_at_ms = dependencies_.clock.now_ms();
 }
 
 inline void SnapshotExchange::on_receive_failed(GroupId group,
@@ -818,13 +821,13 @@ inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
 
 inline void SnapshotExchange::install_empty_snapshot(GroupId group,
                                                      const raft::Snapshot& empty_snapshot) {
-  const AppliedState state{.applied_index = empty_snapshot.last_included_index,
-                           .applied_term = empty_snapshot.last_included_term,
-                           .configuration_index = empty_snapshot.configuration_index,
-                           .configuration = empty_snapshot.configuration,
-                           .is_dropped = true};
-  std::string row;
-  append_snapshot_row(kAppliedStateRowKey, codec::encode(state), row);
+  const AppliedState applied_state{.applied_index = empty_snapshot.last_included_index,
+                                   .applied_term = empty_snapshot.last_included_term,
+                                   .configuration_index = empty_snapshot.configuration_index,
+                                   .configuration = empty_snapshot.configuration,
+                                   .is_replica_dropped = true};
+  std::string applied_state_row;
+  append_snapshot_row(kAppliedStateRowKey, codec::encode(applied_state), applied_state_row);
   const auto install_or_retry_later = [this, group](
                                           const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     if (writer) return dependencies_.store.install_snapshot(group, *writer);
@@ -833,9 +836,16 @@ inline void SnapshotExchange::install_empty_snapshot(GroupId group,
     pending_replica_deletions_.at(group).retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   };
   dependencies_.store.receive_snapshot(
-      {group, empty_snapshot, {}, 0, row.size(), 1, fnv1a(row, kFnv1aOffsetBasis)},
-      [this, row, install_or_retry_later](Result<std::shared_ptr<SnapshotWriter>> writer) {
-        Result<void> write_result = writer ? (*writer)->write(row) : writer.error();
+      {group,
+       empty_snapshot,
+       {},
+       0,
+       applied_state_row.size(),
+       1,
+       fnv1a(applied_state_row, kFnv1aOffsetBasis)},
+      [this, applied_state_row,
+       install_or_retry_later](Result<std::shared_ptr<SnapshotWriter>> writer) {
+        Result<void> write_result = writer ? (*writer)->write(applied_state_row) : writer.error();
         if (write_result) write_result = (*writer)->finish();
         if (!write_result) writer = write_result.error();
         dependencies_.post_to_loop([install_or_retry_later, writer = std::move(writer)] {

@@ -76,7 +76,7 @@ class SnapshotStore {
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> writer) = 0;
   // Destroys a snapshot writer and deletes the rows it has received. The work runs on a thread that
   // may block.
-  virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> writer) = 0;
+  virtual void discard_snapshot_writer(std::shared_ptr<SnapshotWriter> writer) = 0;
 };
 
 // ---- The network --------------------------------------------------------------------------------
@@ -94,7 +94,7 @@ struct SnapshotTransferOptions {
   std::uint64_t progress_timeout_ms = 60'000;  // the transfer fails if it stalls this long
 };
 
-struct SnapshotProgress {
+struct SnapshotTransferProgress {
   std::uint64_t sent_bytes = 0;  // bytes sent over all connections of this transfer
   std::uint64_t connection_attempt_count = 0;
   // Whether the sender could not read its own snapshot. A retry with that snapshot is useless.
@@ -108,7 +108,7 @@ class SnapshotTransfer {
   // Ends the transfer with an error, if it has not ended yet. One call to the SnapshotReader may
   // still be running when cancel() returns.
   virtual void cancel() = 0;
-  [[nodiscard]] virtual SnapshotProgress progress() const = 0;
+  [[nodiscard]] virtual SnapshotTransferProgress progress() const = 0;
 };
 
 // The interface for sending snapshots to peers.

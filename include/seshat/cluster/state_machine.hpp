@@ -22,7 +22,7 @@ namespace seshat {
 // The options for applying one batch of log entries.
 struct ApplyOptions {
   // The log entries for which a client awaits a reply. All other replies are discarded.
-  AwaitedEntries awaited = {};
+  AwaitedEntries awaited_entries = {};
   // The limit on the bytes of replies and rows that one apply() call produces. apply() stops after
   // the log entry that exceeds the limit.
   std::uint64_t max_batch_bytes = 8U << 20;

@@ -33,7 +33,9 @@ struct SurvivingNode {
       return log.entries.empty() ? log.base_term : log.entries.back().term;
     }
     // Returns false for a replica that has never received an entry, or was moved to another node.
-    [[nodiscard]] bool has_replica() const { return !state.is_dropped && last_index() != Index{}; }
+    [[nodiscard]] bool has_replica() const {
+      return !state.is_replica_dropped && last_index() != Index{};
+    }
   };
 
   NodeIdentity identity;
@@ -90,22 +92,24 @@ struct RecoveryPlan {
   // metadata does not change.
   std::string sql_metadata;
   RecoveryLosses losses;
-  std::vector<GroupId> lagging_shards;  // shards that missed the end of a key move between shards
+  std::vector<GroupId>
+      shards_behind_shard_map;  // shards that missed the end of a key move between shards
 };
 
 // Returns the newest shard map in the rows or in the log of the system group.
 [[nodiscard]] inline Result<ShardMap> newest_shard_map(const SurvivingNode& survivor) {
   const SurvivingNode::Group& system_group = survivor.groups.at(kSystemGroup);
-  Result<std::optional<ShardMap>> map = read_shard_map(*system_group.rows);
-  if (!map) return map.error();
+  Result<std::optional<ShardMap>> newest_map = read_shard_map(*system_group.rows);
+  if (!newest_map) return newest_map.error();
   for (const raft::Entry& entry : system_group.log.entries) {
     if (!entry.data || entry.index <= system_group.state.applied_index) continue;
     const Result<Operation> operation = codec::decode_operation(*entry.data);
     if (!operation || operation->type != OperationType::kSetShardMap) continue;
     if (const auto newer_map = codec::decode_shard_map(operation->arguments.at(0)))
-      *map = *newer_map;
+      *newest_map = *newer_map;
   }
-  return upgrade_legacy_shard_map(map->value_or(initial_shard_map(survivor.identity.shard_count)));
+  return upgrade_legacy_shard_map(
+      newest_map->value_or(initial_shard_map(survivor.identity.shard_count)));
 }
 
 // Plans how to form a new cluster from the surviving node's data, without changing that data.

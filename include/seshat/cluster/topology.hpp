@@ -55,10 +55,10 @@ struct ClusterShard {
 };
 
 // The progress of an operator's last request to move slots or databases between shards.
-struct MoveStatus {
+struct KeyMoveStatus {
   std::uint64_t plan_number = 0;  // id of the requested plan of moves; 0: nothing was requested
   // A description of the request for users, such as "reshard to 12 shards".
-  std::string goal;
+  std::string request_description;
   bool is_active = false;
   bool is_cancelled = false;
   std::uint32_t percent_done = 0;  // share of the plan's slots and databases that have moved
@@ -79,7 +79,7 @@ struct Topology {
   // data shard, presented as the owner of all slots.
   std::optional<ClusterShard> all_slots_shard = {};
   // The progress of moving keys between shards.
-  MoveStatus move_status = {};
+  KeyMoveStatus move_status = {};
 
   // Returns the first shard that `node` leads, or null if there is none.
   [[nodiscard]] const ClusterShard* first_shard_led_by(NodeId node) const {

@@ -75,25 +75,27 @@ inline constexpr std::size_t kHashPrefixBytes = 6;
 // collection. A linear search is also charged for each element that it compares.
 inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
 
-// Decodes the header of a collection. Returns nullopt if `data` is damaged or packed. A packed
-// collection has no header.
-[[nodiscard]] std::optional<TreeHeader> decode_tree_header(std::string_view data);
+// Decodes the header of a collection. Returns nullopt if `encoded_collection` is damaged or packed.
+// A packed collection has no header.
+[[nodiscard]] std::optional<TreeHeader> decode_tree_header(std::string_view encoded_collection);
 // Encodes `header` in the format that decode_tree_header() reads.
 [[nodiscard]] std::string encode_tree_header(const TreeHeader& header, ElementOrder order);
-// Copies the stored collection `data`, and sets the database number in the copy's header.
-// A packed collection has no header and is returned unchanged. `data` must not begin with metadata
-// (Collection::metadata()).
-[[nodiscard]] inline std::string replace_header_database_number(std::string_view data,
+// Copies `encoded_collection`, and sets the database number in the copy's header.
+// A packed collection has no header and is returned unchanged. `encoded_collection` must not begin
+// with metadata (Collection::metadata()).
+[[nodiscard]] inline std::string replace_header_database_number(std::string_view encoded_collection,
                                                                 std::uint32_t database_number) {
-  const std::optional<TreeHeader> header = decode_tree_header(data);
-  if (!header) return std::string(data);
-  std::string result(data.substr(0, 1 + varint_size_bytes(header->id.slot)));
-  data.remove_prefix(result.size() + varint_size_bytes(header->id.database_number));
-  append_varint(result, database_number);
-  return result.append(data);
+  const std::optional<TreeHeader> header = decode_tree_header(encoded_collection);
+  if (!header) return std::string(encoded_collection);
+  std::string updated_collection(
+      encoded_collection.substr(0, 1 + varint_size_bytes(header->id.slot)));
+  encoded_collection.remove_prefix(updated_collection.size() +
+                                   varint_size_bytes(header->id.database_number));
+  append_varint(updated_collection, database_number);
+  return updated_collection.append(encoded_collection);
 }
 // Returns the number of elements of a collection, given the data stored with its key.
-[[nodiscard]] std::uint64_t decode_element_count(std::string_view data);
+[[nodiscard]] std::uint64_t decode_element_count(std::string_view encoded_collection);
 // Returns the hash by which fields and members are ordered. The hash also serves as a scan cursor.
 // The algorithm must never change, because the hashes are stored on disk as part of the keys.
 [[nodiscard]] inline std::uint64_t element_hash(std::string_view field) {
@@ -107,14 +109,15 @@ class Collection {
  public:
   using IdAllocator = std::function<CollectionId()>;
 
-  // Opens a collection for reading. `data` is what encoded() returned, or empty for a new
-  // collection. The map must outlive this object.
-  Collection(const OrderedMap& map, std::string_view data, ElementOrder order)
-      : Collection(map, nullptr, data, order, {}) {}
+  // Opens a collection for reading. `encoded_collection` is what encoded() returned, or empty for a
+  // new collection. The map must outlive this object.
+  Collection(const OrderedMap& map, std::string_view encoded_collection, ElementOrder order)
+      : Collection(map, nullptr, encoded_collection, order, {}) {}
   // Opens a collection for writing. `allocate_id` provides an id if the collection outgrows one row
   // and becomes a tree. The batch must outlive this object.
-  Collection(Batch& batch, std::string_view data, ElementOrder order, IdAllocator allocate_id)
-      : Collection(batch, &batch, data, order, std::move(allocate_id)) {}
+  Collection(Batch& batch, std::string_view encoded_collection, ElementOrder order,
+             IdAllocator allocate_id)
+      : Collection(batch, &batch, encoded_collection, order, std::move(allocate_id)) {}
   Collection(const Collection&) = delete;
   Collection& operator=(const Collection&) = delete;
 
@@ -201,8 +204,8 @@ class Collection {
   }
 
  private:
-  Collection(const OrderedMap& map, Batch* batch, std::string_view data, ElementOrder order,
-             IdAllocator allocate_id);
+  Collection(const OrderedMap& map, Batch* batch, std::string_view encoded_collection,
+             ElementOrder order, IdAllocator allocate_id);
   // Creates tree_ from header_, and also member_to_score_tree_ for a sorted set.
   void open_trees();
   // Converts the collection from a single row to a tree of pages, if the row exceeds
@@ -256,16 +259,16 @@ class Collection {
 
 namespace collection_detail {
 
-// Removes and returns the metadata at the front of the stored collection `data`. If the metadata is
-// damaged, `data` becomes empty.
-inline std::string_view consume_metadata_prefix(std::string_view& data) {
-  if (data.empty() || data.front() != kMetadataTag) return {};
-  ByteReader in(data.substr(1));
+// Removes and returns the metadata at the front of `encoded_collection`. If the metadata is
+// damaged, `encoded_collection` becomes empty.
+inline std::string_view consume_metadata_prefix(std::string_view& encoded_collection) {
+  if (encoded_collection.empty() || encoded_collection.front() != kMetadataTag) return {};
+  ByteReader in(encoded_collection.substr(1));
   const std::string_view encoded_metadata = in.read_bytes(in.read_varint());
-  data =
-      in.failed()
-          ? std::string_view()
-          : data.substr(1 + varint_size_bytes(encoded_metadata.size()) + encoded_metadata.size());
+  encoded_collection =
+      in.failed() ? std::string_view()
+                  : encoded_collection.substr(1 + varint_size_bytes(encoded_metadata.size()) +
+                                              encoded_metadata.size());
   return encoded_metadata;
 }
 
@@ -279,10 +282,11 @@ inline void append_metadata(std::string& out, std::string_view encoded_metadata)
 
 }  // namespace collection_detail
 
-inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
-  const std::string_view encoded_metadata = collection_detail::consume_metadata_prefix(data);
-  if (data.empty() || data.front() != kTreeTag) return std::nullopt;
-  ByteReader in(data.substr(1));
+inline std::optional<TreeHeader> decode_tree_header(std::string_view encoded_collection) {
+  const std::string_view encoded_metadata =
+      collection_detail::consume_metadata_prefix(encoded_collection);
+  if (encoded_collection.empty() || encoded_collection.front() != kTreeTag) return std::nullopt;
+  ByteReader in(encoded_collection.substr(1));
   TreeHeader header;
   header.metadata = encoded_metadata;
   header.id.slot = static_cast<std::uint16_t>(in.read_varint());
@@ -301,39 +305,40 @@ inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
 }
 
 inline std::string encode_tree_header(const TreeHeader& header, ElementOrder order) {
-  std::string data;
-  collection_detail::append_metadata(data, header.metadata);
-  data += kTreeTag;
-  append_varint(data, header.id.slot);
-  append_varint(data, header.id.database_number);
-  append_varint(data, header.id.number);
-  append_varint(data, header.page_allocator.next_unused_page_number);
-  append_varint(data, header.page_allocator.free_page_numbers.size());
+  std::string encoded_collection;
+  collection_detail::append_metadata(encoded_collection, header.metadata);
+  encoded_collection += kTreeTag;
+  append_varint(encoded_collection, header.id.slot);
+  append_varint(encoded_collection, header.id.database_number);
+  append_varint(encoded_collection, header.id.number);
+  append_varint(encoded_collection, header.page_allocator.next_unused_page_number);
+  append_varint(encoded_collection, header.page_allocator.free_page_numbers.size());
   for (const std::uint64_t page_number : header.page_allocator.free_page_numbers)
-    append_varint(data, page_number);
-  append_varint(data, header.root.page_number);
-  append_varint(data, header.root.count);
+    append_varint(encoded_collection, page_number);
+  append_varint(encoded_collection, header.root.page_number);
+  append_varint(encoded_collection, header.root.count);
   if (order == ElementOrder::kScore) {
-    append_varint(data, header.member_to_score_root.page_number);
-    append_varint(data, header.member_to_score_root.count);
+    append_varint(encoded_collection, header.member_to_score_root.page_number);
+    append_varint(encoded_collection, header.member_to_score_root.count);
   }
-  return data;
+  return encoded_collection;
 }
 
-inline std::uint64_t decode_element_count(std::string_view data) {
-  if (const auto header = decode_tree_header(data)) return header->root.count;
-  (void)collection_detail::consume_metadata_prefix(data);
+inline std::uint64_t decode_element_count(std::string_view encoded_collection) {
+  if (const auto header = decode_tree_header(encoded_collection)) return header->root.count;
+  (void)collection_detail::consume_metadata_prefix(encoded_collection);
   Page page;
-  return decode(data, page) ? page.entries.size() : 0;
+  return decode(encoded_collection, page) ? page.entries.size() : 0;
 }
 
-inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_view data,
-                              ElementOrder order, IdAllocator allocate_id)
+inline Collection::Collection(const OrderedMap& map, Batch* batch,
+                              std::string_view encoded_collection, ElementOrder order,
+                              IdAllocator allocate_id)
     : map_(map),
       batch_(batch),
       order_(order),
       allocate_id_(std::move(allocate_id)),
-      stored_value_(data) {
+      stored_value_(encoded_collection) {
   if (stored_value_.empty()) stored_value_.assign(1, kPackedTag);
   if (auto header = decode_tree_header(stored_value_)) {
     header_ = *std::move(header);
@@ -366,9 +371,9 @@ inline std::string Collection::encoded() {
   try_charge_work(packed_page_.entries.size() * kWorkPerElementDecode);
   encode(packed_page_, encoded_elements);
   if (header_.metadata.empty()) return encoded_elements;
-  std::string data;
-  collection_detail::append_metadata(data, header_.metadata);
-  return data += encoded_elements;
+  std::string encoded_collection;
+  collection_detail::append_metadata(encoded_collection, header_.metadata);
+  return encoded_collection += encoded_elements;
 }
 
 // ---- Packing and unpacking
@@ -399,22 +404,22 @@ inline void Collection::convert_to_tree_if_large() {
 // the key's stored value.
 inline void Collection::pack_if_small() {
   if (size() > kMinTreeCollectionBytes / 2 || failed()) return;
-  Page page;
+  Page packed_page;
   std::forward_list<std::string> owned_strings;
-  std::size_t packed_bytes = 1;
+  std::size_t packed_size_bytes = 1;
   tree_->visit(0, size(), Direction::kForward, [&](const Element& element) {
     const std::string_view key =
         order_ == ElementOrder::kHash ? element.key.substr(kHashPrefixBytes) : element.key;
-    page.entries.push_back(make_inline_entry(owned_strings.emplace_front(key),
-                                             owned_strings.emplace_front(element.value)));
-    packed_bytes += size_bytes(page.entries.back(), true);
-    return packed_bytes < kMinTreeCollectionBytes;
+    packed_page.entries.push_back(make_inline_entry(owned_strings.emplace_front(key),
+                                                    owned_strings.emplace_front(element.value)));
+    packed_size_bytes += size_bytes(packed_page.entries.back(), true);
+    return packed_size_bytes < kMinTreeCollectionBytes;
   });
-  if (failed() || packed_bytes >= kMinTreeCollectionBytes) return;
-  if (is_tree_new_) page_rows_->mark_all_as_garbage();
-  packed_page_ = std::move(page);
+  if (failed() || packed_size_bytes >= kMinTreeCollectionBytes) return;
+  if (is_tree_new_) page_rows_->mark_all_pages_as_garbage();
+  packed_page_ = std::move(packed_page);
   owned_strings_ = std::move(owned_strings);
-  packed_size_bytes_ = packed_bytes;
+  packed_size_bytes_ = packed_size_bytes;
   member_to_score_tree_.reset();
   tree_.reset();
   page_rows_.reset();
@@ -473,18 +478,19 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
     });
     return 0;
   }
-  Tree& tree = member_to_score_tree_ ? *member_to_score_tree_ : *tree_;
+  Tree& hash_ordered_tree = member_to_score_tree_ ? *member_to_score_tree_ : *tree_;
   if (cursor >> (8 * kHashPrefixBytes) != 0) return 0;
   constexpr std::uint64_t kMaxScanBytes = 1 << 20;
   std::uint64_t visited_bytes = 0;
   std::string start_key;
   append_big_endian(start_key, cursor, kHashPrefixBytes);
-  const std::uint64_t first_rank = tree.find(start_key).rank;
+  const std::uint64_t first_rank = hash_ordered_tree.find(start_key).rank;
   std::uint64_t visited_count = 0;
   std::uint64_t next_cursor = 0;
   std::string last_hash;
-  (void)tree.visit(
-      first_rank, tree.size() - first_rank, Direction::kForward, [&](const Element& element) {
+  (void)hash_ordered_tree.visit(
+      first_rank, hash_ordered_tree.size() - first_rank, Direction::kForward,
+      [&](const Element& element) {
         const std::string_view hash = element.key.substr(0, kHashPrefixBytes);
         if ((visited_count >= count || visited_bytes >= kMaxScanBytes) && hash != last_hash) {
           next_cursor = read_big_endian(hash);
@@ -609,21 +615,21 @@ inline void Collection::insert_many_at(std::uint64_t rank,
 [[nodiscard]] inline Lookup copy_pages(Batch& batch, TreeHeader& header,
                                        const CollectionId& copy_id) {
   PageRows source_rows(batch, header.id);
-  PageAllocator allocator;
-  PageRows target_rows(batch, copy_id, allocator);
+  PageAllocator unused_allocator;
+  PageRows target_rows(batch, copy_id, unused_allocator);
   std::vector<std::uint64_t> pages_to_copy;
   for (const TreeRoot& root : {header.root, header.member_to_score_root}) {
     if (root.page_number != 0) pages_to_copy.push_back(root.page_number);
   }
-  std::string bytes;
+  std::string encoded_page;
   std::string overflow_bytes;
   Page page;
   while (!pages_to_copy.empty()) {
     const std::uint64_t page_number = pages_to_copy.back();
     pages_to_copy.pop_back();
-    if (!source_rows.read(page_number, bytes)) return source_rows.read_status();
-    if (!decode(bytes, page)) return Lookup::kFailed;
-    target_rows.write(page_number, bytes);
+    if (!source_rows.read(page_number, encoded_page)) return source_rows.read_status();
+    if (!decode(encoded_page, page)) return Lookup::kFailed;
+    target_rows.write(page_number, encoded_page);
     for (const Entry& entry : page.entries) {
       if (!page.is_leaf()) {
         pages_to_copy.push_back(entry.page_number);

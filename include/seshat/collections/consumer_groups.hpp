@@ -88,8 +88,9 @@ class ConsumerGroup {
   [[nodiscard]] std::uint32_t group_number() const { return group_number_; }
   // Extracts the consumer group's number from the key of a consumer or a pending entry.
   [[nodiscard]] static std::uint32_t group_number_from_key(std::string_view key) {
-    const std::string_view number_bytes = key.substr(std::min<std::size_t>(1, key.size()), 4);
-    return static_cast<std::uint32_t>(read_big_endian(number_bytes));
+    const std::string_view encoded_group_number =
+        key.substr(std::min<std::size_t>(1, key.size()), 4);
+    return static_cast<std::uint32_t>(read_big_endian(encoded_group_number));
   }
   [[nodiscard]] const StreamId& last_delivered_id() const { return last_delivered_id_; }
   [[nodiscard]] const EntriesRead& entries_read() const { return entries_read_; }
@@ -110,7 +111,7 @@ class ConsumerGroup {
   // Erases a consumer and its pending entries. Returns the number of these entries.
   std::uint64_t erase_consumer(std::string_view name);
   [[nodiscard]] std::uint64_t consumer_count() {
-    return stream_.range_with_prefix(record_key(kConsumer)).count;
+    return stream_.range_with_prefix(key_prefix(kConsumer)).count;
   }
   [[nodiscard]] std::string consumer_name(std::uint32_t consumer_number) {
     if (!stream_collection_.find(key_prefix(kConsumerName, consumer_number)).found) return {};
@@ -124,7 +125,7 @@ class ConsumerGroup {
   using ConsumerFilter = std::optional<std::uint32_t>;
   // Returns the pending (delivered but unacknowledged) entry `id`, or nullopt if there is none.
   [[nodiscard]] std::optional<PendingEntry> find_pending_entry(const StreamId& id) {
-    if (!stream_collection_.find(record_key(id)).found) return std::nullopt;
+    if (!stream_collection_.find(pending_entry_key(id)).found) return std::nullopt;
     return PendingEntry::decode(stream_collection_.last_found_value());
   }
   [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer_filter = {});
@@ -143,17 +144,17 @@ class ConsumerGroup {
   // find_pending_entry(id).
   void put_pending_entry(const StreamId& id, const PendingEntry& entry,
                          const std::optional<PendingEntry>& old_entry) {
-    stream_collection_.put(record_key(id), entry.encoded());
+    stream_collection_.put(pending_entry_key(id), entry.encoded());
     if (old_entry && old_entry->consumer_number == entry.consumer_number) return;
-    if (old_entry) stream_collection_.erase(record_key(id, old_entry->consumer_number));
-    stream_collection_.put(record_key(id, entry.consumer_number), {});
+    if (old_entry) stream_collection_.erase(pending_entry_key(id, old_entry->consumer_number));
+    stream_collection_.put(pending_entry_key(id, entry.consumer_number), {});
   }
   // Removes an entry from the pending entries. Returns whether it was pending.
   bool acknowledge(const StreamId& id) {
     const std::optional<PendingEntry> entry = find_pending_entry(id);
     if (!entry) return false;
-    stream_collection_.erase(record_key(id));
-    stream_collection_.erase(record_key(id, entry->consumer_number));
+    stream_collection_.erase(pending_entry_key(id));
+    stream_collection_.erase(pending_entry_key(id, entry->consumer_number));
     return true;
   }
 
@@ -173,12 +174,12 @@ class ConsumerGroup {
   };
 
   // Returns the key prefix of this consumer group's records of type `kind`.
-  [[nodiscard]] std::string record_key(RecordKind kind) const { return key_prefix(kind, {}); }
+  [[nodiscard]] std::string key_prefix(RecordKind kind) const { return key_prefix(kind, {}); }
   [[nodiscard]] std::string record_key(RecordKind kind, std::string_view key_suffix) const {
     return key_prefix(kind, {}).append(key_suffix);
   }
-  [[nodiscard]] std::string record_key(const StreamId& id,
-                                       ConsumerFilter consumer_filter = {}) const {
+  [[nodiscard]] std::string pending_entry_key(const StreamId& id,
+                                              ConsumerFilter consumer_filter = {}) const {
     std::string key = key_prefix(consumer_filter ? kPendingByConsumer : kPending, consumer_filter);
     Stream::append_id_to_key(key, id);
     return key;
@@ -233,16 +234,16 @@ inline void ConsumerGroup::create_or_update(const StreamId& last_id,
   last_delivered_id_ = last_id;
   entries_read_ = entries_read;
   if (!exists()) group_number_ = stream_.metadata().next_group_or_consumer_number++;
-  std::string value;
-  append_varint(value, group_number_);
-  append_varint(value, last_delivered_id_.time_ms);
-  append_varint(value, last_delivered_id_.sequence);
-  append_varint(value, entries_read_ ? *entries_read_ + 1 : 0);
-  stream_collection_.put(Stream::kConsumerGroupKeyPrefix + name_, value);
+  std::string encoded_group;
+  append_varint(encoded_group, group_number_);
+  append_varint(encoded_group, last_delivered_id_.time_ms);
+  append_varint(encoded_group, last_delivered_id_.sequence);
+  append_varint(encoded_group, entries_read_ ? *entries_read_ + 1 : 0);
+  stream_collection_.put(Stream::kConsumerGroupKeyPrefix + name_, encoded_group);
 }
 
 inline void ConsumerGroup::erase() {
-  std::string group_prefix = record_key(kConsumer);
+  std::string group_prefix = key_prefix(kConsumer);
   group_prefix.pop_back();
   const Stream::Range range = stream_.range_with_prefix(std::move(group_prefix));
   stream_collection_.erase_range(range.first_position, range.count);
@@ -264,11 +265,11 @@ inline std::uint32_t ConsumerGroup::add_or_touch_consumer(std::string_view name,
   const std::uint32_t consumer_number = existing_consumer
                                             ? existing_consumer->number
                                             : stream_.metadata().next_group_or_consumer_number++;
-  std::string value;
-  append_varint(value, consumer_number);
-  append_varint(value, now_ms);
-  append_varint(value, active_at_ms);
-  stream_collection_.put(record_key(kConsumer, name), value);
+  std::string encoded_consumer;
+  append_varint(encoded_consumer, consumer_number);
+  append_varint(encoded_consumer, now_ms);
+  append_varint(encoded_consumer, active_at_ms);
+  stream_collection_.put(record_key(kConsumer, name), encoded_consumer);
   if (!existing_consumer) stream_collection_.put(key_prefix(kConsumerName, consumer_number), name);
   return consumer_number;
 }
@@ -276,28 +277,29 @@ inline std::uint32_t ConsumerGroup::add_or_touch_consumer(std::string_view name,
 inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
   const std::optional<Consumer> existing_consumer = find_consumer(name);
   if (!existing_consumer) return 0;
-  const Stream::Range consumer_range =
+  const Stream::Range consumer_pending_range =
       stream_.range_with_prefix(key_prefix(kPendingByConsumer, existing_consumer->number));
   std::vector<std::string> pending_keys;
   stream_collection_.visit(
-      consumer_range.first_position, consumer_range.count, Direction::kForward,
+      consumer_pending_range.first_position, consumer_pending_range.count, Direction::kForward,
       [&](const Element& element) {
         const std::size_t id_offset =
-            element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
+            element.key.size() - std::min(element.key.size(), Stream::kEncodedIdBytes);
         pending_keys.push_back(record_key(kPending, element.key.substr(id_offset)));
         return true;
       });
-  stream_collection_.erase_range(consumer_range.first_position, consumer_range.count);
+  stream_collection_.erase_range(consumer_pending_range.first_position,
+                                 consumer_pending_range.count);
   stream_collection_.erase_many(
       std::vector<std::string_view>(pending_keys.begin(), pending_keys.end()));
   stream_collection_.erase(key_prefix(kConsumerName, existing_consumer->number));
   stream_collection_.erase(record_key(kConsumer, name));
-  return consumer_range.count;
+  return consumer_pending_range.count;
 }
 
 template <class Visit>
 void ConsumerGroup::visit_consumers(Visit visit) {
-  const std::string prefix = record_key(kConsumer);
+  const std::string prefix = key_prefix(kConsumer);
   const Stream::Range range = stream_.range_with_prefix(prefix);
   stream_collection_.visit(
       range.first_position, range.count, Direction::kForward, [&](const Element& element) {
@@ -334,15 +336,15 @@ void ConsumerGroup::visit_pending_entries(const StreamId& first_id, const Stream
                                           Direction direction) {
   if (first_id > last_id) return;
   const std::uint64_t first_rank =
-      stream_collection_.find(record_key(first_id, consumer_filter)).rank;
+      stream_collection_.find(pending_entry_key(first_id, consumer_filter)).rank;
   const Tree::SearchResult last_id_search =
-      stream_collection_.find(record_key(last_id, consumer_filter));
+      stream_collection_.find(pending_entry_key(last_id, consumer_filter));
   const std::uint64_t end_rank = last_id_search.rank + (last_id_search.found ? 1 : 0);
   stream_collection_.visit(first_rank, end_rank - std::min(first_rank, end_rank), direction,
                            [&](const Element& element) {
                              const std::size_t id_offset =
                                  element.key.size() -
-                                 std::min(element.key.size(), Stream::kIdBytes);
+                                 std::min(element.key.size(), Stream::kEncodedIdBytes);
                              const StreamId id = Stream::decode_id(element.key.substr(id_offset));
                              if (!consumer_filter)
                                return visit(id, PendingEntry::decode(element.value));
@@ -361,18 +363,20 @@ inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids,
   keys.reserve(2 * ids.size());
   std::vector<Element> elements;
   elements.reserve(ids.size());
-  for (const StreamId& id : ids) elements.push_back({keys.emplace_back(record_key(id)), value});
+  for (const StreamId& id : ids)
+    elements.push_back({keys.emplace_back(pending_entry_key(id)), value});
   stream_collection_.put_many(elements);
   elements.clear();
   for (const StreamId& id : ids)
-    elements.push_back({keys.emplace_back(record_key(id, consumer_number)), {}});
+    elements.push_back({keys.emplace_back(pending_entry_key(id, consumer_number)), {}});
   stream_collection_.put_many(elements);
 }
 
 inline void ConsumerGroup::unassign_pending_entries(std::span<const StreamId> ids) {
-  std::vector<std::string> keys;
+  std::vector<std::string> keys_to_erase;
   const auto collect_key = [&](const StreamId& id, const PendingEntry& entry) {
-    if (std::ranges::binary_search(ids, id)) keys.push_back(record_key(id, entry.consumer_number));
+    if (std::ranges::binary_search(ids, id))
+      keys_to_erase.push_back(pending_entry_key(id, entry.consumer_number));
     return true;
   };
   if (ids.size() > 1) {
@@ -380,7 +384,7 @@ inline void ConsumerGroup::unassign_pending_entries(std::span<const StreamId> id
   } else if (const auto entry = find_pending_entry(ids.front())) {
     collect_key(ids.front(), *entry);
   }
-  for (const std::string& key : keys) stream_collection_.erase(key);
+  for (const std::string& key : keys_to_erase) stream_collection_.erase(key);
 }
 
 }  // namespace seshat::collections

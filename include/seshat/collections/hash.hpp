@@ -39,26 +39,28 @@ struct FieldExpiryTimes {
   std::uint64_t first_expiry_ms = 0;  // when the first field expires
   std::uint64_t last_expiry_ms = 0;   // when the last field expires; 0: some field never expires
   // Encoded sorted set of the fields, scored by expiry time.
-  std::string_view encoded_sorted_set = {};
+  std::string_view encoded_fields_by_expiry = {};
 
   // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
-  [[nodiscard]] static std::optional<FieldExpiryTimes> from_stored_hash(std::string_view data) {
-    const std::string_view metadata = collection_detail::consume_metadata_prefix(data);
+  [[nodiscard]] static std::optional<FieldExpiryTimes> from_stored_hash(
+      std::string_view encoded_hash) {
+    const std::string_view metadata = collection_detail::consume_metadata_prefix(encoded_hash);
     if (metadata.empty()) return std::nullopt;
     ByteReader in(metadata);
     FieldExpiryTimes expiry_times{in.read_varint(), in.read_varint()};
     if (!in.failed())
-      expiry_times.encoded_sorted_set =
+      expiry_times.encoded_fields_by_expiry =
           metadata.substr(varint_size_bytes(expiry_times.first_expiry_ms) +
                           varint_size_bytes(expiry_times.last_expiry_ms));
     return expiry_times;
   }
-  // Encodes the earliest and latest expiry time and `encoded_sorted_set`, as the hash's metadata.
+  // Returns the hash's metadata: the earliest and latest expiry time, followed by
+  // `encoded_fields_by_expiry`.
   [[nodiscard]] std::string encoded() const {
     std::string metadata;
     append_varint(metadata, first_expiry_ms);
     append_varint(metadata, last_expiry_ms);
-    return metadata.append(encoded_sorted_set);
+    return metadata.append(encoded_fields_by_expiry);
   }
 };
 
@@ -67,24 +69,26 @@ struct FieldExpiryTimes {
 class Hash {
  public:
   // Opens a hash for reading. Fields that expire at `now_ms` or earlier are treated as absent.
-  Hash(const OrderedMap& map, std::string_view data, std::uint64_t now_ms)
-      : fields_(map, data, ElementOrder::kHash), now_ms_(now_ms) {
-    const auto stored_expiries = FieldExpiryTimes::from_stored_hash(data);
+  Hash(const OrderedMap& map, std::string_view encoded_hash, std::uint64_t now_ms)
+      : fields_(map, encoded_hash, ElementOrder::kHash), now_ms_(now_ms) {
+    const auto stored_expiries = FieldExpiryTimes::from_stored_hash(encoded_hash);
     if (!stored_expiries) return;
-    fields_by_expiry_ = std::make_unique<SortedSet>(map, stored_expiries->encoded_sorted_set);
-    if (stored_expiries->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
+    fields_by_expiry_ = std::make_unique<SortedSet>(map, stored_expiries->encoded_fields_by_expiry);
+    if (stored_expiries->first_expiry_ms <= now_ms)
+      expired_field_count_ = count_fields_expired_by(now_ms);
   }
-  Hash(Batch& batch, std::string_view data, std::uint64_t now_ms,
+  Hash(Batch& batch, std::string_view encoded_hash, std::uint64_t now_ms,
        Collection::IdAllocator allocate_id)
-      : fields_(batch, data, ElementOrder::kHash, allocate_id),
+      : fields_(batch, encoded_hash, ElementOrder::kHash, allocate_id),
         now_ms_(now_ms),
         batch_(&batch),
         allocate_id_(std::move(allocate_id)) {
-    const auto stored_expiries = FieldExpiryTimes::from_stored_hash(data);
+    const auto stored_expiries = FieldExpiryTimes::from_stored_hash(encoded_hash);
     if (!stored_expiries) return;
     fields_by_expiry_ =
-        std::make_unique<SortedSet>(batch, stored_expiries->encoded_sorted_set, allocate_id_);
-    if (stored_expiries->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
+        std::make_unique<SortedSet>(batch, stored_expiries->encoded_fields_by_expiry, allocate_id_);
+    if (stored_expiries->first_expiry_ms <= now_ms)
+      expired_field_count_ = count_fields_expired_by(now_ms);
   }
 
   // Enables an optimization: if nearly all fields have expired, visit() searches for the unexpired
@@ -133,15 +137,15 @@ class Hash {
   bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
     if (!live_field_ranks_.empty() || try_collect_live_field_ranks()) {
-      bool wants_more = true;
-      const auto visit_one = [&](const Element& field) { return wants_more = visit(field); };
-      for (std::uint64_t i = 0; i < count && wants_more && !failed(); ++i) {
+      bool should_continue = true;
+      const auto visit_one = [&](const Element& field) { return should_continue = visit(field); };
+      for (std::uint64_t i = 0; i < count && should_continue && !failed(); ++i) {
         const std::uint64_t rank =
             first_rank + (direction == Direction::kForward ? i : count - 1 - i);
         if (rank < live_field_ranks_.size())
           fields_.visit(live_field_ranks_[rank], 1, direction, visit_one);
       }
-      return wants_more && !failed();
+      return should_continue && !failed();
     }
     const std::uint64_t stored_first_rank = first_rank == 0 ? 0 : live_to_stored_rank(first_rank);
     const std::uint64_t stored_end_rank = first_rank + count >= size()
@@ -211,7 +215,7 @@ class Hash {
   }
   // Returns whether any field expires between now and `time_ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t time_ms) {
-    return fields_by_expiry_ && count_expired_by(time_ms) > expired_field_count_;
+    return fields_by_expiry_ && count_fields_expired_by(time_ms) > expired_field_count_;
   }
   // Removes some of the expired fields, the oldest first.
   void remove_some_expired_fields() {
@@ -219,12 +223,13 @@ class Hash {
     constexpr std::size_t kMaxBytesPerCall = 64 << 10;
     if (expired_field_count_ == 0) return;
     std::vector<std::string> expired_fields;
-    std::size_t size_bytes = 0;
-    fields_by_expiry_->visit(0, std::min(expired_field_count_, kMaxFieldsPerCall),
-                             Direction::kForward, [&](std::string_view field, double) {
-                               return (size_bytes += expired_fields.emplace_back(field).size()) <
-                                      kMaxBytesPerCall;
-                             });
+    std::size_t expired_field_bytes = 0;
+    fields_by_expiry_->visit(
+        0, std::min(expired_field_count_, kMaxFieldsPerCall), Direction::kForward,
+        [&](std::string_view field, double) {
+          return (expired_field_bytes += expired_fields.emplace_back(field).size()) <
+                 kMaxBytesPerCall;
+        });
     fields_by_expiry_->erase_range(0, expired_fields.size());
     fields_.erase_many(std::vector<std::string_view>(expired_fields.begin(), expired_fields.end()));
     expired_field_count_ -= expired_fields.size();
@@ -232,7 +237,7 @@ class Hash {
 
  private:
   // Returns how many fields expire at or before `time_ms`.
-  [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t time_ms) {
+  [[nodiscard]] std::uint64_t count_fields_expired_by(std::uint64_t time_ms) {
     return fields_by_expiry_->count_scores_at_most(static_cast<double>(time_ms));
   }
   [[nodiscard]] bool is_field_expired(std::string_view field) {
@@ -276,30 +281,32 @@ class Hash {
                                live_field_ranks_.push_back(fields_.find(field).rank);
                                return !failed();
                              });
-    collect_ranks_without_expiry(0, fields_.size(), 0, fields_by_expiry_->size());
+    collect_non_expiring_field_ranks(0, fields_.size(), 0, fields_by_expiry_->size());
     std::ranges::sort(live_field_ranks_);
     return true;
   }
   // Finds the fields that never expire, and adds their ranks to live_field_ranks_.
-  // [first_rank, end_rank) is a range of fields_, and [expiry_first_rank, expiry_end_rank) is the
-  // matching range of fields_by_expiry_. If both have the same length, every field in the range
-  // expires. Otherwise each half is searched.
-  void collect_ranks_without_expiry(std::uint64_t first_rank, std::uint64_t end_rank,
-                                    std::uint64_t expiry_first_rank,
-                                    std::uint64_t expiry_end_rank) {
-    if (end_rank - first_rank <= expiry_end_rank - expiry_first_rank || failed()) return;
+  // [first_rank, end_rank) is a range of fields_, and [expiry_set_first_rank, expiry_set_end_rank)
+  // is the matching range of fields_by_expiry_. If both have the same length, every field in the
+  // range expires. Otherwise each half is searched.
+  void collect_non_expiring_field_ranks(std::uint64_t first_rank, std::uint64_t end_rank,
+                                        std::uint64_t expiry_set_first_rank,
+                                        std::uint64_t expiry_set_end_rank) {
+    if (end_rank - first_rank <= expiry_set_end_rank - expiry_set_first_rank || failed()) return;
     if (end_rank - first_rank == 1) return live_field_ranks_.push_back(first_rank);
     const std::uint64_t middle_rank = first_rank + (end_rank - first_rank) / 2;
-    std::uint64_t expiry_middle_rank = 0;
+    std::uint64_t expiry_set_middle_rank = 0;
     fields_.visit(middle_rank, 1, Direction::kForward, [&](const Element& field) {
-      expiry_middle_rank = expiry_collection()
-                               ->member_to_score_tree()
-                               ->find(Collection::hash_prefixed_key(field.key))
-                               .rank;
+      expiry_set_middle_rank = expiry_collection()
+                                   ->member_to_score_tree()
+                                   ->find(Collection::hash_prefixed_key(field.key))
+                                   .rank;
       return false;
     });
-    collect_ranks_without_expiry(first_rank, middle_rank, expiry_first_rank, expiry_middle_rank);
-    collect_ranks_without_expiry(middle_rank, end_rank, expiry_middle_rank, expiry_end_rank);
+    collect_non_expiring_field_ranks(first_rank, middle_rank, expiry_set_first_rank,
+                                     expiry_set_middle_rank);
+    collect_non_expiring_field_ranks(middle_rank, end_rank, expiry_set_middle_rank,
+                                     expiry_set_end_rank);
   }
 
   Collection fields_;
@@ -317,20 +324,22 @@ class Hash {
   std::vector<std::uint64_t> live_field_ranks_;
 };
 
-// Copies the pages that hold the expiry times of a hash's fields. Updates the stored hash `data` to
+// Copies the pages that hold the expiry times of a hash's fields. Updates `encoded_hash` to
 // refer to the copies. Returns kFound, or why a page could not be read.
-[[nodiscard]] inline Lookup copy_field_expiry_pages(Batch& batch, std::string& data,
+[[nodiscard]] inline Lookup copy_field_expiry_pages(Batch& batch, std::string& encoded_hash,
                                                     const Collection::IdAllocator& allocate_id) {
-  const auto expiry_times = FieldExpiryTimes::from_stored_hash(data);
-  auto header = expiry_times ? decode_tree_header(expiry_times->encoded_sorted_set) : std::nullopt;
-  if (!header) return Lookup::kFound;
-  const Lookup lookup = copy_pages(batch, *header, allocate_id());
-  Collection fields(batch, data, ElementOrder::kHash);
-  fields.set_metadata(FieldExpiryTimes{expiry_times->first_expiry_ms, expiry_times->last_expiry_ms,
-                                       encode_tree_header(*header, ElementOrder::kScore)}
-                          .encoded());
-  data = fields.encoded();
-  return lookup;
+  const auto expiry_times = FieldExpiryTimes::from_stored_hash(encoded_hash);
+  auto expiry_tree_header =
+      expiry_times ? decode_tree_header(expiry_times->encoded_fields_by_expiry) : std::nullopt;
+  if (!expiry_tree_header) return Lookup::kFound;
+  const Lookup copy_status = copy_pages(batch, *expiry_tree_header, allocate_id());
+  Collection fields(batch, encoded_hash, ElementOrder::kHash);
+  fields.set_metadata(
+      FieldExpiryTimes{expiry_times->first_expiry_ms, expiry_times->last_expiry_ms,
+                       encode_tree_header(*expiry_tree_header, ElementOrder::kScore)}
+          .encoded());
+  encoded_hash = fields.encoded();
+  return copy_status;
 }
 
 }  // namespace seshat::collections

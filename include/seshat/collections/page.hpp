@@ -200,14 +200,15 @@ inline char* write_entry(char* position, const Entry& entry, bool is_leaf) {
 
 inline void read_leaf_element(ByteReader& in, Entry& entry) {
   const char* const begin = in.position();
-  const std::uint64_t tagged_key_size = in.read_varint();
-  const bool is_large = tagged_key_size % 2 != 0;
-  const auto key_size_bytes = static_cast<std::size_t>(tagged_key_size / 2);
+  const std::uint64_t key_size_and_overflow_flag = in.read_varint();
+  const bool has_overflow_row = key_size_and_overflow_flag % 2 != 0;
+  const auto key_size_bytes = static_cast<std::size_t>(key_size_and_overflow_flag / 2);
   const auto value_size_bytes = static_cast<std::size_t>(in.read_varint());
-  entry.page_number = is_large ? in.read_varint() : 0;
-  entry.key = in.read_bytes(
-      is_large && key_size_bytes > kInlineKeyPrefixBytes ? kInlineKeyPrefixBytes : key_size_bytes);
-  entry.value = in.read_bytes(is_large ? 0 : value_size_bytes);
+  entry.page_number = has_overflow_row ? in.read_varint() : 0;
+  entry.key = in.read_bytes(has_overflow_row && key_size_bytes > kInlineKeyPrefixBytes
+                                ? kInlineKeyPrefixBytes
+                                : key_size_bytes);
+  entry.value = in.read_bytes(has_overflow_row ? 0 : value_size_bytes);
   entry.count = 1;
   entry.key_size_bytes = key_size_bytes;
   entry.value_size_bytes = value_size_bytes;

@@ -132,7 +132,7 @@ class PageRows {
     // The value "1" has no meaning. An empty value would make the store read the row twice.
     batch_->put(page_key(kGarbageMarkerPrefix, collection_id_, page_number), "1");
   }
-  void mark_all_as_garbage() { mark_pages_as_garbage(*batch_, collection_id_); }
+  void mark_all_pages_as_garbage() { mark_pages_as_garbage(*batch_, collection_id_); }
 
  private:
   [[nodiscard]] const std::string& row_key(std::uint64_t page_number) {
@@ -228,11 +228,11 @@ inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view key_p
                                    std::uint64_t page_number, std::size_t max_row_count,
                                    GarbageRows& garbage) {
   const std::string row_key = page_row_key(key_prefix, page_number);
-  std::string bytes;
-  const Lookup lookup = map.get(row_key, bytes);
+  std::string encoded_page;
+  const Lookup lookup = map.get(row_key, encoded_page);
   if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
   Page page;
-  if (!decode(bytes, page)) return Lookup::kFailed;
+  if (!decode(encoded_page, page)) return Lookup::kFailed;
   for (const Entry& entry : page.entries) {
     if (garbage.row_keys.size() >= max_row_count) return Lookup::kFound;
     if (page.is_leaf()) {

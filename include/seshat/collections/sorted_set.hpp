@@ -48,10 +48,10 @@ namespace seshat::collections {
 
 class SortedSet {
  public:
-  SortedSet(const OrderedMap& map, std::string_view data)
-      : elements_(map, data, ElementOrder::kScore) {}
-  SortedSet(Batch& batch, std::string_view data, Collection::IdAllocator allocate_id)
-      : elements_(batch, data, ElementOrder::kScore, std::move(allocate_id)) {}
+  SortedSet(const OrderedMap& map, std::string_view encoded_set)
+      : elements_(map, encoded_set, ElementOrder::kScore) {}
+  SortedSet(Batch& batch, std::string_view encoded_set, Collection::IdAllocator allocate_id)
+      : elements_(batch, encoded_set, ElementOrder::kScore, std::move(allocate_id)) {}
 
   // Returns the underlying collection. member_of() and score_of() decode its elements.
   [[nodiscard]] Collection& collection() { return elements_; }
@@ -152,9 +152,9 @@ class SortedSet {
 inline std::optional<double> SortedSet::score(std::string_view member) {
   if (Tree* member_tree = elements_.member_to_score_tree()) {
     if (!member_tree->find(Collection::hash_prefixed_key(member)).found) return std::nullopt;
-    const std::string_view value = member_tree->last_found_value();
-    if (value.size() < kEncodedScoreBytes) return std::nullopt;  // a row could not be read
-    return collections::decode_sortable_score(value);
+    const std::string_view encoded_score = member_tree->last_found_value();
+    if (encoded_score.size() < kEncodedScoreBytes) return std::nullopt;  // a row could not be read
+    return collections::decode_sortable_score(encoded_score);
   }
   const auto ranked_member = rank_and_score(member);
   return ranked_member ? std::optional(ranked_member->score) : std::nullopt;
@@ -203,11 +203,11 @@ std::uint64_t SortedSet::scan(std::uint64_t cursor, std::uint64_t count, Visit v
 inline void SortedSet::put(std::string_view member, double score,
                            const std::optional<double>& old_score) {
   if (old_score) elements_.erase(encode_score_and_member(*old_score, member));
-  const bool has_member_tree = elements_.member_to_score_tree() != nullptr;
+  const bool had_member_tree = elements_.member_to_score_tree() != nullptr;
   elements_.put(encode_score_and_member(score, member), {});
   // Update the member tree only if it existed before. If the insertion above has created that tree,
   // the member is already in it.
-  if (!has_member_tree) return;
+  if (!had_member_tree) return;
   elements_.member_to_score_tree()->put(Collection::hash_prefixed_key(member),
                                         encode_score_and_member(score, {}));
 }
@@ -267,15 +267,15 @@ inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first_ran
 inline void SortedSet::erase_range(std::uint64_t first_rank, std::uint64_t count) {
   first_rank = std::min(first_rank, size());
   count = std::min(count, size() - first_rank);
-  const bool has_member_tree = elements_.member_to_score_tree() != nullptr && count > 0;
+  const bool must_update_member_tree = elements_.member_to_score_tree() != nullptr && count > 0;
   const bool erases_most_members = count > size() - count;
   for (std::uint64_t processed_count = 0;
-       has_member_tree && !erases_most_members && processed_count < count;) {
+       must_update_member_tree && !erases_most_members && processed_count < count;) {
     processed_count += remove_range_from_member_tree(
         first_rank + processed_count, std::min(kMaxMembersPerEraseStep, count - processed_count));
   }
   elements_.erase_range(first_rank, count);
-  if (!has_member_tree || !erases_most_members) return;
+  if (!must_update_member_tree || !erases_most_members) return;
   elements_.member_to_score_tree()->erase_range(0, elements_.member_to_score_tree()->size());
   for (std::uint64_t processed_count = 0; processed_count < size();) {
     processed_count += add_range_to_member_tree(

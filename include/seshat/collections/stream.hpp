@@ -66,9 +66,10 @@ inline constexpr StreamId kMaxStreamId{std::numeric_limits<std::uint64_t>::max()
 // Reads the contents of a stream entry in order: field, value, field, value, and so on.
 class StreamEntryFields {
  public:
-  explicit StreamEntryFields(std::string_view value)
-      : reader_(value),
-        field_and_value_count_(std::min<std::uint64_t>(reader_.read_varint(), value.size())) {}
+  explicit StreamEntryFields(std::string_view encoded_fields)
+      : reader_(encoded_fields),
+        field_and_value_count_(
+            std::min<std::uint64_t>(reader_.read_varint(), encoded_fields.size())) {}
   [[nodiscard]] std::size_t field_and_value_count() const {
     return static_cast<std::size_t>(field_and_value_count_);
   }
@@ -99,11 +100,12 @@ class Stream {
     friend bool operator==(const Metadata&, const Metadata&) = default;
   };
 
-  Stream(const OrderedMap& map, std::string_view data) : elements_(map, data, ElementOrder::kKey) {
+  Stream(const OrderedMap& map, std::string_view encoded_stream)
+      : elements_(map, encoded_stream, ElementOrder::kKey) {
     decode_metadata();
   }
-  Stream(Batch& batch, std::string_view data, Collection::IdAllocator allocate_id)
-      : elements_(batch, data, ElementOrder::kKey, std::move(allocate_id)) {
+  Stream(Batch& batch, std::string_view encoded_stream, Collection::IdAllocator allocate_id)
+      : elements_(batch, encoded_stream, ElementOrder::kKey, std::move(allocate_id)) {
     decode_metadata();
   }
 
@@ -120,8 +122,8 @@ class Stream {
   // ---- Entries
   [[nodiscard]] std::uint64_t length() const { return metadata_.length; }
   // Both functions return 0-0 if the stream is empty.
-  [[nodiscard]] StreamId first_entry_id() { return id_at(0); }
-  [[nodiscard]] StreamId last_entry_id() { return id_at(metadata_.length - 1); }
+  [[nodiscard]] StreamId first_entry_id() { return entry_id_at(0); }
+  [[nodiscard]] StreamId last_entry_id() { return entry_id_at(metadata_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. Needs no search in the
   // two common cases: `id` is 0-0, or is above the last id.
   [[nodiscard]] std::uint64_t lower_bound_position(const StreamId& id) {
@@ -147,9 +149,9 @@ class Stream {
   [[nodiscard]] Range range_between(const StreamId& first_id, const StreamId& last_id) {
     if (first_id > last_id) return {};
     const std::uint64_t first_position = lower_bound_position(first_id);
-    const std::optional<StreamId> after_last = next_stream_id(last_id);
+    const std::optional<StreamId> id_after_last = next_stream_id(last_id);
     const std::uint64_t end_position =
-        after_last ? lower_bound_position(*after_last) : metadata_.length;
+        id_after_last ? lower_bound_position(*id_after_last) : metadata_.length;
     return {first_position, end_position - std::min(first_position, end_position)};
   }
   // Calls visit(id, fields) for each entry in `range`, until the callback returns false.
@@ -216,19 +218,19 @@ class Stream {
   // The keys of consumers and pending entries begin with this byte.
   static constexpr char kConsumerStateKeyPrefix = '\x02';
   static constexpr char kEntryKeyPrefix = '\x03';
-  static constexpr std::size_t kIdBytes = 16;
+  static constexpr std::size_t kEncodedIdBytes = 16;
   static void append_id_to_key(std::string& key, const StreamId& id) {
     append_big_endian(key, id.time_ms, 8);
     append_big_endian(key, id.sequence, 8);
   }
   [[nodiscard]] static StreamId decode_id(std::string_view bytes) {
-    if (bytes.size() < kIdBytes) return {};
+    if (bytes.size() < kEncodedIdBytes) return {};
     return {read_big_endian(bytes.substr(0, 8)), read_big_endian(bytes.substr(8, 8))};
   }
 
  private:
   void decode_metadata();
-  [[nodiscard]] StreamId id_at(std::uint64_t position);
+  [[nodiscard]] StreamId entry_id_at(std::uint64_t position);
   // Returns how many elements of the collection hold consumer group data. These elements sort
   // before the stream's entries.
   [[nodiscard]] std::uint64_t consumer_group_record_count() const {
@@ -255,14 +257,14 @@ inline std::string StreamEntryFields::encode(std::span<const std::string_view> f
   std::size_t size = varint_size_bytes(fields.size());
   for (const std::string_view field : fields)
     size += varint_size_bytes(field.size()) + field.size();
-  std::string value;
-  value.reserve(size);
-  append_varint(value, fields.size());
+  std::string encoded_fields;
+  encoded_fields.reserve(size);
+  append_varint(encoded_fields, fields.size());
   for (const std::string_view field : fields) {
-    append_varint(value, field.size());
-    value += field;
+    append_varint(encoded_fields, field.size());
+    encoded_fields += field;
   }
-  return value;
+  return encoded_fields;
 }
 
 // ---- Metadata -----------------------------------------------------------------------------------
@@ -292,7 +294,7 @@ inline std::string Stream::encoded() {
 // ---- Entries ------------------------------------------------------------------------------------
 
 // Returns the id of the entry at `position`, or 0-0 if `position` is out of range.
-inline StreamId Stream::id_at(std::uint64_t position) {
+inline StreamId Stream::entry_id_at(std::uint64_t position) {
   StreamId found_id;
   if (position >= metadata_.length) return found_id;
   visit({position, 1}, Direction::kForward, [&](const StreamId& id, std::string_view) {

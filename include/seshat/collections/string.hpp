@@ -77,7 +77,7 @@ class String {
 
  private:
   // A page of the string that is cached in memory.
-  struct LoadedPage {
+  struct CachedPage {
     std::string bytes;
     bool is_changed = false;
   };
@@ -88,7 +88,7 @@ class String {
   }
   void read_page(std::uint64_t page_number, std::string& bytes);
   // Loads a page through the cache. One BITFIELD command may use the same page thousands of times.
-  LoadedPage& load_page(std::uint64_t page_number) {
+  CachedPage& load_page(std::uint64_t page_number) {
     const auto [cache_entry, is_new] = cached_pages_.try_emplace(page_number);
     if (is_new) read_page(page_number, cache_entry->second.bytes);
     return cache_entry->second;
@@ -106,8 +106,8 @@ class String {
   // The remaining fields are used while the string is split into pages.
   std::optional<TreeHeader> header_;
   // The string's size before any change; pages beyond that size have no rows yet.
-  std::uint64_t stored_size_bytes_ = 0;
-  std::map<std::uint64_t, LoadedPage> cached_pages_;
+  std::uint64_t original_size_bytes_ = 0;
+  std::map<std::uint64_t, CachedPage> cached_pages_;
   bool is_changed_ = false;
   std::uint64_t bytes_read_ = 0;
   std::string read_buffer_;
@@ -125,7 +125,7 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
   if (!is_paged) return;
   header_ = decode_tree_header(data);
   if (!header_) read_status_ = Lookup::kFailed;
-  stored_size_bytes_ = size();
+  original_size_bytes_ = size();
 }
 
 // Reads a page into `bytes`. A page of zeros may have no row; `bytes` is then empty. The request's
@@ -134,7 +134,7 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
 inline void String::read_page(std::uint64_t page_number, std::string& bytes) {
   Lookup lookup = read_status_;
   if (lookup == Lookup::kFound) {
-    lookup = page_number * kPageBytes < stored_size_bytes_
+    lookup = page_number * kPageBytes < original_size_bytes_
                  ? map_.get(page_key(kPageRowPrefix, header_->id, page_number), bytes)
                  : Lookup::kAbsent;
   }
@@ -158,11 +158,11 @@ inline std::string_view String::read(std::uint64_t offset, std::uint64_t byte_co
     const bool uses_cache = byte_count <= kPageBytes || cached_pages_.contains(page_number);
     if (!uses_cache) read_page(page_number, uncached_page);
     const std::string& bytes = uses_cache ? load_page(page_number).bytes : uncached_page;
-    const std::uint64_t end_in_buffer =
+    const std::uint64_t page_end_in_buffer =
         std::min(byte_count, read_buffer_.size() + kPageBytes - offset_in_page);
     if (offset_in_page < bytes.size())
-      read_buffer_.append(bytes, offset_in_page, end_in_buffer - read_buffer_.size());
-    read_buffer_.resize(end_in_buffer, '\0');
+      read_buffer_.append(bytes, offset_in_page, page_end_in_buffer - read_buffer_.size());
+    read_buffer_.resize(page_end_in_buffer, '\0');
   }
   return read_buffer_;
 }
@@ -190,14 +190,14 @@ inline void String::write(std::uint64_t offset, std::string_view bytes) {
   if (!header_) return (void)changed_value_->replace(offset, bytes.size(), bytes);
   while (!bytes.empty() && read_status_ == Lookup::kFound) {
     const std::uint64_t offset_in_page = offset % kPageBytes;
-    const std::string_view bytes_in_page = bytes.substr(0, kPageBytes - offset_in_page);
-    LoadedPage& page = bytes_in_page.size() == kPageBytes ? cached_pages_[offset / kPageBytes]
-                                                          : load_page(offset / kPageBytes);
+    const std::string_view bytes_for_this_page = bytes.substr(0, kPageBytes - offset_in_page);
+    CachedPage& page = bytes_for_this_page.size() == kPageBytes ? cached_pages_[offset / kPageBytes]
+                                                                : load_page(offset / kPageBytes);
     if (page.bytes.size() < offset_in_page) page.bytes.resize(offset_in_page, '\0');
-    page.bytes.replace(offset_in_page, bytes_in_page.size(), bytes_in_page);
+    page.bytes.replace(offset_in_page, bytes_for_this_page.size(), bytes_for_this_page);
     page.is_changed = true;
-    offset += bytes_in_page.size();
-    bytes.remove_prefix(bytes_in_page.size());
+    offset += bytes_for_this_page.size();
+    bytes.remove_prefix(bytes_for_this_page.size());
   }
 }
 

@@ -97,11 +97,11 @@ class Tree {
   // One page on the search path from the root to a leaf.
   struct PathNode {
     std::uint64_t page_number = 0;
-    std::string bytes = {};
+    std::string encoded_page = {};
     Page page = {};
     std::size_t entry_index = 0;  // index of the entry in `page` that the search path goes through
-    // Whether `bytes` is the current encoding of `page`. Only load_page_into_path() sets this flag
-    // to true.
+    // Whether `encoded_page` is the current encoding of `page`. Only load_page_into_path() sets
+    // this flag to true.
     bool is_encoding_current = false;
   };
 
@@ -176,8 +176,8 @@ class Tree {
   void write_leaf_and_rebalance(std::int64_t count_delta, bool recheck_whole_path = false);
   static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
-    parent.is_encoding_current =
-        parent.is_encoding_current && try_patch_subtree_element_count(child, count, parent.bytes);
+    parent.is_encoding_current = parent.is_encoding_current &&
+                                 try_patch_subtree_element_count(child, count, parent.encoded_page);
     child.count = count;
   }
   void remove_empty_page(std::size_t depth);
@@ -233,12 +233,12 @@ inline Tree::Tree(PageRows& rows, TreeRoot& root) : page_rows_(rows), root_(root
 }
 
 inline Tree::~Tree() {
-  constexpr std::size_t kMaxSpareBuffers = 2;  // a sorted set has two trees
-  constexpr std::size_t kMaxSpareBufferBytes = 16 * kPageSplitThresholdBytes;
-  std::size_t size_bytes = page_buffer_.capacity();
-  for (const PathNode& node : search_path_) size_bytes += node.bytes.capacity();
-  if (page_rows_.failed() || size_bytes > kMaxSpareBufferBytes ||
-      thread_local_buffer_pool().size() == kMaxSpareBuffers)
+  constexpr std::size_t kMaxBufferPoolSize = 2;  // a sorted set has two trees
+  constexpr std::size_t kMaxPooledBufferBytes = 16 * kPageSplitThresholdBytes;
+  std::size_t total_capacity_bytes = page_buffer_.capacity();
+  for (const PathNode& node : search_path_) total_capacity_bytes += node.encoded_page.capacity();
+  if (page_rows_.failed() || total_capacity_bytes > kMaxPooledBufferBytes ||
+      thread_local_buffer_pool().size() == kMaxBufferPoolSize)
     return;
   thread_local_buffer_pool().push_back({std::move(search_path_), std::move(page_buffer_)});
 }
@@ -248,11 +248,12 @@ inline Tree::~Tree() {
 inline bool Tree::read_page(std::uint64_t page_number, PathNode& node) {
   node.page_number = page_number;
   node.is_encoding_current = false;
-  return page_rows_.read(page_number, node.bytes) && decode_page(node);
+  return page_rows_.read(page_number, node.encoded_page) && decode_page(node);
 }
 
 inline bool Tree::decode_page(PathNode& node) {
-  if (!node.is_encoding_current && (!decode(node.bytes, node.page) || node.page.entries.empty()))
+  if (!node.is_encoding_current &&
+      (!decode(node.encoded_page, node.page) || node.page.entries.empty()))
     return page_rows_.fail();
   return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
 }
@@ -266,8 +267,8 @@ inline bool Tree::load_page_into_path(std::size_t depth, std::uint64_t page_numb
   if (depth == search_path_.size()) append_path_node();
   PathNode& node = search_path_[depth];
   node.page_number = page_number;
-  node.is_encoding_current = node.is_encoding_current && node.bytes == page_buffer_;
-  if (!node.is_encoding_current) node.bytes.swap(page_buffer_);
+  node.is_encoding_current = node.is_encoding_current && node.encoded_page == page_buffer_;
+  if (!node.is_encoding_current) node.encoded_page.swap(page_buffer_);
   node.is_encoding_current = decode_page(node);
   if (node.page.is_leaf()) search_path_.resize(depth + 1);
   return node.is_encoding_current;
@@ -275,7 +276,7 @@ inline bool Tree::load_page_into_path(std::size_t depth, std::uint64_t page_numb
 
 inline void Tree::write_page(PathNode& node) {
   (void)page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
-  if (node.is_encoding_current) return page_rows_.write(node.page_number, node.bytes);
+  if (node.is_encoding_current) return page_rows_.write(node.page_number, node.encoded_page);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, page_buffer_);
   page_rows_.write(node.page_number, page_buffer_);
@@ -298,8 +299,9 @@ inline Element Tree::load_element(const Entry& entry, std::string& element_buffe
 // Compares the entry's key with `key`, like strcmp(). Reads the overflow row only if needed.
 inline int Tree::compare_key(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_size_bytes) return entry.key.compare(key);
-  const int prefix_order = entry.key.compare(key.substr(0, entry.key.size()));
-  return prefix_order != 0 ? prefix_order : load_element(entry, compare_buffer_).key.compare(key);
+  const int prefix_comparison = entry.key.compare(key.substr(0, entry.key.size()));
+  return prefix_comparison != 0 ? prefix_comparison
+                                : load_element(entry, compare_buffer_).key.compare(key);
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
@@ -414,21 +416,21 @@ bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, st
   const bool is_forward = direction == Direction::kForward;
   const std::uint64_t end_rank = first_rank + count;
   // The number of elements in this subtree that come before `entry`.
-  std::uint64_t preceding_count = is_forward ? 0 : node.page.element_count();
+  std::uint64_t preceding_element_count = is_forward ? 0 : node.page.element_count();
   std::string element_buffer;
   for (std::size_t i = 0; i < entries.size(); ++i) {
     const Entry& entry = entries[is_forward ? i : entries.size() - 1 - i];
-    if (!is_forward) preceding_count -= entry.count;
-    const std::uint64_t overlap_begin = std::max(first_rank, preceding_count);
-    const std::uint64_t overlap_end = std::min(end_rank, preceding_count + entry.count);
+    if (!is_forward) preceding_element_count -= entry.count;
+    const std::uint64_t overlap_begin = std::max(first_rank, preceding_element_count);
+    const std::uint64_t overlap_end = std::min(end_rank, preceding_element_count + entry.count);
     if (overlap_begin < overlap_end) {
       const bool should_continue =
           is_leaf ? visit_entry(entry, visit, element_buffer)
-                  : visit_subtree(entry.page_number, overlap_begin - preceding_count,
+                  : visit_subtree(entry.page_number, overlap_begin - preceding_element_count,
                                   overlap_end - overlap_begin, direction, visit, depth + 1);
       if (!should_continue) return false;
     }
-    if (is_forward) preceding_count += entry.count;
+    if (is_forward) preceding_element_count += entry.count;
   }
   return true;
 }
@@ -530,33 +532,33 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
-  std::size_t leaf_bytes = leaf.page.size_bytes();
+  std::size_t leaf_size_bytes = leaf.page.size_bytes();
   std::size_t stored_count = 0;
   std::int64_t added_count = 0;
-  bool is_changed = false;
+  bool has_replaced_value = false;
   for (const auto& [key, value] : elements) {
     if (stored_count > 0 &&
-        (leaf_bytes > kPageSplitThresholdBytes || (next_leaf_key && key >= *next_leaf_key)))
+        (leaf_size_bytes > kPageSplitThresholdBytes || (next_leaf_key && key >= *next_leaf_key)))
       break;
     while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
       ++leaf.entry_index;
     if (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) == 0) {
       ++stored_count;
       if (has_same_inline_value(entries[leaf.entry_index], value)) continue;
-      leaf_bytes -= size_bytes(entries[leaf.entry_index], true);
+      leaf_size_bytes -= size_bytes(entries[leaf.entry_index], true);
       entries[leaf.entry_index] =
           make_leaf_entry(key, value, entries[leaf.entry_index].page_number);
-      leaf_bytes += size_bytes(entries[leaf.entry_index], true);
-      is_changed = true;
+      leaf_size_bytes += size_bytes(entries[leaf.entry_index], true);
+      has_replaced_value = true;
     } else {
       entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index),
                      make_leaf_entry(key, value, 0));
-      leaf_bytes += size_bytes(entries[leaf.entry_index], true);
+      leaf_size_bytes += size_bytes(entries[leaf.entry_index], true);
       ++stored_count;
       ++added_count;
     }
   }
-  if (is_changed || added_count > 0) write_leaf_and_rebalance(added_count);
+  if (has_replaced_value || added_count > 0) write_leaf_and_rebalance(added_count);
   return stored_count;
 }
 
@@ -577,12 +579,12 @@ inline void Tree::insert_many_at(std::uint64_t rank, std::span<const Element> el
 // Inserts elements until the leaf is so large that it must be split.
 inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   PathNode& leaf = search_path_.back();
-  std::size_t leaf_bytes = leaf.page.size_bytes();
+  std::size_t leaf_size_bytes = leaf.page.size_bytes();
   std::vector<Entry> new_entries;
   for (const auto& [key, value] : elements) {
-    if (!new_entries.empty() && leaf_bytes > kPageSplitThresholdBytes) break;
+    if (!new_entries.empty() && leaf_size_bytes > kPageSplitThresholdBytes) break;
     new_entries.push_back(make_leaf_entry(key, value, 0));
-    leaf_bytes += size_bytes(new_entries.back(), true);
+    leaf_size_bytes += size_bytes(new_entries.back(), true);
   }
   std::vector<Entry>& entries = leaf.page.entries;
   entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index),
@@ -635,17 +637,17 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool rechec
   for (std::size_t depth = search_path_.size(); depth-- > 0;) {
     PathNode& node = search_path_[depth];
     if (recheck_whole_path || node.page.is_leaf()) node.is_encoding_current = false;
-    const std::size_t page_bytes =
-        node.is_encoding_current ? node.bytes.size() : node.page.size_bytes();
+    const std::size_t page_size_bytes =
+        node.is_encoding_current ? node.encoded_page.size() : node.page.size_bytes();
     const std::size_t min_entries_to_split = node.page.is_leaf() ? 2 : kMinChildrenToSplitInnerPage;
     if (node.page.entries.empty()) {
       remove_empty_page(depth);
-    } else if (page_bytes > kPageSplitThresholdBytes &&
+    } else if (page_size_bytes > kPageSplitThresholdBytes &&
                node.page.entries.size() >= min_entries_to_split) {
       split_page(depth, changed_entry_index);
       if (depth == 0) return;
       changed_entry_index = search_path_[depth - 1].entry_index + 1;
-    } else if (depth > 0 && page_bytes < kPageMergeThresholdBytes &&
+    } else if (depth > 0 && page_size_bytes < kPageMergeThresholdBytes &&
                try_merge_with_sibling(depth)) {
       changed_entry_index = search_path_[depth - 1].entry_index;
     } else {
@@ -751,14 +753,14 @@ inline bool Tree::try_merge_with_sibling(std::size_t depth) {
   // The index of the left one of the two pages to merge.
   const std::size_t left_index = is_last_child ? parent.entry_index - 1 : parent.entry_index;
   const Entry& sibling_entry = siblings[is_last_child ? left_index : left_index + 1];
-  const std::size_t page_bytes = node.page.size_bytes();
-  const std::uint64_t scaled_free_bytes =
-      (kMaxMergedPageBytes - page_bytes) * node.page.element_count();
-  if (sibling_entry.count > scaled_free_bytes / page_bytes) return false;
+  const std::size_t page_size_bytes = node.page.size_bytes();
+  const std::uint64_t free_bytes_times_element_count =
+      (kMaxMergedPageBytes - page_size_bytes) * node.page.element_count();
+  if (sibling_entry.count > free_bytes_times_element_count / page_size_bytes) return false;
   PathNode sibling;
   if (!read_page(sibling_entry.page_number, sibling) || sibling.page.level != node.page.level)
     return false;
-  if (page_bytes + sibling.page.size_bytes() + siblings[left_index + 1].key.size() >
+  if (page_size_bytes + sibling.page.size_bytes() + siblings[left_index + 1].key.size() >
       kMaxMergedPageBytes)
     return false;
   node.is_encoding_current = false;
@@ -814,19 +816,20 @@ inline bool Tree::erase_in_subtree(std::uint64_t page_number, std::uint64_t firs
   PathNode node;
   if (!read_page(page_number, node)) return false;
   const std::uint64_t end_rank = first_rank + count;
-  std::uint64_t preceding_count = 0;
+  std::uint64_t preceding_element_count = 0;
   std::vector<Entry> kept_entries;
   std::vector<Entry> removed_entries;
   for (Entry entry : node.page.entries) {
-    const std::uint64_t overlap_begin = std::max(first_rank, preceding_count);
-    const std::uint64_t overlap_end = std::min(end_rank, preceding_count + entry.count);
+    const std::uint64_t overlap_begin = std::max(first_rank, preceding_element_count);
+    const std::uint64_t overlap_end = std::min(end_rank, preceding_element_count + entry.count);
     const std::uint64_t removed_count =
         overlap_begin < overlap_end ? overlap_end - overlap_begin : 0;
     if (removed_count > 0 && removed_count < entry.count &&
-        !erase_in_subtree(entry.page_number, overlap_begin - preceding_count, removed_count)) {
+        !erase_in_subtree(entry.page_number, overlap_begin - preceding_element_count,
+                          removed_count)) {
       return false;
     }
-    preceding_count += entry.count;
+    preceding_element_count += entry.count;
     if (removed_count == entry.count) {
       removed_entries.push_back(entry);
     } else {

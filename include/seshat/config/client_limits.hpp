@@ -77,15 +77,15 @@ inline std::optional<std::uint64_t> take_number(std::string_view& text) {
 
 inline std::optional<std::uint64_t> parse_memory_size(std::string_view text) {
   struct Unit {
-    std::string_view name;
+    std::string_view suffix;
     std::uint64_t bytes;
   };
   static constexpr std::array kUnits = {
       Unit{"", 1},          Unit{"b", 1},        Unit{"k", 1000},          Unit{"kb", 1 << 10},
       Unit{"m", 1'000'000}, Unit{"mb", 1 << 20}, Unit{"g", 1'000'000'000}, Unit{"gb", 1 << 30}};
   const auto number = client_limits_detail::take_number(text);
-  const std::string name = client_limits_detail::to_lowercase(text);
-  const auto unit = std::ranges::find(kUnits, std::string_view(name), &Unit::name);
+  const std::string suffix = client_limits_detail::to_lowercase(text);
+  const auto unit = std::ranges::find(kUnits, std::string_view(suffix), &Unit::suffix);
   if (!number || unit == kUnits.end()) return std::nullopt;
   if (*number > std::numeric_limits<std::int64_t>::max() / unit->bytes) return std::nullopt;
   return *number * unit->bytes;

@@ -60,7 +60,7 @@ using FileValidator = std::function<Result<void>(const std::string& path)>;
 // `Settings::config_result.problems`.
 [[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
                                      const FileValidator& check_acl_file = nullptr);
-using ReloadSettings = std::function<Settings()>;
+using SettingsLoader = std::function<Settings()>;
 
 // =================================================================================================
 // Bodies
@@ -229,8 +229,8 @@ class CredentialsLoader {
   // Returns a diagnostic for `setting_name` that names the file, variable or flag that set it.
   [[nodiscard]] ConfigDiagnostic make_diagnostic(const std::string& setting_name, std::string value,
                                                  std::string description) const {
-    const auto location = config_result_.locations.find(setting_name);
-    if (location == config_result_.locations.end())
+    const auto location = config_result_.setting_locations.find(setting_name);
+    if (location == config_result_.setting_locations.end())
       return {"", 0, setting_name, std::move(value), std::move(description)};
     return {location->second.source, location->second.line, setting_name, std::move(value),
             std::move(description)};

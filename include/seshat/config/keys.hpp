@@ -127,7 +127,7 @@ inline constexpr Choices<0> kNoChoices = {};
 inline constexpr Choices<2> kProfileNames = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
 inline constexpr Choices<2> kMovedReplyFormats = {"redis", "leader-id"};
-inline constexpr Choices<2> kClientModes = {"auto", "cluster"};
+inline constexpr Choices<2> kReportedServerModes = {"auto", "cluster"};
 inline constexpr Choices<3> kFollowerRequestPolicies = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kUnknownOutcomePolicies = {"error", "disconnect"};
@@ -159,9 +159,9 @@ constexpr SettingType setting_type_of() {
   return std::integral<Field> ? SettingType::kInteger : SettingType::kText;
 }
 
-// Defines a setting that is stored in the field `kField`. If the field is an enum, `kNames` lists
-// the names of its values.
-template <auto kField, const auto& kNames = kNoChoices,
+// Defines a setting that is stored in the field `kField`. If the field is an enum, `kChoiceNames`
+// lists the names of its values.
+template <auto kField, const auto& kChoiceNames = kNoChoices,
           class Field = std::remove_cvref_t<
               decltype(section_of_field(std::declval<Config&>(), kField).*kField)>>
 constexpr SettingDefinition define_setting(std::string_view path, std::string_view help_text,
@@ -172,11 +172,11 @@ constexpr SettingDefinition define_setting(std::string_view path, std::string_vi
   setting.help_text = help_text;
   setting.type = type;
   setting.flag = flag;
-  setting.choices = kNames;
+  setting.choices = kChoiceNames;
   setting.get = [](const Config& config) -> Value {
     const Field& field = section_of_field(config, kField).*kField;
     if constexpr (std::is_enum_v<Field>) {
-      return std::string(kNames[static_cast<std::size_t>(field)]);
+      return std::string(kChoiceNames[static_cast<std::size_t>(field)]);
     } else if constexpr (std::same_as<Field, std::uint64_t>) {
       return static_cast<std::int64_t>(field);
     } else {
@@ -186,8 +186,8 @@ constexpr SettingDefinition define_setting(std::string_view path, std::string_vi
   setting.set = [](Config& config, const Value& value) {
     Field& field = section_of_field(config, kField).*kField;
     if constexpr (std::is_enum_v<Field>) {
-      const auto found = std::ranges::find(kNames, std::get<std::string>(value));
-      field = static_cast<Field>(found - kNames.begin());
+      const auto found = std::ranges::find(kChoiceNames, std::get<std::string>(value));
+      field = static_cast<Field>(found - kChoiceNames.begin());
     } else if constexpr (std::same_as<Field, std::uint64_t>) {
       field = static_cast<std::uint64_t>(std::get<std::int64_t>(value));
     } else {
@@ -327,7 +327,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "client.moved", "what MOVED contains: the address or the id of the leader"),
     define_setting<&Config::Client::on_follower, kFollowerRequestPolicies>(
         "client.on_follower", "what a follower does with commands for the leader"),
-    define_setting<&Config::Client::mode, kClientModes>(
+    define_setting<&Config::Client::mode, kReportedServerModes>(
         "client.mode", "\"cluster\": never call this node standalone"),
     define_setting<&Config::Client::follower_reads, kFollowerReadModes>(
         "client.follower_reads", "reads on a follower after READONLY"),

@@ -95,11 +95,12 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
 // Returns the memory limit for all clients together, or 0 for no limit. The limit is always high
 // enough to receive the largest request.
 [[nodiscard]] inline std::uint64_t max_total_client_memory_bytes(const Config& config) {
-  const std::uint64_t total_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
-  const std::string& text = config.limits.maxmemory_clients;
-  const std::uint64_t limit_bytes = text.empty()
-                                        ? memory_budget(total_mb).clients_mb << 20
-                                        : parse_size_or_percent(text, total_mb << 20).value_or(0);
+  const std::uint64_t node_memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
+  const std::string& configured_limit = config.limits.maxmemory_clients;
+  const std::uint64_t limit_bytes =
+      configured_limit.empty()
+          ? memory_budget(node_memory_mb).clients_mb << 20
+          : parse_size_or_percent(configured_limit, node_memory_mb << 20).value_or(0);
   return live_settings_detail::raise_limit_to_fit_request(config, limit_bytes);
 }
 

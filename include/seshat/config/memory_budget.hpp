@@ -48,13 +48,13 @@ struct MemoryBudget {
 [[nodiscard]] constexpr MemoryBudget memory_budget(std::uint64_t memory_mb) {
   MemoryBudget budget;
   budget.program_mb = 32;
-  const std::uint64_t sixteenth_mb = (memory_mb - budget.program_mb) / 16;
-  budget.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_mb, 65'536);
-  budget.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 49'152);
-  budget.write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 96);
-  budget.write_behind_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 192);
-  budget.raft_log_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 512);
-  budget.clients_mb = 2 * sixteenth_mb;
+  const std::uint64_t sixteenth_of_memory_mb = (memory_mb - budget.program_mb) / 16;
+  budget.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_of_memory_mb, 65'536);
+  budget.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_of_memory_mb, 49'152);
+  budget.write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_of_memory_mb, 96);
+  budget.write_behind_mb = std::min<std::uint64_t>(2 * sixteenth_of_memory_mb, 192);
+  budget.raft_log_mb = std::min<std::uint64_t>(2 * sixteenth_of_memory_mb, 512);
+  budget.clients_mb = 2 * sixteenth_of_memory_mb;
   return budget;
 }
 
@@ -78,7 +78,7 @@ struct MemoryBudget {
 // other programs and to the file cache, from which RocksDB reads its tables.
 [[nodiscard]] inline std::uint64_t default_memory_mb() {
   static const std::uint64_t kDefaultMemoryMb =
-      std::clamp(machine_memory_bytes() >> 21, kMinMemoryMb, kMaxMemoryMb);
+      std::clamp(usable_memory_bytes() >> 21, kMinMemoryMb, kMaxMemoryMb);
   return kDefaultMemoryMb;
 }
 

@@ -4,7 +4,7 @@
 //   suggest_name("lease", names)         did you mean lease_ms?
 //   advice_for_unknown_flag("--port")    use --client-addr HOST:PORT, ...
 //   advice_for_missing_quotes(text, 2)   a string needs quotes: client_addr = "127.0.0.1:6379"
-//   find_misplaced_character(text)       (finds input on which the TOML parser would crash)
+//   find_unsafe_toml_syntax(text)        (finds input on which the TOML parser would crash)
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CONFIG_MISTAKES_HPP
@@ -177,7 +177,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 //   2026-01-01T:    a date with a malformed time
 // Many non-ASCII letters cause undefined behavior in toml++, so only ASCII is accepted outside of
 // strings and comments.
-[[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
+[[nodiscard]] inline std::size_t find_unsafe_toml_syntax(std::string_view text) {
   std::size_t bracket_depth = 0;
   // The last character that is neither blank nor in a comment. A newline counts only outside of
   // brackets.
@@ -199,9 +199,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   return std::string_view::npos;
 }
 
-// Returns the error message for the mistake that find_misplaced_character() found at `position`.
-[[nodiscard]] inline std::string describe_misplaced_character(std::string_view text,
-                                                              std::size_t position) {
+// Returns the error message for the mistake that find_unsafe_toml_syntax() found at `position`.
+[[nodiscard]] inline std::string describe_unsafe_toml_syntax(std::string_view text,
+                                                             std::size_t position) {
   if (text[position] == '[') return "a section must be [name]";
   if (text[position] == '}') return "misplaced '}'";
   if (is_ascii(text[position])) return "a time must be HH:MM:SS";

@@ -49,11 +49,12 @@ struct RuleViolation {
 // The paths of settings that were set explicitly.
 using ExplicitSettingPaths = std::set<std::string, std::less<>>;
 
-// A rule between two integer settings: `limited_path` must be at most `percent` percent of
-// `bounding_path`. If `is_strict` is set, `limited_path` must stay below that bound.
+// A rule between two integer settings: `limited_setting_path` must be at most `percent` percent of
+// `bounding_setting_path`. If `is_strict` is set, `limited_setting_path` must stay below that
+// bound.
 struct RatioRule {
-  std::string_view limited_path;
-  std::string_view bounding_path;
+  std::string_view limited_setting_path;
+  std::string_view bounding_setting_path;
   std::int64_t percent = 100;
   bool is_strict = false;
 };
@@ -88,13 +89,13 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
 // Returns an error text if `secret` is not a valid cluster secret. The text never contains the
 // secret.
 [[nodiscard]] inline std::optional<std::string> secret_validation_error(std::string_view secret) {
-  constexpr std::size_t kMinSizeBytes = 16;
-  constexpr std::size_t kMaxSizeBytes = 512;
+  constexpr std::size_t kMinSecretBytes = 16;
+  constexpr std::size_t kMaxSecretBytes = 512;
   if (secret.find(' ') != std::string_view::npos) {
     return "must not contain spaces; `openssl rand -hex 32` makes a good one";
   }
-  if (secret.size() >= kMinSizeBytes && secret.size() <= kMaxSizeBytes) return std::nullopt;
-  return "must have " + std::to_string(kMinSizeBytes) + " to " + std::to_string(kMaxSizeBytes) +
+  if (secret.size() >= kMinSecretBytes && secret.size() <= kMaxSecretBytes) return std::nullopt;
+  return "must have " + std::to_string(kMinSecretBytes) + " to " + std::to_string(kMaxSecretBytes) +
          " characters (" + std::to_string(secret.size()) +
          " here); `openssl rand -hex 32` makes a good one";
 }
@@ -182,16 +183,18 @@ class ConfigValidator {
   }
 
   void check_ratio_rule(const RatioRule& rule) {
-    const std::int64_t limited_value = integer_setting_value(rule.limited_path);
+    const std::int64_t limited_value = integer_setting_value(rule.limited_setting_path);
     // This cannot overflow with the ranges of the settings in kRatioRules.
-    const std::int64_t bound = integer_setting_value(rule.bounding_path) * rule.percent / 100;
+    const std::int64_t bound =
+        integer_setting_value(rule.bounding_setting_path) * rule.percent / 100;
     if (limited_value < bound || (limited_value == bound && !rule.is_strict)) return;
     std::string description = rule.is_strict ? "must be less than " : "must be at most ";
     if (rule.percent != 100) description += "0." + std::to_string(rule.percent) + " of ";
-    description += std::string(find_setting(rule.bounding_path)->name()) + " (" +
+    description += std::string(find_setting(rule.bounding_setting_path)->name()) + " (" +
                    std::to_string(bound) + " here)";
-    if (is_set_by_profile(rule.limited_path)) description += "; node.profile has set this value";
-    add_error(rule.limited_path, rule.bounding_path, std::move(description));
+    if (is_set_by_profile(rule.limited_setting_path))
+      description += "; node.profile has set this value";
+    add_error(rule.limited_setting_path, rule.bounding_setting_path, std::move(description));
   }
 
   // Warns if an explicit setting cancels the effect of node.profile, for example by lowering a
@@ -217,25 +220,25 @@ class ConfigValidator {
   void check_memory_budget() {
     const Config::Storage& storage = config_.storage;
     const std::string memory_setting = "storage.memory_mb";
-    const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
-    if (explicit_setting_paths_.contains(memory_setting) && storage.memory_mb > machine_mb) {
+    const std::uint64_t machine_memory_mb = usable_memory_bytes() >> 20;
+    if (explicit_setting_paths_.contains(memory_setting) && storage.memory_mb > machine_memory_mb) {
       add_warning(memory_setting, "",
                   "is more than the memory of this machine or control group, " +
-                      std::to_string(machine_mb) + " MB");
+                      std::to_string(machine_memory_mb) + " MB");
     }
     const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
     if (needed_mb <= storage.memory_mb) return;
-    std::string sizes_text;
+    std::string memory_settings_text;
     std::string related_setting_path;
     for (const char* setting_path :
          {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
-      sizes_text += std::string(setting_path) + " = " +
-                    format_value(find_setting(setting_path)->get(config_)) + ", ";
+      memory_settings_text += std::string(setting_path) + " = " +
+                              format_value(find_setting(setting_path)->get(config_)) + ", ";
       if (explicit_setting_paths_.contains(setting_path)) related_setting_path = setting_path;
     }
     add_error(memory_setting, related_setting_path,
               "must be at least " + std::to_string(needed_mb) +
-                  " for everything in it: " + sizes_text +
+                  " for everything in it: " + memory_settings_text +
                   "and fixed parts of the node. Lower one of these, or raise this one");
   }
 
@@ -313,13 +316,13 @@ class ConfigValidator {
     if (!client_address || is_loopback_host(client_address->host) ||
         !config_.client.requirepass.empty())
       return;
-    const bool is_protected = config_.client.protected_mode;
+    const bool is_protected_mode = config_.client.protected_mode;
     const bool requires_certificate =
         config_.client.tls_only &&
         config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
-    if (requires_certificate && !is_protected) return;
+    if (requires_certificate && !is_protected_mode) return;
     add_warning("node.client_addr", "client.requirepass",
-                is_protected
+                is_protected_mode
                     ? "without a password, only clients on this machine are served: set "
                       "client.requirepass, or client.protected_mode = false in a private network"
                     : "anyone who can reach this address can read and write all data: set a "
@@ -370,17 +373,17 @@ class ConfigValidator {
     const auto address_of = [&](std::string_view setting_path) {
       return split_host_port(std::get<std::string>(find_setting(setting_path)->get(config_)));
     };
-    std::vector<std::string> other_settings = {"node.client_addr", "node.internal_addr",
-                                               "admin.http_addr"};
+    std::vector<std::string> other_address_settings = {"node.client_addr", "node.internal_addr",
+                                                       "admin.http_addr"};
     for (const char* setting_path : {"sql.addr", "sql.replica_addr"}) {
       const auto sql_address = address_of(setting_path);
-      for (const std::string& other_setting : other_settings) {
+      for (const std::string& other_setting : other_address_settings) {
         const auto other_address = address_of(other_setting);
         if (sql_address && other_address && addresses_conflict(*sql_address, *other_address)) {
           add_error(setting_path, other_setting, "must differ from the port of " + other_setting);
         }
       }
-      other_settings.emplace_back(setting_path);
+      other_address_settings.emplace_back(setting_path);
     }
   }
 
@@ -399,20 +402,21 @@ class ConfigValidator {
       return;
     }
     const std::string admin_or_sql_setting = config_.admin.tls ? "admin.tls" : "sql.tls";
-    const std::string enabling_setting = client.tls_port != 0 ? port_setting : admin_or_sql_setting;
+    const std::string tls_enabling_setting =
+        client.tls_port != 0 ? port_setting : admin_or_sql_setting;
     if (client.tls_port != 0) check_tls_port();
-    const std::string reason_suffix = ", because " + enabling_setting + " is set";
+    const std::string reason_suffix = ", because " + tls_enabling_setting + " is set";
     if (client.tls_cert_file.empty()) {
-      add_error("client.tls_cert_file", enabling_setting,
+      add_error("client.tls_cert_file", tls_enabling_setting,
                 "must name the certificate of this node" + reason_suffix);
     }
     if (client.tls_key_file.empty()) {
-      add_error("client.tls_key_file", enabling_setting,
+      add_error("client.tls_key_file", tls_enabling_setting,
                 "must name the private key of this node's certificate" + reason_suffix);
     }
     if (!config_.has_redis_or_http_tls()) return;
     if (client.tls_auth_clients != Config::TlsClientAuthMode::kNo && client.tls_ca_file.empty()) {
-      add_error("client.tls_ca_file", enabling_setting,
+      add_error("client.tls_ca_file", tls_enabling_setting,
                 "must name the authority that signs client certificates. To serve clients without "
                 "certificates, set client.tls_auth_clients = \"no\"");
     }
@@ -600,16 +604,16 @@ inline std::vector<std::string_view> apply_profile(
   // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
   if (!explicit_setting_paths.contains(block_cache.setting_path) &&
       explicit_setting_paths.contains(row_cache.setting_path)) {
-    const std::uint64_t excess_mb =
+    const std::uint64_t row_cache_excess_mb =
         row_cache.value_mb - std::min(row_cache.value_mb, row_cache.default_mb);
-    const std::uint64_t spare_mb =
+    const std::uint64_t block_cache_spare_mb =
         block_cache.value_mb - std::min<std::uint64_t>(block_cache.value_mb, 256);
-    block_cache.value_mb -= std::min(excess_mb, spare_mb);
+    block_cache.value_mb -= std::min(row_cache_excess_mb, block_cache_spare_mb);
   }
   if (!explicit_setting_paths.contains(row_cache.setting_path)) {
-    const std::uint64_t other_uses_mb = detail::memory_without_row_cache_mb(config);
+    const std::uint64_t non_row_cache_mb = detail::memory_without_row_cache_mb(config);
     row_cache.value_mb =
-        std::min(budget.row_cache_mb, memory_mb - std::min(memory_mb, other_uses_mb));
+        std::min(budget.row_cache_mb, memory_mb - std::min(memory_mb, non_row_cache_mb));
   }
   std::vector<RuleViolation> warnings;
   const bool fits_in_memory =

@@ -88,9 +88,9 @@ inline constexpr auto kUnsupportedSettingPrefixes =
   const std::uint64_t default_unit_ms = name == "tcp_user_timeout" ? 1 : 1000;
   const std::uint64_t max_value =
       name == "tcp_keepalives_count" ? 127 : 32'767'000 / default_unit_ms;  // the limits of Linux
-  const std::array<std::pair<std::string_view, std::uint64_t>, 5> units = {
+  const std::array<std::pair<std::string_view, std::uint64_t>, 5> ms_per_unit = {
       {{"", default_unit_ms}, {"ms", 1}, {"s", 1000}, {"min", 60'000}, {"h", 3'600'000}}};
-  for (const auto& [unit_name, unit_ms] : units) {
+  for (const auto& [unit_name, unit_ms] : ms_per_unit) {
     if (number && unit == unit_name && *number * unit_ms / default_unit_ms <= max_value)
       return static_cast<int>(*number * unit_ms / default_unit_ms);
   }

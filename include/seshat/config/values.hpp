@@ -148,11 +148,11 @@ struct Config {
     bool tls = false;       // serve HTTPS with client.tls_cert_file
     std::string page_addr;  // address of another web server whose pages may read /events
     // Whether the user has set http_addr or advertise_http_addr. This field is not a setting.
-    bool has_explicit_addr = false;
+    bool has_explicit_http_addr = false;
 
     // Returns whether the HTTP endpoint may use the next free port if the default port is taken.
     [[nodiscard]] bool can_use_fallback_port() const {
-      return !has_explicit_addr && http_addr == Admin().http_addr;
+      return !has_explicit_http_addr && http_addr == Admin().http_addr;
     }
     friend bool operator==(const Admin& a, const Admin& b) {
       return a.http_addr == b.http_addr && a.advertise_http_addr == b.advertise_http_addr &&

@@ -68,7 +68,7 @@ inline Settings to_server_settings(const Database::Options& options) {
     for (ConfigDiagnostic& diagnostic : *diagnostics) {
       // The options were converted to command-line flags internally. Keep those flags out of the
       // error message, because the caller has never seen them.
-      if (!diagnostic.key.empty()) diagnostic.source.clear();
+      if (!diagnostic.setting_path.empty()) diagnostic.source.clear();
     }
   }
   if (options.client_addr.empty()) {  // the node opens no client port
@@ -111,7 +111,7 @@ class EmbeddedNode final : public Database::Node {
   EmbeddedNode(const EmbeddedNode&) = delete;
   EmbeddedNode& operator=(const EmbeddedNode&) = delete;
 
-  void execute(std::string requests, Done done) override {
+  void execute(std::string requests, RepliesCallback done) override {
     const auto operation = std::make_shared<Operation>(*this, requests.size(), std::move(done));
     if (in_flight_bytes_ > kMaxInFlightBytes) {
       return operation->fail(
@@ -152,9 +152,11 @@ class EmbeddedNode final : public Database::Node {
   // gets an error.
   class Operation {
    public:
-    Operation(EmbeddedNode& node, std::size_t request_bytes, Done done)
-        : node_(node), size_bytes_(request_bytes + kOverheadBytes), on_done_(std::move(done)) {
-      node_.in_flight_bytes_ += size_bytes_;
+    Operation(EmbeddedNode& node, std::size_t request_bytes, RepliesCallback done)
+        : node_(node),
+          estimated_memory_bytes_(request_bytes + kOverheadBytes),
+          on_done_(std::move(done)) {
+      node_.in_flight_bytes_ += estimated_memory_bytes_;
     }
     ~Operation();
     Operation(const Operation&) = delete;
@@ -166,8 +168,8 @@ class EmbeddedNode final : public Database::Node {
    private:
     static constexpr std::size_t kOverheadBytes = 4096;  // estimated memory cost per operation
     EmbeddedNode& node_;
-    const std::size_t size_bytes_;
-    Done on_done_;  // the callback; empty after it was called
+    const std::size_t estimated_memory_bytes_;
+    RepliesCallback on_done_;  // the callback; empty after it was called
   };
 
   EmbeddedNode(Settings settings, std::function<void(const std::string&)> on_failure)
@@ -212,7 +214,7 @@ class EmbeddedNode final : public Database::Node {
 // ---- Operations ---------------------------------------------------------------------------------
 
 inline EmbeddedNode::Operation::~Operation() {
-  node_.in_flight_bytes_ -= size_bytes_;
+  node_.in_flight_bytes_ -= estimated_memory_bytes_;
   if (on_done_) {
     fail({DatabaseError::Reason::kUnknown,
           "the node stopped while the operation was in progress; it may or may not have happened"});

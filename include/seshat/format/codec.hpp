@@ -95,11 +95,11 @@ inline Error damaged_record_error(const char* record_name, const char* why) {
 // version is checked first, so that a record in a newer format is not reported as damaged.
 inline std::optional<Error> check_decoded_record(
     const char* record_name, std::uint32_t version, bool ok,
-    std::uint32_t newest_version = kNewestRecordVersion) {
-  if (version > newest_version) {
+    std::uint32_t max_supported_version = kNewestRecordVersion) {
+  if (version > max_supported_version) {
     return Error{std::string(record_name) + " has version " + std::to_string(version) +
                  ", but this version of seshat supports only up to " +
-                 std::to_string(newest_version) + ": use the newer version that wrote it"};
+                 std::to_string(max_supported_version) + ": use the newer version that wrote it"};
   }
   if (!ok) return damaged_record_error(record_name, "it is incomplete or damaged");
   if (version == 0) return damaged_record_error(record_name, "it has no version");
@@ -133,28 +133,28 @@ inline std::uint32_t record_version_of(const raft::Entry& entry) {
 
 // One row of the stored Raft log, ready for encoding. A row holds one or more consecutive entries.
 struct LogEntryRow {
-  const raft::Entry& entry;
-  std::uint32_t version = record_version_of(entry);
+  const raft::Entry& first_entry;
+  std::uint32_t version = record_version_of(first_entry);
   // The later entries that are stored in the same row.
   std::span<const raft::Entry> following_entries = {};
 };
 
 void describe(auto& field, const LogEntryRow& row) {
   field.version(row.version);
-  field(2, row.entry.term);
-  field(3, row.entry.index);
-  field(4, row.entry.type);
-  if (row.entry.configuration) {
-    field(5, *row.entry.configuration);
-  } else if (row.entry.data) {
-    field(5, *row.entry.data);
+  field(2, row.first_entry.term);
+  field(3, row.first_entry.index);
+  field(4, row.first_entry.type);
+  if (row.first_entry.configuration) {
+    field(5, *row.first_entry.configuration);
+  } else if (row.first_entry.data) {
+    field(5, *row.first_entry.data);
   }
   field(6, row.following_entries);
 }
 
 // Wraps a log entry in a LogEntryRow, so that the entry can be encoded as a list element.
 template <class Out>
-LogEntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*writer*/) {
+LogEntryRow as_encodable_record(const raft::Entry& entry, const FieldWriter<Out>& /*writer*/) {
   return {entry};
 }
 
@@ -292,7 +292,7 @@ void describe(auto& field, const AppliedState& state) {
   field(5, state.time_ms);
   field(6, state.configuration_index);
   if (has_configuration) field(7, state.configuration);
-  field(8, state.expiring_count);
+  field(8, state.expiring_key_count);
   field(10, state.removal_tracking_start_index);
   if (must_store_database_states(state)) {
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
@@ -302,7 +302,7 @@ void describe(auto& field, const AppliedState& state) {
   }
   field(13, state.last_key_creation_index);
   field(14, state.creation_index_before_flush);
-  field(15, state.is_dropped);
+  field(15, state.is_replica_dropped);
   field(16, state.is_importing);
   field(17, state.purged_row_count);
   field(18, state.imported_database_plus_one);

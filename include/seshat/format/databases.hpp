@@ -31,7 +31,7 @@ struct DatabaseState {
   std::uint32_t storage_number = 0;  // the storage number; FLUSHDB and SWAPDB change it
   std::uint64_t key_count = 0;  // not stored for database 0; see database_state_of() in records.hpp
   // The number of keys that have an expiry time.
-  std::uint64_t expiring_count = 0;
+  std::uint64_t expiring_key_count = 0;
 
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
 };
@@ -55,8 +55,8 @@ class DatabaseStates {
     if (database < kStandardDatabaseCount) return standard_databases_[database];
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
-    const bool is_used = found != extra_databases_.end() && found->database == database;
-    return is_used ? found->state : DatabaseState{initial_storage_number(database)};
+    const bool has_stored_state = found != extra_databases_.end() && found->database == database;
+    return has_stored_state ? found->state : DatabaseState{initial_storage_number(database)};
   }
   [[nodiscard]] DatabaseState& operator[](std::uint32_t database) {
     return database < kStandardDatabaseCount ? standard_databases_[database]

@@ -106,9 +106,9 @@ class FieldWriter {
       if constexpr (TypedNumber<T>) {
         out_.number(field_number, std::optional(value.value));
       } else if constexpr (Text<T>) {
-        out_.bytes_element(field_number, value);
+        out_.repeated_bytes_element(field_number, value);
       } else {
-        write_nested_record(field_number, record_to_encode(value, *this));
+        write_nested_record(field_number, as_encodable_record(value, *this));
       }
     }
   }
@@ -118,7 +118,7 @@ class FieldWriter {
   }
   // Writes a field that holds an already encoded record.
   void encoded(std::uint32_t field_number, std::string_view record) {
-    out_.bytes_element(field_number, record);
+    out_.repeated_bytes_element(field_number, record);
   }
   // Writes the record's version, which is always field 1.
   void version(std::uint32_t value) { out_.number(1, std::uint64_t{value}); }
@@ -255,11 +255,11 @@ class FieldReader {
 };
 
 // To support lists of a type that has no describe(), overload the next two functions.
-// record_to_encode() converts one element to an encodable record. decode_list_element() decodes one
-// element and appends it to the list.
+// as_encodable_record() converts one element to an encodable record. decode_list_element() decodes
+// one element and appends it to the list.
 template <class Record, class Out>
-[[nodiscard]] const Record& record_to_encode(const Record& element,
-                                             const FieldWriter<Out>& /*writer*/) {
+[[nodiscard]] const Record& as_encodable_record(const Record& element,
+                                                const FieldWriter<Out>& /*writer*/) {
   return element;  // NOLINT(bugprone-return-const-ref-from-parameter)
 }
 template <class Record>

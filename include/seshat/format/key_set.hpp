@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/key_set.hpp - a set of slots and databases, such as those that a shard owns.
 //
-// Keys move between shards in units. A unit is one slot of database 0, or a whole other database:
+// Keys move between shards by slot in database 0. Every other database moves as a whole. One
+// number identifies either a slot or a database:
 //
-//   unit   0 ... 16383     16385 ... 17407
-//          the slots       databases 1 to 1023
+//   SlotOrDatabase   0 ... 16383     16385 ... 17407
+//                    the slots       databases 1 to 1023
 //
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_KEY_SET_HPP
@@ -22,13 +23,12 @@
 namespace seshat {
 
 // The smallest set of keys that can move between shards: a slot of database 0, or another database.
-using KeyUnit = std::uint32_t;
-inline constexpr KeyUnit kKeyUnitCount = kSlotCount + kMaxDatabases;
-using KeyUnitBitset = std::bitset<kKeyUnitCount>;
+using SlotOrDatabase = std::uint32_t;
+inline constexpr SlotOrDatabase kSlotAndDatabaseCount = kSlotCount + kMaxDatabases;
+using SlotAndDatabaseBitset = std::bitset<kSlotAndDatabaseCount>;
 
-// Returns the unit that contains a key. In database 0, the unit is the key's slot. Every other
-// database is a single unit.
-[[nodiscard]] constexpr KeyUnit key_unit_of(std::uint32_t database, Slot slot) {
+// Returns a key's slot if the key is in database 0, and otherwise its database.
+[[nodiscard]] constexpr SlotOrDatabase slot_or_database_of(std::uint32_t database, Slot slot) {
   return database == 0 ? slot : kSlotCount + database;
 }
 
@@ -45,43 +45,43 @@ struct KeySet {
   std::vector<std::uint32_t> databases = {};
 
   // Converts a bitmap of slots and databases to a KeySet.
-  [[nodiscard]] static KeySet from_bitset(const KeyUnitBitset& units) {
+  [[nodiscard]] static KeySet from_bitset(const SlotAndDatabaseBitset& units) {
     KeySet keys;
-    for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
+    for (SlotOrDatabase unit = 0; unit < kSlotAndDatabaseCount; ++unit) {
       if (units[unit]) keys.append(unit);
     }
     return keys;
   }
-  // Adds one slot or database. `unit` must be greater than all units in the set.
-  void append(KeyUnit unit) {
+  // Adds one slot or database. `unit` must be greater than all that are already in the set.
+  void append(SlotOrDatabase unit) {
     if (unit >= kSlotCount) return databases.push_back(unit - kSlotCount);
     const auto slot = static_cast<Slot>(unit);
     if (slots.empty() || slots.back().last + 1 != slot) slots.push_back({slot});
     slots.back().last = slot;
   }
-  // Calls visit(KeyUnit) for each slot and each database in this set.
+  // Calls visit(SlotOrDatabase) for each slot and each database in this set.
   template <class Visit>
-  void for_each_unit(Visit visit) const {
+  void for_each_slot_or_database(Visit visit) const {
     for (const SlotRange range : slots) {
-      for (KeyUnit unit = range.first; unit <= range.last; ++unit) visit(unit);
+      for (SlotOrDatabase unit = range.first; unit <= range.last; ++unit) visit(unit);
     }
-    for (const std::uint32_t database : databases) visit(key_unit_of(database, 0));
+    for (const std::uint32_t database : databases) visit(slot_or_database_of(database, 0));
   }
-  [[nodiscard]] KeyUnitBitset to_bitset() const {
-    KeyUnitBitset units;
-    for_each_unit([&](KeyUnit unit) { units.set(unit); });
+  [[nodiscard]] SlotAndDatabaseBitset to_bitset() const {
+    SlotAndDatabaseBitset units;
+    for_each_slot_or_database([&](SlotOrDatabase unit) { units.set(unit); });
     return units;
   }
 
   [[nodiscard]] bool empty() const { return slots.empty() && databases.empty(); }
   // Returns the first range that ends at or after `slot`, or null if there is none.
-  [[nodiscard]] const SlotRange* find_range_at_or_after(KeyUnit slot) const {
+  [[nodiscard]] const SlotRange* find_range_at_or_after(SlotOrDatabase slot) const {
     const auto found = std::ranges::lower_bound(
-        slots, slot, {}, [](SlotRange range) -> KeyUnit { return range.last; });
+        slots, slot, {}, [](SlotRange range) -> SlotOrDatabase { return range.last; });
     return found == slots.end() ? nullptr : &*found;
   }
   // Returns whether this set contains the slot or database `unit`.
-  [[nodiscard]] bool contains(KeyUnit unit) const {
+  [[nodiscard]] bool contains(SlotOrDatabase unit) const {
     if (unit >= kSlotCount) return std::ranges::binary_search(databases, unit - kSlotCount);
     const SlotRange* range = find_range_at_or_after(unit);
     return range != nullptr && range->first <= unit;

@@ -104,7 +104,7 @@ struct AppliedState {
   // The last applied Raft configuration and its log index. The index is 0 if none was applied.
   Index configuration_index = {};
   raft::Configuration configuration = {};
-  std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
+  std::uint64_t expiring_key_count = 0;  // number of keys with a time to live, in all databases
   // The log index at which the shard began to record key deletions, which WATCH needs
   // (kv/keyspace.hpp). 0 if recording has not begun.
   Index removal_tracking_start_index = {};
@@ -119,7 +119,7 @@ struct AppliedState {
   // assigns a new one (format/databases.hpp).
   std::uint32_t next_storage_number = kStandardDatabaseCount;
   // Whether this node has deleted the shard's keys because the replica moved to another node.
-  bool is_dropped = false;
+  bool is_replica_dropped = false;
   bool is_importing = false;  // an import is running (kv/commands/import.hpp)
   // Number of leftover rows deleted after moving keys between shards.
   std::uint64_t purged_row_count = 0;
@@ -144,11 +144,11 @@ inline constexpr std::string_view kAppliedStateRowKey{"\x00", 1};
 // Returns whether `state.databases` must be stored. This is the case if a database other than 0 has
 // keys, and after any flush or swap. The code avoids branches, because it runs for every write.
 [[nodiscard]] inline bool must_store_database_states(const AppliedState& state) {
-  std::uint64_t changed_bits = state.next_storage_number ^ kStandardDatabaseCount;
+  std::uint64_t non_default_bits = state.next_storage_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-    changed_bits |= database.key_count | (database.storage_number ^ i);
+    non_default_bits |= database.key_count | (database.storage_number ^ i);
   });
-  return changed_bits != 0;
+  return non_default_bits != 0;
 }
 
 // Returns the state of one database. The key counts of database 0 are not stored. They are the
@@ -157,11 +157,11 @@ inline constexpr std::string_view kAppliedStateRowKey{"\x00", 1};
                                                      std::uint32_t database) {
   if (database != 0) return state.databases[database];
   DatabaseState database_0_state{state.databases[0].storage_number, state.key_count,
-                                 state.expiring_count};
+                                 state.expiring_key_count};
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& other_state) {
     if (i == 0) return;
     database_0_state.key_count -= other_state.key_count;
-    database_0_state.expiring_count -= other_state.expiring_count;
+    database_0_state.expiring_key_count -= other_state.expiring_key_count;
   });
   return database_0_state;
 }
@@ -281,7 +281,7 @@ struct Operation {
   std::uint32_t database = 0;  // the database in which a kCommand runs
   // Whether this is a retry of a blocking command, such as BLPOP, whose earlier attempt found no
   // data.
-  bool has_waited = false;
+  bool is_blocking_retry = false;
   // The work limit in Lua instructions, taken from the leader's setting max_steps_per_write. 0
   // means kDefaultMaxSteps.
   std::uint64_t max_steps = 0;
@@ -303,10 +303,10 @@ struct Operation {
   // after this log index, it refuses this write too, so that this write can't overtake the refused
   // one. 0: no check.
   Index order_check_from_index = {};
-  bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
+  bool may_wait_for_locks = false;      // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
   DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
-  bool tracks_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
+  bool tracks_read_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -343,7 +343,7 @@ struct ClusterMembership {
   // (store/stopped_node.hpp). Empty if there was no recovery.
   std::string previous_cluster_id = {};
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
-  std::uint64_t sql_creator_incarnation = 0;
+  std::uint64_t sql_bootstrap_node_incarnation = 0;
   // The next three fields were added in release 1.1.
   bool has_restored_sql = false;  // SQL data came from a backup; don't create a new database
   // A random id that `seshat recover` changes, to signal that SQL commits may have been lost. It is
@@ -417,10 +417,10 @@ struct MoveTarget {
 // The latest resharding that an operator requested, and its progress (cluster/move_plans.hpp).
 struct MovePlan {
   std::uint64_t number = 0;              // the plan's id: ShardMap::epoch when the plan began
-  std::string goal = {};                 // a description for users: "reshard to 12 shards"
+  std::string description = {};          // a description for users: "reshard to 12 shards"
   std::vector<MoveTarget> targets = {};  // the keys that still have to move, by destination
-  std::uint32_t total_units = 0;         // number of slots and databases that the plan moves
-  std::uint32_t moved_units = 0;
+  std::uint32_t total_slots_and_databases = 0;  // number of slots and databases that the plan moves
+  std::uint32_t moved_slots_and_databases = 0;
   std::uint32_t recent_failure_count = 0;  // number of recent moves that failed
   bool is_cancelled = false;
 
@@ -435,7 +435,8 @@ struct ShardMap {
   std::vector<NodeId> leaving_nodes = {};
 
   std::uint64_t epoch = 0;  // the map's version: the log index at which the map was stored
-  std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
+  std::vector<GroupInfo> non_shard_groups =
+      {};  // groups that are not shards, such as the system group
   // Data directory ids of nodes that were declared lost and may not return.
   std::vector<std::uint64_t> fenced_incarnations = {};
   // The value of `epoch` when routing last changed: keys moved, or `key_scope_epoch` was updated.
@@ -474,7 +475,7 @@ struct NodeOrigin {
   std::string join_addr;  // the address of the member that the node contacted to join
   // The data directory ids of the initial members. Set only if the cluster was created
   // automatically (cluster/auto_join.hpp). Added in release 1.1.
-  std::map<NodeId, std::uint64_t> incarnations = {};
+  std::map<NodeId, std::uint64_t> initial_member_incarnations = {};
 
   [[nodiscard]] bool has_bootstrapped_or_joined() const {
     return !initial_members.empty() || !join_addr.empty();
@@ -509,8 +510,9 @@ struct Hello {
   // The range of supported protocol versions. Both sides use the highest common one.
   std::uint32_t min_protocol_version = kMinPeerProtocolVersion;
   std::uint32_t max_protocol_version = kMaxPeerProtocolVersion;
-  std::string cluster_id;          // the id of the sender's cluster; empty: not known yet
-  std::uint64_t members_hash = 0;  // hash of initial_members; stands in for a missing cluster id
+  std::string cluster_id;  // the id of the sender's cluster; empty: not known yet
+  // The hash of initial_members and the shard count. It stands in for a missing cluster id.
+  std::uint64_t bootstrap_settings_hash = 0;
   NodeId node_id;
   std::uint64_t incarnation = 0;    // random id of the sender's data directory
   bool has_no_log_or_vote = false;  // the node has neither a log nor a vote (a new or wiped node)
@@ -583,7 +585,7 @@ struct GroupStatus {
   Index snapshot_index;                   // last index in the newest snapshot on disk; 0: none
   bool is_restoring_snapshot = false;     // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
-  bool has_forgotten_entries = false;  // the replica lost acknowledged entries and is catching up
+  bool has_lost_acked_entries = false;  // the replica lost acknowledged entries and is catching up
   // The shard's Raft configuration and usage. Only the leader sends these two fields, and only if
   // GroupInfo::is_partially_replicated is set. `configuration` is omitted during a membership
   // change.
@@ -592,7 +594,7 @@ struct GroupStatus {
   // Whether the node has no replica of the group. Such a node uses the next two fields to ask the
   // leader for reports of key changes (node/shard_reports.hpp).
   bool lacks_replica = false;
-  bool wants_gained_keys = false;   // asks which keys gained elements, to wake blocked clients
+  bool wants_ready_keys = false;    // asks which keys gained elements, to wake blocked clients
   bool wants_changed_keys = false;  // asks which keys changed, for client-side caching
   bool wants_recovery = false;      // the majority is lost, and this node asks to be the only voter
   // Id of the last Move for which the node has received all rows.
@@ -609,7 +611,7 @@ struct MoveReport {
   State state = State::kCopying;
   std::uint64_t sent_bytes = 0;
   std::string problem = {};  // why the move is waiting or has failed
-  std::uint32_t percent = 0;
+  std::uint32_t percent_copied = 0;
 
   friend bool operator==(const MoveReport&, const MoveReport&) = default;
 };
@@ -620,7 +622,8 @@ struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
   std::string version = {};  // the Seshat release that the node runs
   std::vector<GroupStatus> groups = {};
-  std::uint64_t max_memory_bytes = 0;  // the node's memory limit for one write; 0: unknown
+  std::uint64_t max_memory_per_write_bytes =
+      0;  // the node's memory limit for one write; 0: unknown
   bool is_stopping = false;
   bool disk_has_stalled = false;  // the node's disk stalled recently
   std::optional<MoveReport> move = {};
@@ -643,7 +646,7 @@ struct TraceSpan {
   NodeId node;                 // the node that measured the span
   std::uint32_t depth = 0;     // nesting level; 0: the whole request
   std::uint64_t begin_us = 0;  // start time, relative to the arrival of the request
-  std::uint64_t took_us = 0;
+  std::uint64_t duration_us = 0;
 
   friend bool operator==(const TraceSpan&, const TraceSpan&) = default;
 };
@@ -765,15 +768,15 @@ struct Frame {
   std::uint64_t body_size_bytes = 0;
   std::string body_chunk;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.
-  std::vector<PubSubMessage> published = {};
+  std::vector<PubSubMessage> pubsub_messages = {};
   // Messages whose bodies are already serialized, such as remote reads and backup requests.
   std::vector<EncodedMessage> encoded = {};
   // The remaining fields were added in release 1.1. They are 0 if unused.
   std::uint64_t stream_token = 0;  // ties a heartbeat connection to its stream (heartbeats.hpp)
   // The sequence number of `status`. The main and heartbeat connections use the same counter.
-  std::uint64_t status_number = 0;
+  std::uint64_t status_sequence_number = 0;
   std::uint64_t sent_bytes = 0;  // the sender's byte count, for flow control (peer/send_window.hpp)
-  std::uint64_t delivered_bytes = 0;  // the peer's `sent_bytes`, echoed as an acknowledgement
+  std::uint64_t acked_bytes = 0;  // the peer's `sent_bytes`, echoed as an acknowledgement
 };
 
 // ---- Calls: a request and a reply, outside the streams ------------------------------------------
@@ -801,7 +804,7 @@ struct AdminRequest {
   bool force = false;
   GroupId shard = {};
   std::uint32_t shard_count = 0;
-  bool keeps_database_0 = false;  // kReshard: keep database 0 in one shard
+  bool keeps_database_0_unsharded = false;  // kReshard: keep database 0 in one shard
   std::optional<KeySet> keys = {};
   // For kRecordBackup: the time at which the backup was taken.
   std::uint64_t backup_taken_at_ms = 0;
@@ -812,7 +815,7 @@ struct AdminRequest {
 // A new node's request to become a member of the cluster.
 struct JoinRequest {
   Hello hello;
-  bool is_automatic = false;  // since 1.1: sent because cluster.auto_join is set
+  bool is_auto_join = false;  // since 1.1: sent because cluster.auto_join is set
 
   friend bool operator==(const JoinRequest&, const JoinRequest&) = default;
 };
@@ -822,10 +825,11 @@ struct InitialMemberReport {
   NodeId id;
   std::uint64_t incarnation = 0;
   std::uint64_t settings_hash = 0;  // hash of the settings initial_members and shards
-  bool is_undecided = false;        // the node is empty, and has not created or joined a cluster
-  bool knows_cluster = false;       // the node is in a cluster, or knows that one exists
+  bool awaits_bootstrap_or_join =
+      false;                          // the node is empty, and has not created or joined a cluster
+  bool knows_cluster_exists = false;  // the node is in a cluster, or knows that one exists
   // The data directory id of each initial member. Empty until the nodes agree to form a cluster.
-  std::map<NodeId, std::uint64_t> incarnations = {};
+  std::map<NodeId, std::uint64_t> initial_member_incarnations = {};
 
   friend bool operator==(const InitialMemberReport&, const InitialMemberReport&) = default;
 };
@@ -854,11 +858,11 @@ struct CallRequest {
 // The reply to another node's join or administration request (CallRequest).
 struct CallReply {
   CallStatus status = CallStatus::kRefused;
-  std::string reason = {};       // an explanation for users
-  std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
-  std::string client_addr = {};  // kNotLeader: the leader's address for clients
+  std::string reason = {};              // an explanation for users
+  std::string leader_addr = {};         // kNotLeader: the leader's address for other nodes
+  std::string leader_client_addr = {};  // kNotLeader: the leader's address for clients
   std::optional<ClusterMembership> membership = {};  // the member list, for a joining node
-  std::optional<ShardMap> map = {};                  // the shard map, for a joining node
+  std::optional<ShardMap> shard_map = {};            // the shard map, for a joining node
   // The node's bootstrap state; set in the reply to an automatic JoinRequest.
   std::optional<InitialMemberReport> initial_member_report = {};
 

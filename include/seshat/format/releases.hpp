@@ -46,8 +46,9 @@ static_assert(
 // release. A patch release has the formats of its minor release.
 [[nodiscard]] constexpr const Release* find_release(std::string_view version) {
   for (const Release& release : kReleases) {
-    const std::string_view minor_prefix = release.version.substr(0, release.version.rfind('.') + 1);
-    if (version.starts_with(minor_prefix)) return &release;
+    const std::string_view major_minor_prefix =
+        release.version.substr(0, release.version.rfind('.') + 1);
+    if (version.starts_with(major_minor_prefix)) return &release;
   }
   return nullptr;
 }

@@ -139,14 +139,14 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
 
 // Returns the expiry time in a key of the expiry index. The key must be at least
 // kExpiryRowKeyHeaderBytes long.
-[[nodiscard]] inline std::uint64_t parse_expiry_time_ms(std::string_view expiry_row_key) {
+[[nodiscard]] inline std::uint64_t parse_row_key_expiry_ms(std::string_view expiry_row_key) {
   return read_big_endian(expiry_row_key.substr(1, sizeof(std::uint64_t)));
 }
 
 [[nodiscard]] inline std::string expiry_to_value_row_key(std::string_view expiry_row_key) {
   const bool has_storage_number = expiry_row_key.starts_with(kDatabaseExpiryRowPrefix);
-  std::string key(1, has_storage_number ? kDatabaseValueRowPrefix : kValueRowPrefix);
-  return key.append(expiry_row_key.substr(1 + sizeof(std::uint64_t)));
+  std::string value_row_key(1, has_storage_number ? kDatabaseValueRowPrefix : kValueRowPrefix);
+  return value_row_key.append(expiry_row_key.substr(1 + sizeof(std::uint64_t)));
 }
 
 // Returns the key of the row that records when `value_row_key` was last deleted. The row is chosen

@@ -37,15 +37,15 @@ namespace seshat {
   const bool has_multiple_shards = shard_count > 1;
   const std::uint32_t effective_shard_count = std::max(shard_count, 1U);
   ShardMap map;
-  map.other_groups = {{.id = kSystemGroup, .kind = GroupKind::kSystem}};
-  if (has_multiple_shards) map.other_groups.push_back({kFirstDataGroup});
+  map.non_shard_groups = {{.id = kSystemGroup, .kind = GroupKind::kSystem}};
+  if (has_multiple_shards) map.non_shard_groups.push_back({kFirstDataGroup});
   const auto first_slot_of_shard = [&](std::uint32_t i) {
     return (i * kSlotCount + effective_shard_count - 1) / effective_shard_count;
   };
   for (std::uint32_t i = 0; i < effective_shard_count; ++i) {
     const SlotRange slots{static_cast<Slot>(first_slot_of_shard(i)),
                           static_cast<Slot>(first_slot_of_shard(i + 1) - 1)};
-    map.shards.push_back({.id = {map.other_groups.size() + i},
+    map.shards.push_back({.id = {map.non_shard_groups.size() + i},
                           .slots = {slots},
                           .is_partially_replicated = has_multiple_shards});
   }
@@ -60,7 +60,7 @@ namespace seshat {
 // databases. Such maps still exist, because the upgrade to 1.0 did not rewrite them. Newer maps are
 // returned unchanged.
 [[nodiscard]] inline ShardMap upgrade_legacy_shard_map(ShardMap map) {
-  if (!map.other_groups.empty() && !map.shards.empty()) return map;
+  if (!map.non_shard_groups.empty() && !map.shards.empty()) return map;
   ShardMap upgraded_map = initial_shard_map(1);
   upgraded_map.replication_factor = map.replication_factor;
   if (!map.shards.empty()) upgraded_map.shards[0].replicas = map.shards[0].replicas;
@@ -70,7 +70,7 @@ namespace seshat {
 // Returns all groups of the map, sorted by id.
 [[nodiscard]] inline std::vector<GroupInfo> all_groups_of(const ShardMap& map) {
   std::vector<GroupInfo> groups = map.shards;
-  groups.insert(groups.end(), map.other_groups.begin(), map.other_groups.end());
+  groups.insert(groups.end(), map.non_shard_groups.begin(), map.non_shard_groups.end());
   std::ranges::sort(groups, {}, &GroupInfo::id);
   return groups;
 }
@@ -168,7 +168,7 @@ class RoutingTable {
   }
   // Returns the group with this id, or null if the map has none.
   [[nodiscard]] const GroupInfo* find_group(GroupId id) const {
-    for (const auto* groups : {&shard_map_.shards, &shard_map_.other_groups}) {
+    for (const auto* groups : {&shard_map_.shards, &shard_map_.non_shard_groups}) {
       const auto found = std::ranges::find(*groups, id, &GroupInfo::id);
       if (found != groups->end()) return &*found;
     }
@@ -186,7 +186,7 @@ class RoutingTable {
     return GroupId{database == 0 || database >= database_count_ ? shard_by_slot_[slot]
                                                                 : shard_by_database_[database]};
   }
-  [[nodiscard]] GroupId shard_of(KeyUnit unit) const {
+  [[nodiscard]] GroupId shard_of(SlotOrDatabase unit) const {
     return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
                              : shard_of(unit - kSlotCount, 0);
   }

@@ -25,7 +25,7 @@ namespace seshat {
 struct KeyCount {
   std::uint32_t database = 0;
   std::uint64_t key_count = 0;
-  std::uint64_t expiring_count = 0;  // number of keys with a time to live
+  std::uint64_t expiring_key_count = 0;  // number of keys with a time to live
 };
 
 // One log entry of the protocol that moves keys from a source shard to a target shard.
@@ -54,12 +54,15 @@ struct MoveStep {
   // A shard map epoch: ShardMap::key_scope_epoch in a kSend step, and ShardMap::routing_epoch in a
   // kFinish step.
   std::uint64_t routing_epoch = 0;
-  GroupId target = {};  // the target shard; set in kReceive steps and, since 1.1, in kFinish steps
-  bool is_new_shard = false;  // in a kReceive step: the target adopts the source's Lua functions
+  GroupId target_shard =
+      {};  // the target shard; set in kReceive steps and, since 1.1, in kFinish steps
+  bool is_target_shard_new =
+      false;                  // in a kReceive step: the target adopts the source's Lua functions
   std::string rows = {};      // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
   std::uint64_t time_ms = 0;  // in a kComplete step: the clock of the source shard
-  bool has_moved = false;     // in a kFinish step: whether the move succeeded
-  std::vector<KeyCount> counts = {};  // the target shard's key counts; set in the source's kFinish
+  bool is_move_committed = false;  // in a kFinish step: whether the move succeeded
+  std::vector<KeyCount> moved_key_counts =
+      {};  // the target shard's key counts; set in the source's kFinish
 };
 
 // Records which keys a shard serves, and the state of the shard's latest move.
@@ -89,14 +92,16 @@ struct Ownership {
   std::uint64_t move_number = 0;  // the id of the shard's latest move (Move::number)
   // The shard's role in its latest move.
   Role role = Role::kIdle;
-  KeySet keys;             // the keys of the latest move
-  bool is_closed = false;  // requests for `keys` must wait until the move commits or is cancelled
+  KeySet keys;  // the keys of the latest move
+  bool are_keys_closed =
+      false;  // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t sender_token = 0;  // a random id of the process that sends the rows
   std::uint64_t last_step_sequence = 0;
   // A hash of the moving databases' storage numbers, taken when the move began. A flush assigns a
   // new storage number, so a different hash shows that a database was flushed during the move.
   std::uint64_t storage_numbers_hash = 0;
-  std::vector<KeyCount> counts;  // number of keys that have reached the target shard, by database
+  std::vector<KeyCount>
+      moved_key_counts;  // number of keys that have reached the target shard, by database
 
   // The remaining fields were added in release 1.1.
   std::optional<KeySet> ever_received_keys;  // all keys that have ever moved to this shard
@@ -111,7 +116,7 @@ struct Ownership {
 // ---- Transactions (kv/shards/commit_steps.hpp) --------------------------------------------------
 
 struct TransactionId {
-  std::uint64_t stamp = 0;  // increases with each transaction that the coordinator starts
+  std::uint64_t timestamp = 0;  // increases with each transaction that the coordinator starts
   std::uint64_t coordinator_token = 0;  // a random id of the coordinator's process
 
   friend auto operator<=>(const TransactionId&, const TransactionId&) = default;
@@ -135,10 +140,11 @@ struct CommitStep {
   // not part of a client's transaction; it locks the whole shard for a backup.
   GroupId decision_shard = {};
   std::vector<GroupId> other_shards = {};  // in a kCommit step: the other participating shards
-  bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)
-  bool is_committed = false;       // in a kFinish step: true to commit, false to abort
+  bool only_if_keys_absent =
+      false;                  // the transaction requires that none of its keys exist (MSETNX)
+  bool is_committed = false;  // in a kFinish step: true to commit, false to abort
   // Finished transactions. The shard no longer needs to remember whether they committed.
-  std::vector<TransactionId> forgotten_ids = {};
+  std::vector<TransactionId> transactions_to_forget = {};
   // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and
   // kCommit steps since release 1.1.
   std::uint64_t lock_priority = 0;
@@ -188,7 +194,7 @@ struct TransactionRow {
       operation.type == OperationType::kMoveStep && operation.arguments.size() == 1 &&
       protobuf::decode<proto::MoveStep>(operation.arguments[0], step) && step.keys.is_valid() &&
       step.kind >= MoveStep::Kind::kSend && step.kind <= MoveStep::Kind::kRelease &&
-      std::ranges::all_of(step.counts,
+      std::ranges::all_of(step.moved_key_counts,
                           [](const KeyCount& count) { return count.database < kMaxDatabases; });
   return ok ? std::optional(std::move(step)) : std::nullopt;
 }

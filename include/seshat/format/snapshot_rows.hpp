@@ -107,7 +107,7 @@ struct SnapshotChunk {
   std::uint64_t number = 0;    // sequence number within one transfer, from 1
   std::string rows;            // rows encoded by append_snapshot_row()
   std::uint64_t checksum = 0;  // checksum of `rows`
-  bool last = false;           // this is the last chunk
+  bool is_last = false;        // this is the last chunk
   bool is_partial = false;     // since 1.1: the chunk's last row may continue in the next chunk
 
   friend bool operator==(const SnapshotChunk&, const SnapshotChunk&) = default;
@@ -132,7 +132,7 @@ struct SnapshotReply {
   std::uint64_t received_chunk_number = 0;  // number of the last chunk that was received
   // Whether the receiver accepts rows that span chunks. This flag is set in the reply to an offer,
   // since release 1.1.
-  bool takes_partial_chunks = false;
+  bool accepts_partial_chunks = false;
 
   friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;
 };

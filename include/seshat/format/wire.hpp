@@ -66,10 +66,10 @@ class SizeCounter {
   }
   // Adds the size of a bytes field. An empty value takes no space.
   void bytes(std::uint32_t field_number, std::string_view value) {
-    if (!value.empty()) bytes_element(field_number, value);
+    if (!value.empty()) repeated_bytes_element(field_number, value);
   }
   // Adds the size of one element of a repeated bytes field, even if `value` is empty.
-  void bytes_element(std::uint32_t field_number, std::string_view value) {
+  void repeated_bytes_element(std::uint32_t field_number, std::string_view value) {
     begin_bytes_field(field_number, value.size());
     size_bytes_ += value.size();
   }
@@ -112,10 +112,10 @@ class Writer {
   }
   // Writes a length-delimited field, unless `value` is empty.
   void bytes(std::uint32_t field_number, std::string_view value) {
-    if (!value.empty()) bytes_element(field_number, value);
+    if (!value.empty()) repeated_bytes_element(field_number, value);
   }
   // Writes one element of a repeated bytes field. An empty value is written too.
-  void bytes_element(std::uint32_t field_number, std::string_view value) {
+  void repeated_bytes_element(std::uint32_t field_number, std::string_view value) {
     begin_bytes_field(field_number, value.size());
     flush();
     out_.append(value);

@@ -121,9 +121,9 @@ class ApplyReportQueue {
 class ChangedKeys {
  public:
   // Maps each key to the index of the log entry that changed it, or to 0 if several entries did.
-  using Keys = std::map<std::string, Index, std::less<>>;
+  using LogIndexByKey = std::map<std::string, Index, std::less<>>;
 
-  [[nodiscard]] const Keys& keys() const { return keys_; }
+  [[nodiscard]] const LogIndexByKey& keys() const { return keys_; }
   // Returns whether every key must be treated as changed. In that case, keys() is empty.
   [[nodiscard]] bool all_keys_changed() const { return all_keys_changed_; }
   [[nodiscard]] bool empty() const { return keys_.empty() && !all_keys_changed_; }
@@ -161,7 +161,7 @@ class ChangedKeys {
   static constexpr std::size_t kMaxTotalKeyBytes = 8 << 20;
   static constexpr std::size_t kPerKeyOverheadBytes = 100;  // estimated memory overhead per key
 
-  Keys keys_;
+  LogIndexByKey keys_;
   std::size_t size_bytes_ = 0;
   bool all_keys_changed_ = false;
 };
@@ -169,30 +169,31 @@ class ChangedKeys {
 using ChangedKeyReports = ApplyReportQueue<ChangedKeys>;
 
 // Says how many of the clients that are blocked on a key (BLPOP, XREAD) should retry.
-struct KeyReadiness {
+struct KeyWakeup {
   // The value of `element_count` that wakes all blocked clients.
   static constexpr std::uint64_t kWakeAllWaiters = ~std::uint64_t{0};
   std::uint64_t element_count = 0;  // how many blocked clients can get an element
   // How to merge two reports for one key: true adds their counts, false keeps the later count.
-  bool is_incremental = false;
+  bool is_count_delta = false;
   std::uint64_t ready_sequence = 0;  // the order in which keys gained elements; set by ReadyKeys
 };
 
 // The keys that have gained elements. Blocked clients may be waiting for these keys.
 struct ReadyKeys {
-  using Key = std::pair<std::uint32_t, std::string>;  // the database index and the key name
+  using DatabaseAndKey =
+      std::pair<std::uint32_t, std::string>;  // the database index and the key name
 
-  std::map<Key, KeyReadiness> keys;
+  std::map<DatabaseAndKey, KeyWakeup> keys;
   // Whether all keys must be treated as changed, as after SWAPDB or the installation of a snapshot.
   bool all_keys_changed = false;
-  // The highest KeyReadiness::ready_sequence assigned so far.
+  // The highest KeyWakeup::ready_sequence assigned so far.
   std::uint64_t last_ready_sequence = 0;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !all_keys_changed; }
   // Returns the entries of `keys` in the order in which the keys gained elements.
-  [[nodiscard]] std::vector<const std::pair<const Key, KeyReadiness>*>
+  [[nodiscard]] std::vector<const std::pair<const DatabaseAndKey, KeyWakeup>*>
   keys_sorted_by_ready_sequence() const {
-    std::vector<const std::pair<const Key, KeyReadiness>*> sorted;
+    std::vector<const std::pair<const DatabaseAndKey, KeyWakeup>*> sorted;
     sorted.reserve(keys.size());
     for (const auto& entry : keys) sorted.push_back(&entry);
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.ready_sequence; });
@@ -201,16 +202,15 @@ struct ReadyKeys {
   // Merges `update` into the report for `key`. A report that says to wake all clients is never
   // overwritten. For example, the clients blocked on a deleted stream must wake up even if the key
   // is then recreated.
-  void add(Key key, const KeyReadiness& update) {
+  void add(DatabaseAndKey key, const KeyWakeup& update) {
     const auto [entry, is_new] = keys.try_emplace(std::move(key));
-    KeyReadiness& readiness = entry->second;
+    KeyWakeup& readiness = entry->second;
     if (readiness.element_count == 0) readiness.ready_sequence = ++last_ready_sequence;
-    if (readiness.element_count == KeyReadiness::kWakeAllWaiters) return;
-    const std::uint64_t earlier_count = update.is_incremental ? readiness.element_count : 0;
+    if (readiness.element_count == KeyWakeup::kWakeAllWaiters) return;
+    const std::uint64_t earlier_count = update.is_count_delta ? readiness.element_count : 0;
     readiness.element_count =
-        earlier_count +
-        std::min(update.element_count, KeyReadiness::kWakeAllWaiters - earlier_count);
-    readiness.is_incremental = update.is_incremental && (is_new || readiness.is_incremental);
+        earlier_count + std::min(update.element_count, KeyWakeup::kWakeAllWaiters - earlier_count);
+    readiness.is_count_delta = update.is_count_delta && (is_new || readiness.is_count_delta);
   }
   void add(ReadyKeys&& later_report) {
     all_keys_changed = all_keys_changed || later_report.all_keys_changed;
@@ -223,7 +223,7 @@ struct ReadyKeys {
 class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
  public:
   // Reports that `key` has gained elements. `update` says how many blocked clients should be woken.
-  void add_ready_key(std::uint32_t database, std::string_view key, const KeyReadiness& update) {
+  void add_ready_key(std::uint32_t database, std::string_view key, const KeyWakeup& update) {
     batch_report().add({database, std::string(key)}, update);
   }
   void mark_all_changed() { batch_report().all_keys_changed = true; }

@@ -34,7 +34,7 @@ inline constexpr std::string_view kNotAFloatError = "ERR value is not a valid fl
 inline constexpr std::string_view kWrongTypeError =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 inline constexpr std::string_view kNotPositiveError = "ERR value is out of range, must be positive";
-inline constexpr std::int64_t kMaxInteger = std::numeric_limits<std::int64_t>::max();
+inline constexpr std::int64_t kMaxInt64 = std::numeric_limits<std::int64_t>::max();
 
 inline constexpr std::string_view kValueTooLargeError = "ERR value too large";
 // Redis' default proto-max-bulk-len. Larger values are refused with Redis' own error text.
@@ -99,9 +99,9 @@ inline std::string format_database_index_error(std::string_view text) {
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_count(resp::Writer& reply,
                                                                     std::string_view text) {
   const auto number = parse_integer_or_reply(reply, text);
-  if (!number || *number >= -kMaxInteger) return number;
-  reply.error("ERR value is out of range, value must between " + std::to_string(-kMaxInteger) +
-              " and " + std::to_string(kMaxInteger));
+  if (!number || *number >= -kMaxInt64) return number;
+  reply.error("ERR value is out of range, value must between " + std::to_string(-kMaxInt64) +
+              " and " + std::to_string(kMaxInt64));
   return std::nullopt;
 }
 
@@ -277,7 +277,7 @@ struct MultiPopArguments {
     if (!parsed_limit) return std::nullopt;
     limit = *parsed_limit;
   }
-  return static_cast<std::size_t>(limit == 0 ? arguments::kMaxInteger : limit);
+  return static_cast<std::size_t>(limit == 0 ? arguments::kMaxInt64 : limit);
 }
 
 }  // namespace seshat

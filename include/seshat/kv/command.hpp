@@ -665,12 +665,13 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
 inline std::pair<std::size_t, std::size_t> xread_key_positions(Args args) {
   for (std::size_t position = 1; position < args.size(); ++position) {
     if (equals_ignoring_case(args[position], "streams")) {
-      const std::size_t remaining_count = args.size() - position - 1;
-      return {position + 1, position + 1 + (remaining_count % 2 == 0 ? remaining_count / 2 : 0)};
+      const std::size_t remaining_arg_count = args.size() - position - 1;
+      return {position + 1,
+              position + 1 + (remaining_arg_count % 2 == 0 ? remaining_arg_count / 2 : 0)};
     }
-    const bool has_value = equals_ignoring_case(args[position], "count") ||
-                           equals_ignoring_case(args[position], "block");
-    position += equals_ignoring_case(args[position], "group") ? 2 : has_value ? 1 : 0;
+    const bool option_takes_value = equals_ignoring_case(args[position], "count") ||
+                                    equals_ignoring_case(args[position], "block");
+    position += equals_ignoring_case(args[position], "group") ? 2 : option_takes_value ? 1 : 0;
   }
   return {0, 0};
 }
@@ -683,9 +684,9 @@ inline std::pair<std::size_t, std::size_t> movable_key_positions(const KeyPositi
   const auto numkeys_position = static_cast<std::size_t>(keys.numkeys_position);
   if (numkeys_position == 0 || numkeys_position >= args.size()) return {0, 0};
   const auto numkeys = resp::parse_integer(args[numkeys_position]);
-  const std::size_t remaining_count = args.size() - numkeys_position - 1;
+  const std::size_t remaining_arg_count = args.size() - numkeys_position - 1;
   if (!numkeys || *numkeys < 1 ||
-      static_cast<std::uint64_t>(*numkeys) > remaining_count / keys.key_step_after_numkeys())
+      static_cast<std::uint64_t>(*numkeys) > remaining_arg_count / keys.key_step_after_numkeys())
     return {0, 0};
   return {
       numkeys_position + 1,

@@ -109,21 +109,22 @@ inline std::string encode_consumer_or_pending(ConsumerGroup& group,
 template <class Visit>
 [[nodiscard]] std::uint64_t visit_backup_items(Stream& stream, std::uint64_t item_index,
                                                Visit visit) {
-  bool wants_more = true;
+  bool visitor_wants_more = true;
   const std::uint64_t length = stream.length();
   if (item_index < length) {
     stream.visit({item_index, length - item_index}, collections::Direction::kForward,
                  [&](const StreamId& id, std::string_view fields) {
                    ++item_index;
-                   return wants_more = visit(encode_entry(id, fields));
+                   return visitor_wants_more = visit(encode_entry(id, fields));
                  });
-    if (!wants_more || stream.failed()) return item_index;
+    if (!visitor_wants_more || stream.failed()) return item_index;
   }
   if (item_index == length) {
     ++item_index;
-    if (length == 0) wants_more = visit(serialize_stream_item(backup::make_empty_stream_item()));
-    wants_more = visit(encode_metadata(stream)) && wants_more;
-    if (!wants_more) return item_index;
+    if (length == 0)
+      visitor_wants_more = visit(serialize_stream_item(backup::make_empty_stream_item()));
+    visitor_wants_more = visit(encode_metadata(stream)) && visitor_wants_more;
+    if (!visitor_wants_more) return item_index;
   }
   std::map<std::uint32_t, ConsumerGroup> groups_by_number;
   visit_consumer_group_names(stream, [&](std::string_view name) {
@@ -131,20 +132,21 @@ template <class Visit>
     groups_by_number.emplace(group.group_number(), group);
     return true;
   });
-  const std::uint64_t first_record_index = item_index - length - 1;
-  stream.visit_consumer_group_records(first_record_index, [&](const collections::Element& element) {
-    ++item_index;
-    std::string item;
-    if (element.key.starts_with(Stream::kConsumerGroupKeyPrefix)) {
-      item = encode_consumer_group(stream, element.key.substr(1));
-    } else if (const auto group =
-                   groups_by_number.find(ConsumerGroup::group_number_from_key(element.key));
-               group != groups_by_number.end()) {
-      item = encode_consumer_or_pending(group->second, element);
-    }
-    return wants_more = item.empty() || visit(item);
-  });
-  return wants_more ? 0 : item_index;
+  const std::uint64_t first_group_record_index = item_index - length - 1;
+  stream.visit_consumer_group_records(
+      first_group_record_index, [&](const collections::Element& element) {
+        ++item_index;
+        std::string item;
+        if (element.key.starts_with(Stream::kConsumerGroupKeyPrefix)) {
+          item = encode_consumer_group(stream, element.key.substr(1));
+        } else if (const auto group =
+                       groups_by_number.find(ConsumerGroup::group_number_from_key(element.key));
+                   group != groups_by_number.end()) {
+          item = encode_consumer_or_pending(group->second, element);
+        }
+        return visitor_wants_more = item.empty() || visit(item);
+      });
+  return visitor_wants_more ? 0 : item_index;
 }
 
 inline std::optional<StreamId> parse_id(std::string_view text) {
@@ -208,9 +210,9 @@ inline bool restore_backup_item(Stream& stream, std::string_view encoded_item,
       group.add_or_touch_consumer((*item)[3], parse_time_argument(4), parse_time_argument(5));
     return group.exists();
   }
-  const auto last_id = parse_id((*item)[3]);
-  if (!last_id || item->size() != 6 || group.exists()) return false;
-  group.create_or_update(*last_id, parse_number<std::uint64_t>((*item)[5]));
+  const auto last_delivered_id = parse_id((*item)[3]);
+  if (!last_delivered_id || item->size() != 6 || group.exists()) return false;
+  group.create_or_update(*last_delivered_id, parse_number<std::uint64_t>((*item)[5]));
   return true;
 }
 
@@ -295,13 +297,13 @@ class PayloadReader {
  public:
   PayloadReader(std::string_view rdb_value, std::uint64_t max_value_size_bytes)
       : input_(backup::RdbInput::make_memory_reader(rdb_value),
-               std::max<std::uint64_t>(max_value_size_bytes, max_listpack_bytes(rdb_value))) {}
+               std::max<std::uint64_t>(max_value_size_bytes, max_packed_string_bytes(rdb_value))) {}
   [[nodiscard]] backup::RdbInput& operator*() { return input_; }
   [[nodiscard]] backup::RdbInput* operator->() { return &input_; }
 
  private:
   // Returns how many bytes to allow for a packed string, such as a listpack.
-  [[nodiscard]] static std::uint64_t max_listpack_bytes(std::string_view rdb_value) {
+  [[nodiscard]] static std::uint64_t max_packed_string_bytes(std::string_view rdb_value) {
     constexpr std::uint64_t kDefaultLimitBytes = 1 << 20;
     const bool is_stream = !rdb_value.empty() &&
                            backup::is_rdb_stream_type(static_cast<std::uint8_t>(rdb_value.front()));
@@ -320,9 +322,9 @@ inline bool is_valid_payload(PayloadReader& payload_reader, std::size_t payload_
                              std::uint64_t rdb_version, std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseDecompressedLimitBytes = 64ULL << 20;
   constexpr std::size_t kOverheadPerElementBytes = 4;
-  const std::uint64_t max_total_bytes =
+  const std::uint64_t max_decompressed_bytes =
       kBaseDecompressedLimitBytes + 4 * (payload_bytes + max_value_size_bytes);
-  std::uint64_t total_bytes = 0;
+  std::uint64_t decompressed_bytes = 0;
   const std::uint8_t rdb_type = payload_reader->read_byte();
   std::uint64_t element_count = 1;
   std::size_t longest_element_bytes = 0;
@@ -331,13 +333,13 @@ inline bool is_valid_payload(PayloadReader& payload_reader, std::size_t payload_
     element_count = 0;
     for (backup::Element element; element_reader.next(element); ++element_count) {
       longest_element_bytes = std::max(longest_element_bytes, element.longest_argument_bytes());
-      total_bytes += element.name.size() + element.value.size() + kOverheadPerElementBytes;
-      if (total_bytes > max_total_bytes) return false;
+      decompressed_bytes += element.name.size() + element.value.size() + kOverheadPerElementBytes;
+      if (decompressed_bytes > max_decompressed_bytes) return false;
     }
   } else {
-    std::string text;
-    payload_reader->read_string(text);
-    longest_element_bytes = text.size();
+    std::string string_value;
+    payload_reader->read_string(string_value);
+    longest_element_bytes = string_value.size();
     if (rdb_type != 0) return false;
   }
   return payload_reader->is_valid() && payload_reader->reached_end() && element_count > 0 &&
@@ -594,12 +596,12 @@ inline void restore_value(WriteCall& call, std::string_view rdb_value,
                           std::optional<std::uint64_t> expires_at_ms) {
   dump_payloads::PayloadReader payload_reader(rdb_value, call.max_value_size_bytes);
   const std::uint8_t rdb_type = payload_reader->read_byte();
-  const std::uint64_t rdb_version = backup::dump_payload_version(call.args[3]);
+  const std::uint64_t rdb_version = backup::dump_payload_rdb_version(call.args[3]);
   const auto collection_type = backup::RdbElementReader::collection_type_of(rdb_type, rdb_version);
   if (!collection_type) {
-    std::string text;
-    payload_reader->read_string(text);
-    return call.keyspace->put(call.args[1], text, expires_at_ms);
+    std::string string_value;
+    payload_reader->read_string(string_value);
+    return call.keyspace->put(call.args[1], string_value, expires_at_ms);
   }
   backup::RdbElementReader element_reader(*payload_reader, rdb_type, rdb_version);
   switch (*collection_type) {
@@ -652,9 +654,9 @@ inline void restore(WriteCall& call) {
   dump_payloads::PayloadReader payload_reader(*rdb_value, call.max_value_size_bytes);
   payload_reader->set_work_limit(max_work_units);
   payload_reader->charge_work(kWorkPerPayload + rdb_value->size());
-  const bool is_valid = dump_payloads::is_valid_payload(payload_reader, rdb_value->size(),
-                                                        backup::dump_payload_version(call.args[3]),
-                                                        call.max_value_size_bytes);
+  const bool is_valid = dump_payloads::is_valid_payload(
+      payload_reader, rdb_value->size(), backup::dump_payload_rdb_version(call.args[3]),
+      call.max_value_size_bytes);
   if (!is_valid && payload_reader->used_work_units() <= max_work_units)
     call.reply.error("ERR Bad data format");
   if (call.is_validation_only()) return;

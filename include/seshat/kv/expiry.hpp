@@ -62,12 +62,12 @@ struct ExpiryScanResult {
   // The earliest time at which a further key may expire; 0 if the scan has failed.
   std::uint64_t next_expiry_at_ms = 0;
   // For each of `keys`, the storage number of its database (DatabaseState::storage_number).
-  std::vector<std::uint32_t> storage_numbers = {};
+  std::vector<std::uint32_t> database_storage_numbers = {};
   ExpiryCursor first_key_cursor = {};  // index position of the first key found
   ExpiryCursor end_cursor = {};        // index position after the last key found
 
   // Returns how many log entries are needed to remove `keys`; see make_removal_operation().
-  [[nodiscard]] std::size_t removal_entry_count() const {
+  [[nodiscard]] std::size_t removal_log_entry_count() const {
     return (keys.size() + ExpiryScanRequest::kKeysPerLogEntry - 1) /
            ExpiryScanRequest::kKeysPerLogEntry;
   }
@@ -129,10 +129,10 @@ class ExpiryScheduler final : public Waiter {
     next_expiry_at_ms_ = expired_keys.next_expiry_at_ms;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = expired_keys.first_key_cursor;
     scan_end_cursor_ = expired_keys.end_cursor;
-    removal_entries_in_flight_ = expired_keys.removal_entry_count();
+    removal_proposals_in_flight_ = expired_keys.removal_log_entry_count();
     unremoved_key_count_ = expired_keys.keys.size();
     was_removal_slow_ = false;
-    if (removal_entries_in_flight_ == 0) end_scan();
+    if (removal_proposals_in_flight_ == 0) end_scan();
   }
   // Returns whether more expired keys remain. If so, call begin_scan_if_due() at once.
   [[nodiscard]] bool has_more_expired_keys() const { return state_ == State::kHasMore; }
@@ -144,7 +144,7 @@ class ExpiryScheduler final : public Waiter {
     removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
     unremoved_key_count_ -= static_cast<std::size_t>(outcome.integer);
     was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
-    if (--removal_entries_in_flight_ == 0) end_scan();
+    if (--removal_proposals_in_flight_ == 0) end_scan();
   }
   // Does nothing, because this waiter waits only for proposals, never for reads.
   void on_read_allowed() override {}
@@ -153,7 +153,7 @@ class ExpiryScheduler final : public Waiter {
     // If the log is full, retry at once. Otherwise client writes would take all the log space that
     // becomes free.
     if (refusal == Refusal::kLogFull) next_round_at_ms_ = 0;
-    if (--removal_entries_in_flight_ == 0) end_scan();
+    if (--removal_proposals_in_flight_ == 0) end_scan();
   }
 
  private:
@@ -183,7 +183,7 @@ class ExpiryScheduler final : public Waiter {
   // The result of the last scan, and the progress in removing its keys.
   std::uint64_t next_expiry_at_ms_ = 0;
   ExpiryCursor scan_end_cursor_;
-  std::size_t removal_entries_in_flight_ = 0;
+  std::size_t removal_proposals_in_flight_ = 0;
   std::size_t unremoved_key_count_ = 0;
   bool was_removal_slow_ = false;
 };
@@ -199,17 +199,19 @@ inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 // storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
 inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
-                              const ExpiryScanRequest& scan_request, const AppliedState& state,
-                              const KeySet& unowned_keys, ExpiryScanResult& expired_keys) {
-  const char prefix = part_number == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
+                              const ExpiryScanRequest& scan_request,
+                              const AppliedState& applied_state, const KeySet& unowned_keys,
+                              ExpiryScanResult& expired_keys) {
+  const char row_key_prefix = part_number == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
   const std::size_t initial_key_count = expired_keys.keys.size();
   std::size_t obsolete_row_count = 0;
-  std::size_t key_bytes = 0;
+  std::size_t found_key_bytes = 0;
   expired_keys.end_cursor[part_number] = expiry_index_position(scan_request.expiry_cutoff_ms + 1);
   const auto stop_scan_at = [&](std::string_view row_key) {
-    expired_keys.next_expiry_at_ms = std::min(
-        expired_keys.next_expiry_at_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row_key), 1));
-    if (parse_expiry_time_ms(row_key) <= scan_request.expiry_cutoff_ms)
+    expired_keys.next_expiry_at_ms =
+        std::min(expired_keys.next_expiry_at_ms,
+                 std::max<std::uint64_t>(parse_row_key_expiry_ms(row_key), 1));
+    if (parse_row_key_expiry_ms(row_key) <= scan_request.expiry_cutoff_ms)
       expired_keys.end_cursor[part_number] = row_key.substr(1);
     return false;
   };
@@ -218,25 +220,25 @@ inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
     const std::string value_row_key = expiry_to_value_row_key(row_key);
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(value_row_key);
     if (!key_parts) return true;
-    const auto database = state.databases.find_by_storage_number(key_parts->storage_number);
-    if (!database || state.is_importing_database(*database) ||
+    const auto database = applied_state.databases.find_by_storage_number(key_parts->storage_number);
+    if (!database || applied_state.is_importing_database(*database) ||
         unowned_keys.contains(
-            key_unit_of(*database, static_cast<Slot>(key_parts->slot_and_hash >> 48))))
+            slot_or_database_of(*database, static_cast<Slot>(key_parts->slot_and_hash >> 48))))
       return ++obsolete_row_count <= kMaxObsoleteRowsPerScan || stop_scan_at(row_key);
     const std::size_t found_key_count = expired_keys.keys.size() - initial_key_count;
-    if (parse_expiry_time_ms(row_key) > scan_request.expiry_cutoff_ms ||
+    if (parse_row_key_expiry_ms(row_key) > scan_request.expiry_cutoff_ms ||
         found_key_count == scan_request.max_keys_per_index_part ||
-        key_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
+        found_key_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
       return stop_scan_at(row_key);
     if (found_key_count == 0) expired_keys.first_key_cursor[part_number] = row_key.substr(1);
-    key_bytes += key_parts->key.size();
+    found_key_bytes += key_parts->key.size();
     expired_keys.keys.emplace_back(key_parts->key);
-    expired_keys.storage_numbers.push_back(key_parts->storage_number);
+    expired_keys.database_storage_numbers.push_back(key_parts->storage_number);
     return true;
   };
-  const Lookup lookup = map.scan_with_tombstone_limit(
-      prefix + scan_request.start_cursor[part_number],
-      std::string(1, static_cast<char>(prefix + 1)), visit_index_row, stop_scan_at);
+  const Lookup lookup = map.scan_with_tombstone_callback(
+      row_key_prefix + scan_request.start_cursor[part_number],
+      std::string(1, static_cast<char>(row_key_prefix + 1)), visit_index_row, stop_scan_at);
   if (expired_keys.keys.size() == initial_key_count)
     expired_keys.first_key_cursor[part_number] = expired_keys.end_cursor[part_number];
   return lookup;
@@ -249,14 +251,14 @@ inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
   ExpiryScanResult expired_keys;
   expired_keys.next_expiry_at_ms = Keyspace::kNeverExpires;
   std::string row_buffer;
-  AppliedState state;
-  Lookup lookup = read_applied_state(map, row_buffer, state);
+  AppliedState applied_state;
+  Lookup lookup = read_applied_state(map, row_buffer, applied_state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
   for (std::size_t part_number = 0; part_number < scan_request.start_cursor.size(); ++part_number) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::scan_index_part(part_number, map, scan_request, state,
+      lookup = expiry_detail::scan_index_part(part_number, map, scan_request, applied_state,
                                               ownership.unowned_keys, expired_keys);
     }
   }
@@ -279,8 +281,8 @@ inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
       expired_keys.keys.size(), (removal_entry_number + 1) * ExpiryScanRequest::kKeysPerLogEntry);
   for (std::size_t i = removal_entry_number * ExpiryScanRequest::kKeysPerLogEntry;
        i < end_key_index; ++i) {
-    operation.arguments.push_back(
-        storage_number_texts.emplace_back(std::to_string(expired_keys.storage_numbers[i])));
+    operation.arguments.push_back(storage_number_texts.emplace_back(
+        std::to_string(expired_keys.database_storage_numbers[i])));
     operation.arguments.push_back(expired_keys.keys[i]);
   }
   return operation;

@@ -194,7 +194,7 @@ class FunctionStore {
   }
   // Adds a library. Its name and the names of its functions must not be in use.
   void add_library(FunctionLibrary library, std::string_view code) {
-    std::erase(obsolete_code_sha1s_, library.sha1);
+    std::erase(erased_library_sha1s_, library.sha1);
     added_sha1_code_pairs_.emplace_back(library.sha1, code);
     const auto insert_position =
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
@@ -204,7 +204,7 @@ class FunctionStore {
   bool erase_library(std::string_view library_name) {
     const auto found = std::ranges::find(libraries_, library_name, &FunctionLibrary::name);
     if (found == libraries_.end()) return false;
-    obsolete_code_sha1s_.push_back(found->sha1);
+    erased_library_sha1s_.push_back(found->sha1);
     libraries_.erase(found);
     return true;
   }
@@ -221,7 +221,7 @@ class FunctionStore {
   Batch& batch_;
   bool has_read_failed_ = false;
   std::vector<FunctionLibrary> libraries_;
-  std::vector<std::string> obsolete_code_sha1s_;
+  std::vector<std::string> erased_library_sha1s_;
   std::vector<std::pair<std::string, std::string>> added_sha1_code_pairs_;  // (SHA-1, code)
 };
 
@@ -231,7 +231,7 @@ inline bool FunctionStore::save() {
     function_store_detail::append_library(library, encoded_list);
   }
   if (encoded_list.size() > kMaxLibraryListBytes) return false;
-  for (const std::string& sha1 : obsolete_code_sha1s_)
+  for (const std::string& sha1 : erased_library_sha1s_)
     batch_.erase(function_store_detail::library_code_row_key(sha1));
   for (const auto& [sha1, code] : added_sha1_code_pairs_)
     batch_.put(function_store_detail::library_code_row_key(sha1), code);

@@ -427,10 +427,10 @@ inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::strin
   }
   add_if_enabled(kGenericEvents, names.removal_event, database, key);
   const std::size_t event_count = events_.size();
-  const bool is_out_of_order = event_count > 1 && events_[event_count - 1].name == "move_from" &&
-                               events_[event_count - 2].name == "move_to" &&
-                               events_[event_count - 2].index == entry_index_;
-  if (is_out_of_order) std::swap(events_[event_count - 1], events_[event_count - 2]);
+  const bool must_swap_move_events =
+      event_count > 1 && events_[event_count - 1].name == "move_from" &&
+      events_[event_count - 2].name == "move_to" && events_[event_count - 2].index == entry_index_;
+  if (must_swap_move_events) std::swap(events_[event_count - 1], events_[event_count - 2]);
 }
 
 }  // namespace seshat

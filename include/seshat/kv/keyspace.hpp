@@ -240,8 +240,8 @@ class Keyspace {
   // Returns how many bytes count towards the log entry's memory limit. All written bytes count. In
   // cluster version 1.0, a fraction of the bytes that were read and copied counts too.
   [[nodiscard]] std::uint64_t charged_memory_bytes() const {
-    const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
-    return written_bytes() + (counts_copies ? copied_bytes_ / kWriteToCopyCostRatio : 0);
+    const bool are_copied_bytes_charged = cluster_version() == ClusterVersion::k1_0;
+    return written_bytes() + (are_copied_bytes_charged ? copied_bytes_ / kWriteToCopyCostRatio : 0);
   }
   // Returns how much memory this log entry may use. `max_reply_bytes` is the size limit for the
   // entry's replies, and `max_memory_bytes` is the configured memory limit for one write.
@@ -314,9 +314,9 @@ class Keyspace {
     applied_state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(delta);
   }
   void adjust_expiring_key_count(std::int64_t delta) {
-    applied_state_.expiring_count += static_cast<std::uint64_t>(delta);
+    applied_state_.expiring_key_count += static_cast<std::uint64_t>(delta);
     if (selected_database_ == 0) return;
-    applied_state_.databases[selected_database_].expiring_count +=
+    applied_state_.databases[selected_database_].expiring_key_count +=
         static_cast<std::uint64_t>(delta);
   }
 
@@ -685,20 +685,20 @@ inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& new_value) {
   drop_pages_if_replaced(loaded_value_.data,
                          new_value.type == ValueType::kString ? "" : new_value.data);
   if (has_field_expiry_times(loaded_value_))
-    drop_pages_if_replaced(field_expiry_times(loaded_value_).encoded_sorted_set,
-                           field_expiry_times(new_value).encoded_sorted_set);
+    drop_pages_if_replaced(field_expiry_times(loaded_value_).encoded_fields_by_expiry,
+                           field_expiry_times(new_value).encoded_fields_by_expiry);
 }
 
 // Reports how many of the clients that are blocked on the loaded key should be woken. Removing a
 // stream wakes all of them, because a blocked XREADGROUP must then fail.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
-  const bool skips_wakeup = std::exchange(skips_next_stream_wakeup_, false);
+  const bool skips_stream_wakeup = std::exchange(skips_next_stream_wakeup_, false);
   if (type == ValueType::kStream) {
-    if (!skips_wakeup)
+    if (!skips_stream_wakeup)
       ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {1, true});
   } else if (loaded_row_exists_ && loaded_value_.type == ValueType::kStream) {
     ready_key_reports_->add_ready_key(selected_database_, loaded_key_,
-                                      {KeyReadiness::kWakeAllWaiters});
+                                      {KeyWakeup::kWakeAllWaiters});
   } else if (type == ValueType::kList || type == ValueType::kSortedSet) {
     ready_key_reports_->add_ready_key(selected_database_, loaded_key_,
                                       {collections::decode_element_count(data)});
@@ -724,9 +724,9 @@ inline collections::CollectionId Keyspace::new_collection_id(std::string_view ke
 
 // Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
-  std::uint64_t state = random_seed_ * kSplitmix64Step ^ applied_state_.time_ms;
-  state += random_call_count_++ * kSplitmix64Step;
-  return splitmix64(state);
+  std::uint64_t random_state = random_seed_ * kSplitmix64Step ^ applied_state_.time_ms;
+  random_state += random_call_count_++ * kSplitmix64Step;
+  return splitmix64(random_state);
 }
 
 // Renames a key by moving only its main row. The pages of a large collection are not moved, even if
@@ -767,7 +767,7 @@ inline void Keyspace::flush() {
   const DatabaseState database_state = database_state_of(applied_state_, selected_database_);
   if (database_state.key_count == 0) return;
   applied_state_.key_count -= database_state.key_count;
-  applied_state_.expiring_count -= database_state.expiring_count;
+  applied_state_.expiring_key_count -= database_state.expiring_key_count;
   if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
   assign_new_storage_number();
 }
@@ -786,8 +786,8 @@ inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t
   DatabaseState first_state = database_state_of(applied_state_, first_database);
   DatabaseState second_state = database_state_of(applied_state_, second_database);
   // Database 0 stores no key counts, because they are derived from the totals.
-  if (first_database == 0) second_state.key_count = second_state.expiring_count = 0;
-  if (second_database == 0) first_state.key_count = first_state.expiring_count = 0;
+  if (first_database == 0) second_state.key_count = second_state.expiring_key_count = 0;
+  if (second_database == 0) first_state.key_count = first_state.expiring_key_count = 0;
   report_all_keys_changed();
   record_key_creation();  // WATCH must treat the swapped keys as newly created
   applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;

@@ -40,7 +40,7 @@
 namespace seshat::outbox {
 
 // The first byte of the row keys that record which outbox commands have been executed.
-inline constexpr char kProgressKeyPrefix = '\x78';
+inline constexpr char kProgressRowPrefix = '\x78';
 
 [[nodiscard]] inline bool is_publish_command(std::span<const std::string_view> args) {
   return args.size() == 3 &&
@@ -55,23 +55,23 @@ inline constexpr char kProgressKeyPrefix = '\x78';
 }
 
 // Returns the slot (in database 0) or the database to which an outbox command belongs.
-[[nodiscard]] inline KeyUnit key_unit_of_command(std::uint32_t database,
-                                                 std::span<const std::string_view> args) {
-  return key_unit_of(database, slot_of_command(args));
+[[nodiscard]] inline SlotOrDatabase slot_or_database_of_command(
+    std::uint32_t database, std::span<const std::string_view> args) {
+  return slot_or_database_of(database, slot_of_command(args));
 }
 
 // Returns the row key of a DeliveryProgress. `unit` is the slot or database, and `source_table` is
 // the outbox table.
-[[nodiscard]] inline std::string delivery_progress_key(KeyUnit unit,
-                                                       std::string_view source_table) {
-  std::string key(1, kProgressKeyPrefix);
+[[nodiscard]] inline std::string delivery_progress_row_key(SlotOrDatabase unit,
+                                                           std::string_view source_table) {
+  std::string key(1, kProgressRowPrefix);
   append_big_endian(key, unit, 2);
   return key.append(source_table);
 }
 
-// Extracts the slot or database from `key`, which must be a result of delivery_progress_key().
-[[nodiscard]] inline KeyUnit key_unit_of_progress_key(std::string_view key) {
-  return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
+// Extracts the slot or database from `key`, which must be a result of delivery_progress_row_key().
+[[nodiscard]] inline SlotOrDatabase parse_slot_or_database(std::string_view key) {
+  return static_cast<SlotOrDatabase>(read_big_endian(key.substr(1, 2)));
 }
 
 // A decoded batch of outbox commands. Its views point into the arguments of a log entry.

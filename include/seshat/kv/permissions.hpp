@@ -76,7 +76,7 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   const std::string_view group = command.group;
   const bool is_sort = detail::is_one_of(command, detail::kSortCommands);
   const bool is_keyspace_command = group == "generic" && !has_flag(kConnectionCategory) && !is_sort;
-  const bool may_be_read_or_write =
+  const bool allows_read_write_categories =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
       detail::is_one_of(command, detail::kFunctionWriteCommands);
   const bool is_admin_command =
@@ -87,8 +87,8 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   };
   add_if(is_keyspace_command || detail::is_one_of(command, detail::kWholeDatabaseCommands),
          "@keyspace");
-  add_if(has_flag(kReadOnly) && may_be_read_or_write, "@read");
-  add_if(has_flag(kWrite) && may_be_read_or_write, "@write");
+  add_if(has_flag(kReadOnly) && allows_read_write_categories, "@read");
+  add_if(has_flag(kWrite) && allows_read_write_categories, "@write");
   add_if(group == "set" || is_sort, "@set");
   add_if(group == "sorted-set" || is_sort, "@sortedset");
   add_if(group == "list" || is_sort, "@list");
@@ -350,9 +350,10 @@ inline bool is_unsupported_redis_command(std::string_view name, CommandTable com
       "pfselftest", "psync", "replicaof", "restore-asking", "save", "script|debug", "slaveof"});
   // clang-format on
   const Command* parent_command = find_command(commands, name.substr(0, name.find('|')));
-  const bool is_help = parent_command != nullptr && !parent_command->subcommands.empty() &&
-                       strip_parent_command(name) == "help";
-  return is_help || std::ranges::count(kUnsupportedRedisCommands, name) != 0 ||
+  const bool is_help_subcommand = parent_command != nullptr &&
+                                  !parent_command->subcommands.empty() &&
+                                  strip_parent_command(name) == "help";
+  return is_help_subcommand || std::ranges::count(kUnsupportedRedisCommands, name) != 0 ||
          name.starts_with("debug|");
 }
 

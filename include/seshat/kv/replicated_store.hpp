@@ -149,7 +149,7 @@ class ReplicatedStore {
   virtual void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) = 0;
   // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
   // believe that this node is the master of those slots.
-  [[nodiscard]] virtual KeyUnitBitset recently_moved_slots() const = 0;
+  [[nodiscard]] virtual SlotAndDatabaseBitset recently_moved_slots() const = 0;
 
   // Returns whether this node may serve a read now (see Replica). `is_readonly_client` means that
   // the client sent READONLY, so a follower may serve the read.

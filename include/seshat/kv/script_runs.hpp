@@ -21,7 +21,7 @@
 //             entries. When the script ends, the rows that it read are read again in one step. If
 //             any has changed, the script runs again.
 // Threads:    any. Each thread that runs scripts has its own interpreter. A read on the event loop
-//             is limited to kMaxEventLoopSteps.
+//             is limited to kMaxEventLoopLuaSteps.
 #ifndef SESHAT_KV_SCRIPT_RUNS_HPP
 #define SESHAT_KV_SCRIPT_RUNS_HPP
 
@@ -143,7 +143,7 @@ inline Lookup reply_with_error(resp::Writer& reply, std::string_view text) {
 #ifdef SESHAT_WITH_LUA
 
 // How many Lua instructions a read-only script may run on the event loop. They take about 2 ms.
-inline constexpr std::int64_t kMaxEventLoopSteps = 500'000;
+inline constexpr std::int64_t kMaxEventLoopLuaSteps = 500'000;
 
 // Returns this thread's interpreter, set to follow the rules of `version`.
 inline script::Interpreter& thread_local_interpreter(
@@ -155,7 +155,7 @@ inline script::Interpreter& thread_local_interpreter(
 
 // Returns the RESP error reply if the script can't run, else "". Does not compile the script,
 // because that can take too long for the event loop.
-inline std::string validate_without_compiling(std::string_view body) {
+inline std::string validate_script_without_compiling(std::string_view body) {
   std::string error_reply;
   resp::Writer reply(error_reply, resp::Protocol::kResp3);
   const ParsedShebang shebang = parse_shebang(body);
@@ -229,8 +229,8 @@ inline std::string validate_without_compiling(std::string_view body) {
   if (!permission_error.empty()) return std::string(permission_error);
   const std::string_view scope_error = key_scope::find_script_scope_error(scope, *command, args);
   if (!scope_error.empty()) return std::string(scope_error);
-  const bool is_access_allowed = !is_read_only || !command->is_write();
-  return is_access_allowed ? "" : "ERR Write commands are not allowed from read-only scripts.";
+  const bool passes_read_only_check = !is_read_only || !command->is_write();
+  return passes_read_only_check ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
 
 // Builds a ScriptCall whose KEYS and ARGV come from the request `args`, which must be valid.
@@ -272,13 +272,13 @@ class BudgetedScriptHost : public script::ScriptHost {
     if (script_call_recorder_ != nullptr && command != nullptr)
       script_call_recorder_->record_call(command->name, selected_database(), args,
                                          reply.starts_with('-'));
-    const bool should_track_keys =
+    const bool should_record_read_keys =
         script_call_recorder_ != nullptr && script_call_recorder_->is_tracking_keys() &&
         command != nullptr && command->has_flag(kReadOnly) &&
         has_valid_arity(*command, args.size()) &&
         denial_reason_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
             DenialReason::kNone;
-    if (should_track_keys)
+    if (should_record_read_keys)
       for_each_key(*command, args,
                    [this](std::string_view key) { script_call_recorder_->record_key_read(key); });
     return may_continue;
@@ -314,11 +314,11 @@ class BudgetedScriptHost : public script::ScriptHost {
       return script_call_recorder_->record_cross_shard_marker(
           ScriptCallRecorder::kCrossDatabaseMarker);
     if (selected_database() != 0) return;
-    const KeyScope scope =
+    const KeyScope declared_scope =
         script_args.size() <= kFirstKeyPosition || script_args[kFirstKeyPosition - 1] == "0"
             ? KeyScope{KeyScope::Kind::kNone}
             : KeyScope{KeyScope::Kind::kSlot, slot_of(script_args[kFirstKeyPosition])};
-    if (!key_scope::find_script_scope_error(scope, *command, args).empty())
+    if (!key_scope::find_script_scope_error(declared_scope, *command, args).empty())
       script_call_recorder_->record_cross_shard_marker(ScriptCallRecorder::kCrossSlotMarker);
   }
 
@@ -452,14 +452,14 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
 // Charges the cost of compiling `script` to the log entry's work limit. The entry's first script is
 // free, and so are repeats of its recent scripts (see ScriptCompileTracker).
 inline void charge_compilation_work(Keyspace& keyspace, const script::ScriptCall& script) {
-  const script::Interpreter::CompileResult& compilation =
+  const script::Interpreter::CompileResult& compile_result =
       thread_local_interpreter().last_compile_result();
-  const std::uint64_t work_units = compilation.steps * kWorkPerLuaInstruction;
-  const std::uint64_t script_hash =
-      compilation.is_cached ? fnv1a(script.sha1) : keyspace.next_random();
-  if (keyspace.script_compile_tracker().record_script_run(script_hash)) {
+  const std::uint64_t work_units = compile_result.steps * kWorkPerLuaInstruction;
+  const std::uint64_t script_id =
+      compile_result.is_cached ? fnv1a(script.sha1) : keyspace.next_random();
+  if (keyspace.script_compile_tracker().record_script_run(script_id)) {
     (void)keyspace.rows().try_charge_work(work_units);
-  } else if (compilation.was_cache_miss) {
+  } else if (compile_result.was_cache_miss) {
     keyspace.script_compile_tracker().uncharged_work_units += work_units;
   }
 }
@@ -480,7 +480,7 @@ inline bool run_script_for_log_entry(const CommandToApply& invocation,
   if (!is_version_1_0 || invocation.budget->max_memory_bytes < limits.max_reply_bytes)
     limits.max_reply_bytes = invocation.budget->max_memory_bytes;
   if (invocation.max_memory_bytes != 0) limits.max_memory_bytes = invocation.max_memory_bytes;
-  limits.seed = static_cast<std::uint32_t>(keyspace.next_random());
+  limits.random_seed = static_cast<std::uint32_t>(keyspace.next_random());
   resp::Writer reply(invocation.reply, resp::Protocol::kResp3);
   const script::StopReason stop_reason =
       thread_local_interpreter(keyspace.cluster_version()).run(script, limits, host, reply);
@@ -609,14 +609,14 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
         read_call_.database_storage_numbers->storage_number(selected_database_);
     record_key_accesses(read_call_.key_access_times, *command, args, storage_number);
     ReadScratch scratch;
-    ReadCall call{budgeted_map_, args, 0, scratch, expiry_check_times_};
-    call.first_key_position = kNoKeyPosition;
-    call.database = selected_database_;
-    call.database_storage_number = storage_number;
-    call.is_in_transaction_or_script = true;
-    call.budget = {read_call_.budget.max_memory_bytes, Budget::kUnlimited,
-                   read_call_.budget.must_finish_quickly};
-    const Lookup lookup = command->read(call, writer);
+    ReadCall command_read_call{budgeted_map_, args, 0, scratch, expiry_check_times_};
+    command_read_call.first_key_position = kNoKeyPosition;
+    command_read_call.database = selected_database_;
+    command_read_call.database_storage_number = storage_number;
+    command_read_call.is_in_transaction_or_script = true;
+    command_read_call.budget = {read_call_.budget.max_memory_bytes, Budget::kUnlimited,
+                                read_call_.budget.must_finish_quickly};
+    const Lookup lookup = command->read(command_read_call, writer);
     if (budgeted_map_.is_over_budget()) return false;
     if (lookup != Lookup::kFound) return stop_script(lookup);
     // Stop the script if the command has exceeded its budget. A script that ran on the event loop
@@ -663,15 +663,15 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
   limits.must_finish_quickly = call.budget.must_finish_quickly;
-  limits.max_steps =
-      limits.must_finish_quickly ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
+  limits.max_steps = limits.must_finish_quickly ? kMaxEventLoopLuaSteps
+                                                : static_cast<std::int64_t>(call.max_steps);
   const BudgetedMap budgeted_map(
       map, static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
   ReadPathScriptHost host(call, budgeted_map, is_read_only);
   limits.max_reply_bytes = call.budget.max_memory_bytes;
   if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
-  limits.seed = static_cast<std::uint32_t>(call.expiry_check_times().latest_time_ms());
-  const std::size_t reply_start_offset = reply.size();
+  limits.random_seed = static_cast<std::uint32_t>(call.expiry_check_times().latest_time_ms());
+  const std::size_t reply_size_before_script = reply.size();
   const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
   const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
   if (host.stop_reason() == Lookup::kAbsent) lua.mark_as_known_to_write(script);
@@ -688,13 +688,13 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   if (map.is_read_set_unchanged() &&
       call.database_storage_numbers->is_unchanged_since(seqlock_version))
     return Lookup::kFound;
-  reply.cut_back(reply_start_offset);
+  reply.cut_back(reply_size_before_script);
   return Lookup::kNotInMemory;
 }
 
 #else
 
-inline std::string validate_without_compiling(std::string_view /*body*/) {
+inline std::string validate_script_without_compiling(std::string_view /*body*/) {
   return "-" + std::string(script::kLuaUnavailableError) + "\r\n";
 }
 

@@ -70,7 +70,7 @@ class ScriptStore {
       for (std::size_t i = 0; i < sha1_list.size(); i += kSha1Bytes) {
         batch_.erase(kScriptRowPrefix + sha1_list.substr(i, kSha1Bytes));
       }
-      if (!sha1_list.empty()) batch_.erase(sha1_list_key(origin));
+      if (!sha1_list.empty()) batch_.erase(sha1_list_row_key(origin));
     }
   }
   // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
@@ -80,7 +80,7 @@ class ScriptStore {
   static constexpr std::size_t kSha1Bytes = 20;
 
   // Returns the row key of the SHA-1 list for EVAL or for SCRIPT LOAD.
-  [[nodiscard]] static std::string sha1_list_key(Origin origin) {
+  [[nodiscard]] static std::string sha1_list_row_key(Origin origin) {
     return {kScriptRowPrefix, static_cast<char>(origin)};
   }
   [[nodiscard]] Lookup record_if_read_failed(Lookup lookup) {
@@ -89,7 +89,7 @@ class ScriptStore {
   }
   [[nodiscard]] std::string read_sha1_list(Origin origin) {
     std::string sha1_list;
-    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_key(origin), sha1_list));
+    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_row_key(origin), sha1_list));
     if (lookup != Lookup::kFound) sha1_list.clear();
     return sha1_list;
   }
@@ -119,14 +119,14 @@ inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origi
     const std::size_t sha1_offset = find_sha1_offset(eval_sha1s, sha1);
     if (sha1_offset != eval_sha1s.npos) {
       eval_sha1s.erase(sha1_offset, kSha1Bytes);
-      batch_.put(sha1_list_key(Origin::kEval), eval_sha1s);
+      batch_.put(sha1_list_row_key(Origin::kEval), eval_sha1s);
     }
   } else if (sha1_list.size() >= kMaxEvalScripts * kSha1Bytes) {
     batch_.erase(kScriptRowPrefix + sha1_list.substr(0, kSha1Bytes));
     sha1_list.erase(0, kSha1Bytes);
   }
   sha1_list += sha1;
-  batch_.put(sha1_list_key(origin), sha1_list);
+  batch_.put(sha1_list_row_key(origin), sha1_list);
   batch_.put(kScriptRowPrefix + std::string(sha1), body);
   return true;
 }

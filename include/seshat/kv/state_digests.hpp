@@ -39,17 +39,17 @@ class StateDigestTracker {
   // Restarts the digests at `state`. Called after the data is loaded from disk or from a snapshot.
   void reset_to_state(const AppliedState& state) {
     const Index applied_index = state.applied_index;
-    last_committed_interval_ = {{applied_index + 1, applied_index, 0},
-                                end_of_interval_ms(state.time_ms)};
+    interval_before_batch_ = {{applied_index + 1, applied_index, 0},
+                              end_of_interval_ms(state.time_ms)};
     begin_batch();
     const std::lock_guard lock(mutex_);
     published_finished_digests_.clear();
-    published_unfinished_digest_ = last_committed_interval_.digest;
+    published_unfinished_digest_ = interval_before_batch_.digest;
   }
   // Starts a batch of log entries. Discards the digests of entries applied after the last
   // publish_batch().
   void begin_batch() {
-    current_interval_ = last_committed_interval_;
+    current_interval_ = interval_before_batch_;
     digests_finished_in_batch_.clear();
     entry_changes_hash_ = 0;
   }
@@ -66,7 +66,7 @@ class StateDigestTracker {
     }
     constexpr std::uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
     const std::uint64_t packed_counts_and_time =
-        state.key_count << 32 ^ state.expiring_count ^ state.time_ms << 8;
+        state.key_count << 32 ^ state.expiring_key_count ^ state.time_ms << 8;
     digest.hash =
         folded_multiply(digest.hash + std::exchange(entry_changes_hash_, 0) + kGoldenRatio,
                         packed_counts_and_time ^ kGoldenRatio);
@@ -74,7 +74,7 @@ class StateDigestTracker {
   }
   // Makes the digests of the batch visible to recent_digests(). Called once the batch is committed.
   void publish_batch() {
-    last_committed_interval_ = current_interval_;
+    interval_before_batch_ = current_interval_;
     const std::lock_guard lock(mutex_);
     published_unfinished_digest_ = current_interval_.digest;
     if (digests_finished_in_batch_.empty()) return;
@@ -110,7 +110,7 @@ class StateDigestTracker {
   }
 
   // The unfinished digest interval as of the last committed batch.
-  DigestInterval last_committed_interval_{{Index{1}, Index{}, 0}};
+  DigestInterval interval_before_batch_{{Index{1}, Index{}, 0}};
   // The next three members describe the batch of log entries that is being applied.
   DigestInterval current_interval_;
   std::vector<StateDigest> digests_finished_in_batch_;

@@ -116,7 +116,7 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
   // Returns whether this node has deleted the shard's keys because the replica moved to another
   // node. May be called only before any entry is applied.
-  [[nodiscard]] bool is_replica_dropped() const { return state_.is_dropped; }
+  [[nodiscard]] bool is_replica_dropped() const { return state_.is_replica_dropped; }
   // Returns the storage number of each database, as of the last visible batch. Thread-safe.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
     return database_storage_numbers_;
@@ -201,20 +201,20 @@ class KeyValueStateMachine final : public StateMachine {
   // batch. An entry above kBatchEndingWorkThreshold is the last of its batch.
   static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
   static constexpr std::uint64_t kBatchEndingWorkThreshold = 2ULL << 20;
-  static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
+  static constexpr std::uint64_t kMaxBatchWorkUnits = 32ULL << 20;
   // The work limit for one entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
   // The work limit for a batch of log entries that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopBatchWorkLimit = 16ULL << 20;
   // The work charged for each RESP value in a transaction's replies. The charge covers parsing the
   // replies after the entry is applied.
-  static constexpr std::uint64_t kWorkPerReplyValue = 200;
+  static constexpr std::uint64_t kWorkUnitsPerReplyValue = 200;
   // Returns how many values a transaction's replies may contain, given their size limit.
   static constexpr std::uint64_t max_reply_value_count(std::uint64_t max_reply_bytes) {
     return std::max<std::uint64_t>(1 << 20, max_reply_bytes / 128);
   }
   // Longest error reply, except from scripts.
-  static constexpr std::size_t kMaxUncountedErrorBytes = 256;
+  static constexpr std::size_t kMaxShortErrorBytes = 256;
   AppliedState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation decoded_operation_;
@@ -300,8 +300,8 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
       return Error{"log entry " + std::to_string(entry.index.value) +
                    " can't be applied: " + outcome.error().text};
     }
-    const bool is_too_large = outcome->kind == Outcome::Kind::kLimitExceeded;
-    if (is_too_large) {
+    const bool has_exceeded_limit = outcome->kind == Outcome::Kind::kLimitExceeded;
+    if (has_exceeded_limit) {
       batch.roll_back();
       state = state_before_batch;
       // roll_back() has also undone the earlier log entries of this batch, so apply them again. The
@@ -316,7 +316,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     state.applied_term = entry.term;
     digest_tracker.add_entry_to_digest(state);
     cost.is_first_entry = false;
-    if (is_too_large || cost.must_end_batch) break;
+    if (has_exceeded_limit || cost.must_end_batch) break;
   }
   batch.put(state_row_key, codec::encode(state));
   return outcomes;
@@ -352,9 +352,9 @@ inline void KeyValueStateMachine::publish_applied_state() {
   may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
   const std::uint64_t batch_earliest_expiry_ms =
       std::exchange(earliest_expiry_in_batch_ms_, Keyspace::kNeverExpires);
-  std::uint64_t published_expiry_ms = earliest_new_expiry_ms_;
-  while (batch_earliest_expiry_ms < published_expiry_ms &&
-         !earliest_new_expiry_ms_.compare_exchange_weak(published_expiry_ms,
+  std::uint64_t published_earliest_expiry_ms = earliest_new_expiry_ms_;
+  while (batch_earliest_expiry_ms < published_earliest_expiry_ms &&
+         !earliest_new_expiry_ms_.compare_exchange_weak(published_earliest_expiry_ms,
                                                         batch_earliest_expiry_ms)) {
   }
 }
@@ -436,17 +436,17 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
   const std::string_view payload = detail::entry_payload(entry);
   const bool has_stored_access_state = access_state_writer_->version != 0;
-  const bool is_recording_move =
+  const bool is_recording_key_move =
       has_stored_access_state &&
       access_state_writer_->ownership->role == Ownership::Role::kSending &&
       move_change_recorder_.is_recording(access_state_writer_->ownership->move_number);
-  if (is_recording_move)
+  if (is_recording_key_move)
     move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
-  Keyspace keyspace(is_recording_move ? move_change_recorder_ : batch, state_, entry.index,
+  Keyspace keyspace(is_recording_key_move ? move_change_recorder_ : batch, state_, entry.index,
                     scratch_buffers_,
                     budget_for_operation(decoded_operation_, payload.size(),
                                          options.must_finish_quickly, cost.is_first_entry));
-  if (is_recording_move) keyspace.attach_observer(move_change_recorder_);
+  if (is_recording_key_move) keyspace.attach_observer(move_change_recorder_);
   if (has_stored_access_state)
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
   keyspace.attach_observer(ready_key_reports_);
@@ -454,7 +454,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   keyspace.attach_observer(key_access_times_);
   key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message);
   keyspace.attach_observer(key_event_collector_);
-  const bool is_reply_awaited = options.awaited.includes(entry.index);
+  const bool is_reply_awaited = options.awaited_entries.includes(entry.index);
   Result<Outcome> outcome =
       !has_stored_access_state || access_state_writer_.try_admit_entry(
                                       decoded_operation_, entry.index, keyspace.unbudgeted_rows())
@@ -495,19 +495,19 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
 
 inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& outcome,
                                                  const ApplyOptions& options, BatchCost& cost) {
-  const BudgetedBatch& rows = keyspace.rows();
-  const std::uint64_t counted_work_units =
-      std::min(rows.used_work_units(), rows.budget().max_work_units);
+  const BudgetedBatch& budgeted_rows = keyspace.rows();
+  const std::uint64_t charged_work_units =
+      std::min(budgeted_rows.used_work_units(), budgeted_rows.budget().max_work_units);
   const std::uint64_t work_units =
-      counted_work_units + keyspace.script_compile_tracker().uncharged_work_units;
-  outcome.was_slow = counted_work_units > kSlowEntryWorkThreshold;
+      charged_work_units + keyspace.script_compile_tracker().uncharged_work_units;
+  outcome.was_slow = charged_work_units > kSlowEntryWorkThreshold;
   cost.size_bytes +=
       outcome.reply.size() + outcome.called_commands.size() + keyspace.charged_memory_bytes();
   cost.work_units += work_units;
   const bool is_too_much_work =
       options.must_finish_quickly
           ? cost.work_units > kEventLoopBatchWorkLimit
-          : cost.work_units > kMaxBatchWork || work_units > kBatchEndingWorkThreshold;
+          : cost.work_units > kMaxBatchWorkUnits || work_units > kBatchEndingWorkThreshold;
   cost.must_end_batch = is_too_much_work || cost.size_bytes > options.max_batch_bytes;
 }
 
@@ -530,9 +530,9 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
     budget.max_work_units = kSlowEntryWorkThreshold;
   } else if (has_work_limit) {
     constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
-    const std::uint64_t step_limit =
+    const std::uint64_t max_lua_steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
-    budget.max_work_units = std::max(step_limit * kWorkPerLuaInstruction,
+    budget.max_work_units = std::max(max_lua_steps * kWorkPerLuaInstruction,
                                      kMaxValueCopies * operation.max_value_size_bytes);
   }
   return budget;
@@ -553,7 +553,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
     case OperationType::kTransaction:
       return run_transaction(context);
     case OperationType::kScripts: {
-      ScriptCallRecorder recorder(operation.is_monitored, operation.tracks_keys);
+      ScriptCallRecorder recorder(operation.is_monitored, operation.tracks_read_keys);
       if (is_reply_awaited) keyspace.attach_observer(recorder);
       Result<Outcome> outcome = run_transaction(context);
       if (outcome) outcome->called_commands = recorder.encode_report();
@@ -614,7 +614,7 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& co
       kv::apply_command({context.keyspace, args, max_value_size_bytes, reply, budget,
                          context.is_reply_awaited || budget != nullptr,
                          context.operation.max_key_size_bytes, resp::Protocol::kResp3,
-                         context.operation.permissions, context.operation.has_waited,
+                         context.operation.permissions, context.operation.is_blocking_retry,
                          context.operation.max_memory_bytes,
                          key_scope_of_command(context.operation.scope,
                                               context.keyspace.selected_database(), args),
@@ -652,7 +652,7 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
   std::uint64_t max_reply_bytes = context.operation.max_transaction_size_bytes;
   if (context.options.must_finish_quickly)
     max_reply_bytes = std::min(max_reply_bytes, context.options.max_batch_bytes);
-  const std::uint64_t max_total_bytes =
+  const std::uint64_t max_transaction_memory_bytes =
       context.keyspace.memory_limit_bytes(max_reply_bytes, context.operation.max_memory_bytes);
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
@@ -661,25 +661,27 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     context.keyspace.select(database);
     discarded_reply_buffer_.clear();
     std::string& reply = context.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
-    const std::size_t reply_start_offset = reply.size();
-    const std::uint64_t remaining_bytes = max_reply_bytes - reply_bytes;
-    const Budget budget{remaining_bytes, remaining_bytes * Keyspace::kWriteToCopyCostRatio};
+    const std::size_t reply_size_before_command = reply.size();
+    const std::uint64_t reply_bytes_left = max_reply_bytes - reply_bytes;
+    const Budget budget{reply_bytes_left, reply_bytes_left * Keyspace::kWriteToCopyCostRatio};
     const Result<void> executed = execute_command(context, args, reply, &budget);
     if (!executed) return executed.error();
-    const std::string_view new_reply = std::string_view(reply).substr(reply_start_offset);
+    const std::string_view command_reply =
+        std::string_view(reply).substr(reply_size_before_command);
     const bool is_version_1_0 = context.keyspace.cluster_version() == ClusterVersion::k1_0;
-    if (!new_reply.starts_with('-') ||
-        (!is_version_1_0 && new_reply.size() > kMaxUncountedErrorBytes))
-      reply_bytes += new_reply.size();
-    const std::uint64_t value_count = count_resp_values(new_reply);
-    (void)context.keyspace.rows().try_charge_work(kWorkPerReplyValue * value_count);
+    if (!command_reply.starts_with('-') ||
+        (!is_version_1_0 && command_reply.size() > kMaxShortErrorBytes))
+      reply_bytes += command_reply.size();
+    const std::uint64_t value_count = count_resp_values(command_reply);
+    (void)context.keyspace.rows().try_charge_work(kWorkUnitsPerReplyValue * value_count);
     reply_value_count += value_count;
     if (!is_version_1_0 && (reply_bytes > max_reply_bytes ||
                             reply_value_count > max_reply_value_count(max_reply_bytes)))
       context.keyspace.mark_limit_exceeded(Outcome::kReplyTooLarge);
     const bool is_over_limit =
         context.keyspace.has_exceeded_limit() || context.keyspace.is_over_budget();
-    if (!is_over_limit && reply_bytes + context.keyspace.charged_memory_bytes() <= max_total_bytes)
+    if (!is_over_limit &&
+        reply_bytes + context.keyspace.charged_memory_bytes() <= max_transaction_memory_bytes)
       continue;
     if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     return Outcome{.kind = Outcome::Kind::kLimitExceeded,
@@ -706,11 +708,11 @@ inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContex
 }
 
 inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryContext& context) {
-  const std::optional<outbox::CommandBatch> batch =
+  const std::optional<outbox::CommandBatch> outbox_batch =
       outbox::decode_command_batch(context.operation.arguments);
-  if (!batch) return Error{"the commands of an outbox are damaged"};
+  if (!outbox_batch) return Error{"the commands of an outbox are damaged"};
   std::map<std::string, outbox::DeliveryProgress> progress_by_key;
-  const auto load_progress = [&](const std::string& key) -> outbox::DeliveryProgress& {
+  const auto load_delivery_progress = [&](const std::string& key) -> outbox::DeliveryProgress& {
     const auto [progress_entry, is_new] = progress_by_key.try_emplace(key);
     std::string row;
     const Lookup lookup = is_new ? context.keyspace.rows().get(key, row) : Lookup::kAbsent;
@@ -718,15 +720,17 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) context.keyspace.mark_read_failed();
     return progress_entry->second;
   };
-  std::uint64_t max_bytes = context.operation.max_transaction_size_bytes;
+  std::uint64_t max_script_reply_bytes = context.operation.max_transaction_size_bytes;
   if (context.options.must_finish_quickly)
-    max_bytes = std::min(max_bytes, context.options.max_batch_bytes);
-  const Budget script_budget{max_bytes,
-                             max_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
-  for (const auto& [id, database, args] : batch->rows) {
-    outbox::DeliveryProgress& progress = load_progress(outbox::delivery_progress_key(
-        outbox::key_unit_of_command(database, args), batch->source_table));
-    if (context.keyspace.is_over_budget() || !progress.try_mark_executed(batch->batch_number, id))
+    max_script_reply_bytes = std::min(max_script_reply_bytes, context.options.max_batch_bytes);
+  const Budget script_budget{
+      max_script_reply_bytes,
+      max_script_reply_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
+  for (const auto& [id, database, args] : outbox_batch->rows) {
+    outbox::DeliveryProgress& progress = load_delivery_progress(outbox::delivery_progress_row_key(
+        outbox::slot_or_database_of_command(database, args), outbox_batch->source_table));
+    if (context.keyspace.is_over_budget() ||
+        !progress.try_mark_executed(outbox_batch->batch_number, id))
       continue;
     if (outbox::is_publish_command(args)) {
       context.keyspace.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
@@ -743,26 +747,26 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
       return Outcome{Outcome::Kind::kLimitExceeded, 0, {}};
     }
     if (has_scripts(context.operation.type))
-      (void)context.keyspace.rows().try_charge_work(kWorkPerReplyValue *
+      (void)context.keyspace.rows().try_charge_work(kWorkUnitsPerReplyValue *
                                                     count_resp_values(discarded_reply_buffer_));
     progress.record_if_error(discarded_reply_buffer_);
   }
   Outcome outcome{Outcome::Kind::kReply};
   for (const auto& [key, progress] : progress_by_key) {
     context.keyspace.rows().put(key, progress.serialize());
-    outcome.reply += progress.errors_of_batch(batch->batch_number);
+    outcome.reply += progress.errors_of_batch(outbox_batch->batch_number);
   }
   return outcome;
 }
 
 // Removes the listed keys that have expired by the state machine's clock. Skips a key if its
-// database was flushed in the meantime. Stops at kMaxBatchWork and leaves the remaining keys to a
-// later entry.
+// database was flushed in the meantime. Stops at kMaxBatchWorkUnits and leaves the remaining keys
+// to a later entry.
 inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation& operation,
                                                                  Keyspace& keyspace) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
-  while (!in.at_end() && keyspace.rows().used_work_units() <= kMaxBatchWork) {
+  while (!in.at_end() && keyspace.rows().used_work_units() <= kMaxBatchWorkUnits) {
     const auto storage_number = in.take_number<std::uint32_t>();
     const auto key_argument = in.take_arguments(1);
     if (in.failed()) return Error{"an expired key has no database"};
@@ -777,7 +781,7 @@ inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation
       continue;
     }
     outcome.integer += keyspace.remove_if_expired(key_argument[0]) ? 1 : 0;
-    while (keyspace.rows().used_work_units() <= kMaxBatchWork &&
+    while (keyspace.rows().used_work_units() <= kMaxBatchWorkUnits &&
            keyspace.remove_expired_fields(key_argument[0])) {
     }
   }

@@ -265,12 +265,12 @@ class ArgumentReader {
   const std::size_t line_end_offset = replies.find("\r\n");
   if (replies.starts_with('$') && !replies.starts_with("$-") &&
       line_end_offset != std::string_view::npos) {
-    const auto value_size_bytes = resp::parse_integer(replies.substr(1, line_end_offset - 1));
+    const auto bulk_string_bytes = resp::parse_integer(replies.substr(1, line_end_offset - 1));
     const std::size_t remaining_bytes = replies.size() - line_end_offset;
-    raft::require(value_size_bytes && *value_size_bytes >= 0 &&
-                      static_cast<std::size_t>(*value_size_bytes) + 4 <= remaining_bytes,
+    raft::require(bulk_string_bytes && *bulk_string_bytes >= 0 &&
+                      static_cast<std::size_t>(*bulk_string_bytes) + 4 <= remaining_bytes,
                   "the reply of a transaction is incomplete");
-    first_reply_bytes = line_end_offset + 2 + static_cast<std::size_t>(*value_size_bytes) + 2;
+    first_reply_bytes = line_end_offset + 2 + static_cast<std::size_t>(*bulk_string_bytes) + 2;
   } else {
     resp::ReplyParser parser(resp::Limits::none());
     const resp::Status status = parser.parse(replies);
@@ -288,9 +288,10 @@ class ArgumentReader {
   std::uint64_t count = 0;
   for (std::size_t offset = 0; offset < replies.size(); ++count) {
     const std::size_t line_end = std::min(replies.find('\r', offset), replies.size());
-    const bool has_payload = replies[offset] == '$' || replies[offset] == '=';
+    const bool is_length_prefixed = replies[offset] == '$' || replies[offset] == '=';
     const auto payload_bytes =
-        has_payload ? resp::parse_integer(replies.substr(offset + 1, line_end - offset - 1)) : -1;
+        is_length_prefixed ? resp::parse_integer(replies.substr(offset + 1, line_end - offset - 1))
+                           : -1;
     offset = line_end + 2 + (payload_bytes >= 0 ? static_cast<std::size_t>(*payload_bytes) + 2 : 0);
   }
   return count;

@@ -194,9 +194,10 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
   const std::size_t tilde_position = rule.find('~');
   if (tilde_position == rule.npos) return kSyntaxError;
   for (const char c : rule.substr(1, tilde_position == 0 ? 0 : tilde_position - 1)) {
-    bool& access_flag = to_lower(c) == 'r' ? new_pattern.allows_read : new_pattern.allows_write;
-    if ((to_lower(c) != 'r' && to_lower(c) != 'w') || access_flag) return kSyntaxError;
-    access_flag = true;
+    bool& read_or_write_flag =
+        to_lower(c) == 'r' ? new_pattern.allows_read : new_pattern.allows_write;
+    if ((to_lower(c) != 'r' && to_lower(c) != 'w') || read_or_write_flag) return kSyntaxError;
+    read_or_write_flag = true;
   }
   if (tilde_position == 0) new_pattern.allows_read = new_pattern.allows_write = true;
   new_pattern.pattern = rule.substr(tilde_position + 1);
@@ -236,7 +237,8 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 
 // Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
 [[nodiscard]] inline std::string_view apply_selector_rule(
-    Selector& selector, std::string_view rule, const CommandNameValidator& validate_name = {}) {
+    Selector& selector, std::string_view rule,
+    const CommandNameValidator& validate_command_name = {}) {
   const auto rule_is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule_is("allkeys") || rule_is("~*") || rule_is("resetkeys")) {
     selector.allows_all_keys = !rule_is("resetkeys");
@@ -254,7 +256,7 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
     const std::string name = to_lower(rule.substr(1));
     if (name.empty() || has_whitespace_or_nul(name)) return kUnknownCommandError;
     const std::string_view error =
-        validate_name ? validate_name(name, rule[0] == '+') : std::string_view();
+        validate_command_name ? validate_command_name(name, rule[0] == '+') : std::string_view();
     if (!error.empty()) return error;
     detail::add_command_rule(selector, rule[0], name);
   } else {
@@ -275,15 +277,15 @@ inline bool is_password_hash(std::string_view text) {
 
 // Applies an ACL rule that adds or removes a password. Returns an error text, or an empty string.
 inline std::string_view apply_password_rule(User& user, std::string_view rule) {
-  const std::string hashed_rule = with_hashed_password(rule);
-  const std::string hash = hashed_rule.substr(1);
+  const std::string rule_with_password_hash = with_hashed_password(rule);
+  const std::string hash = rule_with_password_hash.substr(1);
   if (!is_password_hash(hash)) {
     return "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
            "characters";
   }
   const auto stored_hash = std::ranges::find(user.password_hashes, hash);
   const bool is_stored = stored_hash != user.password_hashes.end();
-  if (hashed_rule.starts_with('!')) {
+  if (rule_with_password_hash.starts_with('!')) {
     if (!is_stored) return "The password you are trying to remove from the user does not exist";
     user.password_hashes.erase(stored_hash);
     return {};
@@ -295,10 +297,11 @@ inline std::string_view apply_password_rule(User& user, std::string_view rule) {
 
 // Adds a selector from a rule such as "(+set ~a*)". Returns an error text, or an empty string.
 inline std::string_view add_selector(User& user, std::string_view rule,
-                                     const CommandNameValidator& validate_name) {
+                                     const CommandNameValidator& validate_command_name) {
   Selector selector;
   for (const std::string_view selector_rule : split(rule.substr(1, rule.size() - 2), " ")) {
-    const std::string_view error = apply_selector_rule(selector, selector_rule, validate_name);
+    const std::string_view error =
+        apply_selector_rule(selector, selector_rule, validate_command_name);
     if (!error.empty()) return error;
   }
   user.selectors.push_back(std::move(selector));
@@ -307,7 +310,7 @@ inline std::string_view add_selector(User& user, std::string_view rule,
 
 // Applies one rule of ACL SETUSER to `user`. Returns an error text, or "" on success.
 inline std::string_view apply_user_rule(User& user, std::string_view rule,
-                                        const CommandNameValidator& validate_name) {
+                                        const CommandNameValidator& validate_command_name) {
   const auto rule_is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule.empty()) return {};
   if (rule_is("on") || rule_is("off")) {
@@ -326,9 +329,9 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
   } else if (std::string_view("><#!").find(rule[0]) != std::string_view::npos) {
     return apply_password_rule(user, rule);
   } else if (rule.size() > 1 && rule.starts_with('(') && rule.ends_with(')')) {
-    return add_selector(user, rule, validate_name);
+    return add_selector(user, rule, validate_command_name);
   } else {
-    return apply_selector_rule(user.selectors[0], rule, validate_name);
+    return apply_selector_rule(user.selectors[0], rule, validate_command_name);
   }
   return {};
 }
@@ -338,10 +341,11 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
 // Applies ACL rules to `user`. If a rule is invalid, returns its error and leaves `user` unchanged.
 [[nodiscard]] inline std::optional<RuleError> apply_user_rules(
     User& user, std::span<const std::string_view> rules,
-    const CommandNameValidator& validate_name = {}) {
+    const CommandNameValidator& validate_command_name = {}) {
   User changed_user = user;
   for (const std::string_view rule : rules) {
-    const std::string_view error = detail::apply_user_rule(changed_user, rule, validate_name);
+    const std::string_view error =
+        detail::apply_user_rule(changed_user, rule, validate_command_name);
     if (!error.empty()) return RuleError{std::string(rule), error};
   }
   user = std::move(changed_user);
@@ -480,7 +484,7 @@ namespace user_store_detail {
 inline constexpr char kUserRowPrefix = '\x70';
 inline constexpr std::string_view kFormatVersionLine = "1\n";
 
-inline std::string user_list_key() { return {kUserRowPrefix, '\0'}; }
+inline std::string user_list_row_key() { return {kUserRowPrefix, '\0'}; }
 inline std::string user_row_key(std::string_view name) {
   return std::string{kUserRowPrefix, '\1'} + std::string(name);
 }
@@ -511,12 +515,12 @@ class UserRows {
     return value;
   }
   [[nodiscard]] std::vector<std::string> read_user_names() {
-    return split_user_names(get(user_list_key()).value_or(""));
+    return split_user_names(get(user_list_row_key()).value_or(""));
   }
   void write_user_names(const std::vector<std::string>& names) {
     std::string text;
     for (const std::string& name : names) text += name + "\n";
-    batch_.put(user_list_key(), text);
+    batch_.put(user_list_row_key(), text);
   }
 
  private:
@@ -634,7 +638,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
   namespace detail = user_store_detail;
   change_queue.begin_batch_of_all_users();
   std::string encoded_names;
-  const Lookup lookup = map.get(detail::user_list_key(), encoded_names);
+  const Lookup lookup = map.get(detail::user_list_row_key(), encoded_names);
   if (lookup == Lookup::kAbsent) return {};
   if (lookup != Lookup::kFound) return Error{"the users can't be read: the disk failed"};
   std::string row;

@@ -78,7 +78,7 @@ class BackupRecordReader {
   [[nodiscard]] Result<backup::BackupInfo> load_snapshot_info() {
     const Result<AppliedState> state = detail::read_applied_state(*snapshot_, kAppliedStateRowKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
-    if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
+    if (state->is_replica_dropped) return Error{"ERR a replica was just moved away; try again"};
     last_write_time_ms_ = state->time_ms;
     databases_ = state->databases;
     if (!read_ownership(*snapshot_, key_ownership_)) return Error{"ERR storage failure"};
@@ -100,7 +100,7 @@ class BackupRecordReader {
   [[nodiscard]] bool is_snapshot_consistent(TransactionId write_pause_transaction_id) const {
     std::string row;
     if (write_pause_transaction_id == TransactionId{})
-      return key_ownership_.unowned_keys.empty() && !key_ownership_.is_closed;
+      return key_ownership_.unowned_keys.empty() && !key_ownership_.are_keys_closed;
     return snapshot_->get(transaction_row_key(write_pause_transaction_id), row) == Lookup::kFound;
   }
   // Makes read_next_chunk() also return the ACL users.
@@ -110,16 +110,17 @@ class BackupRecordReader {
   // left. Skips keys that had expired by the time of the snapshot's last write.
   [[nodiscard]] Result<std::string> read_next_chunk(std::size_t target_bytes) {
     std::string records;
-    bool is_damaged = !append_user_records(target_bytes, records) ||
-                      (includes_functions_ && !append_library_records(target_bytes, records));
-    bool has_more = false;
+    bool is_damaged =
+        !append_user_records(target_bytes, records) ||
+        (includes_functions_ && !append_function_library_records(target_bytes, records));
+    bool has_more_rows = false;
     std::string_view unsupported_type;
     const std::string end_row_key(1, kDatabaseValueRowPrefix + 1);
     const Lookup lookup = snapshot_->scan(
         next_row_key_, end_row_key, [&](std::string_view row_key, std::string_view encoded_value) {
           const auto pause_scan_here = [&] {
             next_row_key_ = row_key;
-            has_more = true;
+            has_more_rows = true;
             return false;
           };
           if (records.size() >= target_bytes) return pause_scan_here();
@@ -131,7 +132,8 @@ class BackupRecordReader {
           const std::optional<std::uint32_t> database =
               databases_.find_by_storage_number(key_parts->storage_number);
           if (!database) return true;  // the row's database was flushed
-          if (key_ownership_.unowned_keys.contains(key_unit_of(*database, slot_of(key_parts->key))))
+          if (key_ownership_.unowned_keys.contains(
+                  slot_or_database_of(*database, slot_of(key_parts->key))))
             return true;
           const auto type = has_field_expiry_times(*value) ? backup::RecordType::kExpiringHash
                                                            : backup_record_type_of(value->type);
@@ -161,7 +163,7 @@ class BackupRecordReader {
                    std::string(unsupported_type) +
                    ": delete them, or copy the data directory of a stopped node"};
     }
-    if (!has_more) next_row_key_ = end_row_key;
+    if (!has_more_rows) next_row_key_ = end_row_key;
     return records;
   }
 
@@ -184,14 +186,15 @@ class BackupRecordReader {
   }
 
   // Appends the remaining function libraries, up to `target_bytes`. Returns false on a read error.
-  [[nodiscard]] bool append_library_records(std::size_t target_bytes, std::string& records) {
+  [[nodiscard]] bool append_function_library_records(std::size_t target_bytes,
+                                                     std::string& records) {
     std::vector<FunctionLibrary> libraries;
     const Lookup lookup = read_libraries(*snapshot_, libraries);
     if (lookup == Lookup::kAbsent) return true;
-    for (; next_library_index_ < libraries.size() && records.size() < target_bytes;
-         ++next_library_index_) {
+    for (; next_function_library_index_ < libraries.size() && records.size() < target_bytes;
+         ++next_function_library_index_) {
       std::string code;
-      const std::string& sha1 = libraries[next_library_index_].sha1;
+      const std::string& sha1 = libraries[next_function_library_index_].sha1;
       if (read_library_code(*snapshot_, sha1, code) != Lookup::kFound) return false;
       backup::append_record({0, backup::RecordType::kLibrary, {}, code}, records);
     }
@@ -259,7 +262,7 @@ class BackupRecordReader {
   DatabaseStates databases_;
   // The shard's record of which keys it owns. The backup skips all other keys.
   Ownership key_ownership_;
-  std::size_t next_library_index_ = 0;
+  std::size_t next_function_library_index_ = 0;
   std::string next_row_key_{kValueRowPrefix};
   std::uint64_t next_element_index_ = 0;  // position within the collection at `next_row_key_`
 };
@@ -285,7 +288,7 @@ class BackupService final : public BackupSource {
  public:
   static constexpr std::size_t kMaxConcurrentBackups = 2;
   // The maximum number of backups on other nodes that may read this node's shards at the same time.
-  static constexpr std::size_t kMaxPeerBackups = 64;
+  static constexpr std::size_t kMaxBackupsServedToPeers = 64;
   // A backup ends if its client requests nothing for this long.
   static constexpr std::uint64_t kClientIdleTimeoutMs = 60'000;
   static constexpr std::size_t kChunkSizeBytes = 256 << 10;
@@ -318,7 +321,7 @@ class BackupService final : public BackupSource {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.has_shard_map())
       return done(Error{environment_.format_refusal_error(kFirstDataGroup, Refusal::kNotLeader)});
-    if (starting_backup_count_ + active_backups_.size() - count_peer_backups() >=
+    if (starting_backup_count_ + active_backups_.size() - count_backups_served_to_peers() >=
         kMaxConcurrentBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxConcurrentBackups) +
@@ -435,7 +438,7 @@ class BackupService final : public BackupSource {
     std::deque<LocalGroupBackup> local_groups;
     // catch-ups, RPCs or snapshots that have not completed yet.
     std::size_t pending_start_step_count = 0;
-    std::size_t next_group_index = 0;
+    std::size_t next_local_group_index = 0;
     // The peers that still have shard data to send. Each value is that peer's id for this backup.
     std::map<NodeId, std::uint64_t> backup_id_by_peer;
     backup::BackupInfo remote_shards_info;
@@ -457,17 +460,18 @@ class BackupService final : public BackupSource {
     constexpr std::uint64_t kLeaderWaitTimeoutMs = 2'000;
     const auto finish_or_retry = [=, this](Result<StartedBackup> start_result) {
       if (start_result || is_stopping_) return done(std::move(start_result));
-      const bool awaits_leader = start_result.error().text.starts_with("CLUSTERDOWN") &&
-                                 !environment_.routing.is_unsharded_cluster() &&
-                                 environment_.clock.now_ms() < started_at_ms + kLeaderWaitTimeoutMs;
+      const bool should_wait_for_leader =
+          start_result.error().text.starts_with("CLUSTERDOWN") &&
+          !environment_.routing.is_unsharded_cluster() &&
+          environment_.clock.now_ms() < started_at_ms + kLeaderWaitTimeoutMs;
       const bool should_retry =
-          awaits_leader || (start_result.error().text == kInconsistentSnapshotError &&
-                            attempt_number < kMaxAttempts);
+          should_wait_for_leader || (start_result.error().text == kInconsistentSnapshotError &&
+                                     attempt_number < kMaxAttempts);
       if (!should_retry) return done(std::move(start_result));
       ++starting_backup_count_;
       retries_for_next_tick_.emplace_back([=, this] {
         --starting_backup_count_;
-        begin_backup_attempt(done, awaits_leader ? attempt_number : attempt_number + 1,
+        begin_backup_attempt(done, should_wait_for_leader ? attempt_number : attempt_number + 1,
                              started_at_ms);
       });
     };
@@ -506,7 +510,7 @@ class BackupService final : public BackupSource {
   }
   // Returns how many running backups were requested by other nodes. Such a backup is recognized by
   // its groups: unlike a client's backup, it never includes the first data group.
-  [[nodiscard]] std::size_t count_peer_backups() const {
+  [[nodiscard]] std::size_t count_backups_served_to_peers() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
       return job.second.local_groups.front().id != kFirstDataGroup;
     }));
@@ -584,9 +588,10 @@ class BackupService final : public BackupSource {
   // Returns the next chunk of records from the local groups, or "" at the end. Runs on
   // `backup_thread_`.
   [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
-    for (; job.next_group_index < job.local_groups.size(); ++job.next_group_index) {
+    for (; job.next_local_group_index < job.local_groups.size(); ++job.next_local_group_index) {
       Result<std::string> chunk =
-          job.local_groups[job.next_group_index].record_reader->read_next_chunk(kChunkSizeBytes);
+          job.local_groups[job.next_local_group_index].record_reader->read_next_chunk(
+              kChunkSizeBytes);
       if (!chunk || !chunk->empty()) return chunk;
     }
     return std::string();
@@ -682,7 +687,7 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
     return send_reply({.error_text = "ERR a replica was just moved away; try again"});
   }
   if (step.kind == StepKind::kBegin) {
-    if (step.shards.empty() || count_peer_backups() >= kMaxPeerBackups) {
+    if (step.shards.empty() || count_backups_served_to_peers() >= kMaxBackupsServedToPeers) {
       return send_reply(
           {.error_text = "ERR busy: too many backups are being read from this cluster"});
     }

@@ -56,14 +56,14 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return pending_elections_.update(environment_.groups, environment_.lifecycle.is_serving());
   }
   // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
-  void release_backups() { backup_service_.reset(); }
+  void end_all_backups() { backup_service_.reset(); }
   // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t client_read_count() const { return client_read_count_; }
   [[nodiscard]] bool is_idle() const {
     return shard_change_waiters_.empty() && transaction_coordinator_.is_idle();
   }
   void tick() {
-    std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards_with_transactions;
+    std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards_with_open_transactions;
     for (const Shard* shard : environment_.groups.shards()) {
       const std::shared_ptr<const ShardAccessState>& shard_access_state =
           shard->access_state().current();
@@ -73,11 +73,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       const bool is_caught_up =
           shard->raft().leader() != NodeId{} &&
           shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
-      shards_with_transactions.push_back(
+      shards_with_open_transactions.push_back(
           {shard->id(), shard_access_state, shard->raft().is_leader(), is_caught_up});
     }
     wake_shard_change_waiters(true);
-    transaction_coordinator_.tick(shards_with_transactions);
+    transaction_coordinator_.tick(shards_with_open_transactions);
   }
 
   // Schedules the callbacks that were registered with run_on_shard_change_or_tick(). If `is_tick`
@@ -102,7 +102,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       recently_moved_slots_ =
           recently_moved_slots() |
           (KeySet{previous_shard.slots} - current_shard->owned_keys()).to_bitset();
-      moved_slots_expire_at_ms_ = environment_.clock.now_ms() + Shard::kMaxScanDurationMs;
+      moved_slots_expire_at_ms_ = environment_.clock.now_ms() + Shard::kMaxClientScanDurationMs;
     }
   }
 
@@ -127,7 +127,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     bool has_pause_ended = std::erase_if(write_paused_groups_, can_forward_more_writes) != 0;
     for (const auto& shard : environment_.groups.shards())
       has_pause_ended = shard->try_end_write_pause() || has_pause_ended;
-    if (version_wait_deadline_ms_ != 0 && !should_wait_for_upgrade())
+    if (upgrade_wait_deadline_ms_ != 0 && !should_wait_for_upgrade())
       has_pause_ended = std::exchange(is_version_upgrade_pending_, false) || has_pause_ended;
     return pending_elections_.take_leader_wait_ended_flag() || has_pause_ended;
   }
@@ -182,10 +182,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       waiter.on_failed(Refusal::kRequestTooLarge);
       return {};
     }
-    const bool is_triggered_by_read = operation.type == OperationType::kAdvanceClock ||
-                                      operation.type == OperationType::kTrackRemovals;
+    const bool is_write_triggered_by_read = operation.type == OperationType::kAdvanceClock ||
+                                            operation.type == OperationType::kTrackRemovals;
     if ((!environment_.lifecycle.is_stopping || is_transaction_cleanup_step(operation)) &&
-        can_forward_to_leader(group) && (is_triggered_by_read || should_forward_request(waiter))) {
+        can_forward_to_leader(group) &&
+        (is_write_triggered_by_read || should_forward_request(waiter))) {
       return {{},
               request_forwarder_.forward_write(group, codec::encode(operation), waiter,
                                                operation.type)};
@@ -198,8 +199,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
-    Operation limited_operation = operation;
-    if (!environment_.write_limits.try_fit_to_cluster_limits(limited_operation))
+    Operation operation_within_limits = operation;
+    if (!environment_.write_limits.try_fit_to_cluster_limits(operation_within_limits))
       return waiter.on_failed(Refusal::kRequestTooLarge);
     // Postpone a retry while this node's shard map may be stale. With a stale map, each attempt
     // would lock keys in one shard and then be refused by another shard.
@@ -207,7 +208,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (waited_ms != 0 &&
         (system_raft.last_applied() < system_raft.commit_index() || system_raft.disk_stalled()))
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
-    transaction_coordinator_.try_commit(limited_operation, waited_ms, waiter);
+    transaction_coordinator_.try_commit(operation_within_limits, waited_ms, waiter);
   }
   // Returns the last two-phase commit entry that this node has proposed to `group`.
   [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId group) const override {
@@ -221,9 +222,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) override {
     shard_change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
-  [[nodiscard]] KeyUnitBitset recently_moved_slots() const override {
+  [[nodiscard]] SlotAndDatabaseBitset recently_moved_slots() const override {
     return environment_.clock.now_ms() < moved_slots_expire_at_ms_ ? recently_moved_slots_
-                                                                   : KeyUnitBitset{};
+                                                                   : SlotAndDatabaseBitset{};
   }
   [[nodiscard]] bool can_read_now(GroupId group, WriteTicket last_write, bool read_only) override {
     ++client_read_count_;
@@ -314,7 +315,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool has_sql() const override {
     const auto& membership_record = environment_.local_member.membership().record();
     return environment_.config.sql.enabled ||
-           (membership_record && (membership_record->sql_creator_incarnation != 0 ||
+           (membership_record && (membership_record->sql_bootstrap_node_incarnation != 0 ||
                                   membership_record->has_restored_sql));
   }
   void read_from_disk(GroupId group, DiskReadKind read_kind,
@@ -341,7 +342,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool pause_if_backlog_full(GroupId group) override {
     Shard& shard = environment_.groups[group];
     if (shard.raft().is_leader() || !request_forwarder_.should_delay_writes(group))
-      return shard.pause_if_log_full();
+      return shard.pause_writes_if_log_full();
     write_paused_groups_.insert(group);
     return true;
   }
@@ -349,11 +350,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // starts at version 1.0, and upgrades itself soon after. The wait has a timeout, because the
   // upgrade can't happen while a member is down or runs an older release.
   [[nodiscard]] bool should_wait_for_upgrade() override {
-    constexpr std::uint64_t kMaxWaitMs = 2000;
+    constexpr std::uint64_t kMaxUpgradeWaitMs = 2000;
     if (!is_version_upgrade_pending_ || cluster_version() == ClusterVersion::kNewest) return false;
-    if (version_wait_deadline_ms_ == 0)
-      version_wait_deadline_ms_ = environment_.clock.now_ms() + kMaxWaitMs;
-    return environment_.clock.now_ms() < version_wait_deadline_ms_;
+    if (upgrade_wait_deadline_ms_ == 0)
+      upgrade_wait_deadline_ms_ = environment_.clock.now_ms() + kMaxUpgradeWaitMs;
+    return environment_.clock.now_ms() < upgrade_wait_deadline_ms_;
   }
 
  private:
@@ -382,7 +383,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Releases unused snapshots, compacts this node's storage, and passes the result to `send_reply`.
   void compact_storage(const std::function<void(CallReply)>& send_reply) {
     environment_.snapshot_exchange.release_unused_snapshots();
-    environment_.storage.compact([this, send_reply](const Result<void>& result) {
+    environment_.storage.reclaim_disk_space([this, send_reply](const Result<void>& result) {
       CallReply reply{CallStatus::kAccepted};
       if (!result)
         reply = {CallStatus::kRefused, "the compaction is incomplete: " + result.error().text};
@@ -526,22 +527,22 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   TransactionCoordinator transaction_coordinator_;
   RequestForwarder request_forwarder_;
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
-  PendingElections pending_elections_{environment_.config, environment_.clock,
-                                      environment_.local_member};
+  PendingElectionTracker pending_elections_{environment_.config, environment_.clock,
+                                            environment_.local_member};
   std::unique_ptr<BackupService> backup_service_ = make_backup_service();
   // The pending calls of run_on_shard_change_or_tick().
   std::vector<ShardChangeWaiter> shard_change_waiters_;
   std::uint64_t client_read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
   // The hash slots that have recently moved away from this node's shards.
-  KeyUnitBitset recently_moved_slots_;
+  SlotAndDatabaseBitset recently_moved_slots_;
   std::uint64_t moved_slots_expire_at_ms_ = 0;
   RemoteReadHandler* remote_read_handler_ = nullptr;
   bool knows_all_acl_users_ = false;
   // Whether requests may have to wait for a new cluster to raise its version; see
   // should_wait_for_upgrade().
   bool is_version_upgrade_pending_ = false;
-  std::uint64_t version_wait_deadline_ms_ = 0;  // 0 until the first request waits
+  std::uint64_t upgrade_wait_deadline_ms_ = 0;  // 0 until the first request waits
   // The log index that this node must apply before it knows all ACL users.
   std::optional<Index> acl_catch_up_index_;
   std::set<GroupId> write_paused_groups_;  // groups with too many forwarded writes in flight

@@ -69,7 +69,7 @@ class ClusterMember final : public Group,
     std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
   };
 
-  static constexpr std::string_view kDataUnsafeMessage =
+  static constexpr std::string_view kUnsafeDataStopMessage =
       "stopping: this node can't guarantee its data any more";
   static constexpr std::uint64_t kStatusReportIntervalMs = 1000;
 
@@ -90,7 +90,7 @@ class ClusterMember final : public Group,
   // Opens and starts the groups in the current shard map. Blocks on the disk.
   [[nodiscard]] Result<void> open_groups();
   // Returns an error if this node has peers but no peer port.
-  [[nodiscard]] Result<void> check_peer_port() const;
+  [[nodiscard]] Result<void> require_peer_port_if_clustered() const;
   // Starts to join a cluster. If this node is a member already, only verifies cluster.join_addr.
   void join_cluster();
 
@@ -156,7 +156,7 @@ class ClusterMember final : public Group,
   // Returns whether this node can conclude from a missing connection that a peer is down. Returns
   // false just after startup, while connections are still opening. Also returns false while this
   // node leaves the cluster, because its peers then close their connections.
-  [[nodiscard]] bool knows_peer_liveness() const {
+  [[nodiscard]] bool can_detect_down_peers() const {
     constexpr std::uint64_t kConnectGraceMs = 2'000;
     const MemberState state = membership_.member_state(id()).value_or(MemberState::kActive);
     if (was_removed_ || state == MemberState::kLeaving || state == MemberState::kRemoved)
@@ -281,7 +281,7 @@ class ClusterMember final : public Group,
     return open_result;
   }
   // Makes this node the only voter of the shards named by `seshat recover --shards`.
-  void recover_shards();
+  void recover_shards_as_sole_voter();
   void read_membership_and_shard_map();
   // Adopts the results of read_membership_and_shard_map(). A read error stops the
   // node.
@@ -393,7 +393,7 @@ class ClusterMember final : public Group,
   std::uint64_t next_peer_cleanup_at_ms_ = 0;
   std::optional<HelloInputs> last_hello_inputs_;
   bool has_contacted_majority_ = false;  // a majority was reachable at least once
-  bool has_voted_ = false;
+  bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
   bool was_removed_ = false;
 };
@@ -460,7 +460,7 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (Result<void> record_result = storage.record_origin(reconciled_origin->origin); !record_result)
     return record_result;
   membership_.set_bootstrap_members(reconciled_origin->origin.initial_members,
-                                    reconciled_origin->origin.incarnations);
+                                    reconciled_origin->origin.initial_member_incarnations);
   // Corrupt data should stop this node only if other nodes have a copy. Without a membership
   // record, check whether the node began as a cluster of one. Use its recorded origin for that,
   // because its settings may have changed since the first start.
@@ -504,7 +504,7 @@ inline Result<void> ClusterMember::open_groups() {
 }
 
 // Returns an error if this node has peers but no peer port. Such a node would never find a leader.
-inline Result<void> ClusterMember::check_peer_port() const {
+inline Result<void> ClusterMember::require_peer_port_if_clustered() const {
   if (network_ != nullptr) return {};
   std::set<NodeId> other_members;
   for (const auto& [member, addr] : membership_.member_addrs()) other_members.insert(member);
@@ -563,7 +563,7 @@ inline void ClusterMember::join_cluster() {
 inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
   const auto shard_count = static_cast<std::uint32_t>(environment_.config.cluster.shards);
   environment_.storage.set_bootstrap_config(origin, shard_count);
-  membership_.set_bootstrap_members(origin.initial_members, origin.incarnations);
+  membership_.set_bootstrap_members(origin.initial_members, origin.initial_member_incarnations);
   std::vector<NodeId> voters;
   for (const auto& [initial_member, addr] : origin.initial_members)
     voters.push_back(initial_member);
@@ -579,9 +579,9 @@ inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
 // The check is skipped after `seshat recover`, because the setting still points to the old cluster.
 inline void ClusterMember::check_join_addr() {
   const Config& config = environment_.config;
-  const bool was_recovered = !membership_.record()->previous_cluster_id.empty();
+  const bool was_cluster_recovered = !membership_.record()->previous_cluster_id.empty();
   if (!config.has_join_address() ||
-      (was_recovered && !environment_.storage.identity().origin.has_join_address()))
+      (was_cluster_recovered && !environment_.storage.identity().origin.has_join_address()))
     return;
   network_->send_rpc(config.cluster.join_addr, {id(), membership_.cluster_id(), {}, {}},
                      kRpcTimeoutMs, [this](Result<CallReply> reply) {
@@ -608,7 +608,7 @@ inline void ClusterMember::tick() {
   if (raft().is_leader() && !is_reading_metadata_ && !is_stopping_)
     metadata_writer_->propose_next_change();
   metadata_writer_->maybe_bootstrap_sql_group();
-  recover_shards();
+  recover_shards_as_sole_voter();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (network_ == nullptr || now_ms < next_peer_cleanup_at_ms_) return;
   next_peer_cleanup_at_ms_ = now_ms + kStatusReportIntervalMs;
@@ -617,7 +617,7 @@ inline void ClusterMember::tick() {
 
 // Makes this node the only voter of the shards named by `seshat recover --shards`. Skips any shard
 // that has a leader again, for example because its missing nodes have returned.
-inline void ClusterMember::recover_shards() {
+inline void ClusterMember::recover_shards_as_sole_voter() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards_to_recover = environment_.storage.identity().shards_to_recover;
   const auto has_leader = [this](GroupId id) {
@@ -639,12 +639,14 @@ inline void ClusterMember::recover_shards() {
 // then elect a second leader.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
-    has_voted_ =
-        has_voted_ || (may_vote_in_system_group_ && replica->raft().voted_for() != NodeId{});
+    has_voted_since_startup_ =
+        has_voted_since_startup_ ||
+        (may_vote_in_system_group_ && replica->raft().voted_for() != NodeId{});
   }
   has_contacted_majority_ = has_contacted_majority_ || can_reach_majority(*replica_);
-  may_vote_in_system_group_ = membership_.may_vote(kSystemGroup, has_voted_);
-  const bool may_vote_in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
+  may_vote_in_system_group_ = membership_.may_vote(kSystemGroup, has_voted_since_startup_);
+  const bool may_vote_in_data_groups =
+      membership_.may_vote(kFirstDataGroup, has_voted_since_startup_);
   for (const auto& [group, replica] : replicas_) {
     const bool may_vote_in_group =
         group == kSystemGroup ? may_vote_in_system_group_ : may_vote_in_data_groups;
@@ -668,7 +670,7 @@ inline bool ClusterMember::has_lost_entries(NodeId node, const Replica& replica)
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
   const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
   return report != nullptr && std::ranges::any_of(report->status.groups, [&](const auto& status) {
-           return status.group == replica.group() && status.has_forgotten_entries;
+           return status.group == replica.group() && status.has_lost_acked_entries;
          });
 }
 
@@ -684,11 +686,11 @@ inline std::map<NodeId, std::string> ClusterMember::peer_dial_addrs() const {
 
 inline void ClusterMember::handle_rpc(const CallRequest& request,
                                       std::function<void(CallReply)> send_reply) {
-  const bool is_auto_join = request.join && request.join->is_automatic;
+  const bool is_auto_join = request.join && request.join->is_auto_join;
   const std::function<void(CallReply)> complete_and_send_reply =
       [this, is_auto_join, from = request.from,
        send_reply = std::move(send_reply)](CallReply reply) {
-        if (reply.membership) reply.map = routing_.shard_map();
+        if (reply.membership) reply.shard_map = routing_.shard_map();
         BootstrapDecider* decider = joiner_ ? joiner_->bootstrap_decider() : nullptr;
         if (is_auto_join)
           reply.initial_member_report =
@@ -696,11 +698,12 @@ inline void ClusterMember::handle_rpc(const CallRequest& request,
                                  : make_initial_member_report(environment_.storage.identity());
         send_reply(std::move(reply));
       };
-  const bool has_lost_disk =
+  const bool is_rejoin_after_disk_loss =
       is_auto_join && raft().is_leader() &&
       membership_.make_join_reply(request.join->hello).status == CallStatus::kDuplicateId &&
       membership_.peer_addr(request.from) == request.join->hello.addr;
-  if (has_lost_disk) return remove_member_for_rejoin(request.from, complete_and_send_reply);
+  if (is_rejoin_after_disk_loss)
+    return remove_member_for_rejoin(request.from, complete_and_send_reply);
   change_coordinator_->handle_peer_request(request, complete_and_send_reply);
 }
 
@@ -822,9 +825,9 @@ inline void ClusterMember::on_metadata_read(
   is_reading_metadata_ = false;
   if (std::exchange(must_reread_metadata_, false)) read_membership_and_shard_map();
   if (!membership)
-    return environment_.stop_on_fatal_error(membership.error().text, kDataUnsafeMessage);
+    return environment_.stop_on_fatal_error(membership.error().text, kUnsafeDataStopMessage);
   if (!shard_map)
-    return environment_.stop_on_fatal_error(shard_map.error().text, kDataUnsafeMessage);
+    return environment_.stop_on_fatal_error(shard_map.error().text, kUnsafeDataStopMessage);
   if (*shard_map && *shard_map != placement_.shard_map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
       const GroupInfo* previous_shard = routing_.find_group(shard.id);
@@ -838,7 +841,7 @@ inline void ClusterMember::on_metadata_read(
       }
     }
     if (Result<void> open_result = adopt_shard_map(**shard_map); !open_result)
-      return environment_.stop_on_fatal_error(open_result.error().text, kDataUnsafeMessage);
+      return environment_.stop_on_fatal_error(open_result.error().text, kUnsafeDataStopMessage);
     placement_.set_shard_map(routing_.shard_map());
   }
   if (!*membership) return;
@@ -849,7 +852,7 @@ inline void ClusterMember::on_metadata_read(
         "the system group belongs to cluster " + membership_record.cluster_id +
             ", but the data directory belongs to " + membership_.cluster_id() +
             ": check cluster.initial_members and node.data_dir",
-        kDataUnsafeMessage);
+        kUnsafeDataStopMessage);
   }
   Storage& storage = environment_.storage;
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(membership_record.cluster_id);

@@ -98,7 +98,8 @@ class TransactionCoordinator {
     attempt->decision_shard = shard_parts.rbegin()->first;
     // A lock priority breaks deadlocks (node/lock_queue.hpp). A two-shard transaction locks its
     // shards in order and can't deadlock, so it gets a priority only after a long wait.
-    if (operation.awaits_locks && (shard_parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
+    if (operation.may_wait_for_locks &&
+        (shard_parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
     prepare_participants(attempt);
   }
@@ -138,8 +139,8 @@ class TransactionCoordinator {
   void tick(const std::vector<ShardWithOpenTransactions>& shards) {
     for (auto& [decision_shard, transaction_ids] :
          std::exchange(finished_ids_by_decision_shard_, {}))
-      propose_with_retries(decision_shard,
-                           {.kind = Kind::kForget, .forgotten_ids = std::move(transaction_ids)});
+      propose_with_retries(decision_shard, {.kind = Kind::kForget,
+                                            .transactions_to_forget = std::move(transaction_ids)});
     resolve_stalled_transactions(shards);
   }
   [[nodiscard]] bool is_idle() const {
@@ -192,14 +193,14 @@ class TransactionCoordinator {
   // Locks all keys of each participating shard. First checks that every shard responds, because a
   // hung shard would keep the other shards locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
-    attempt->operation_without_arguments.awaits_locks = true;
+    attempt->operation_without_arguments.may_wait_for_locks = true;
     attempt->lock_priority = waited_ms + kTransactionTimeoutMs;
-    const auto pending_reply_count =
+    const auto pending_probe_count =
         std::make_shared<std::size_t>(attempt->split_operation.parts_by_shard().size());
     for (const auto& [shard, part] : attempt->split_operation.parts_by_shard()) {
       Waiter& waiter = proposal_waiters_.create_waiter(
           [=, this](const Outcome&) {
-            if (--*pending_reply_count == 0) prepare_participants(attempt);
+            if (--*pending_probe_count == 0) prepare_participants(attempt);
           },
           [=, this](Refusal refusal) { abort(*attempt, refusal); });
       (void)store_.propose(shard, {OperationType::kAdvanceClock, 0, {}}, waiter);
@@ -214,7 +215,7 @@ class TransactionCoordinator {
       const GroupId shard = part.first;
       if (shard == attempt->decision_shard || attempt->phase != CommitPhase::kPreparing) continue;
       const auto on_prepare_done = [=, this](const Outcome& outcome) {
-        on_prepared(attempt, shard, outcome);
+        handle_prepare_outcome(attempt, shard, outcome);
       };
       const auto on_prepare_failed = [=, this](Refusal refusal) {
         attempt->locked_shards.push_back(shard);
@@ -226,7 +227,7 @@ class TransactionCoordinator {
     }
   }
 
-  void on_prepared(const AttemptPtr& attempt, GroupId shard, const Outcome& outcome) {
+  void handle_prepare_outcome(const AttemptPtr& attempt, GroupId shard, const Outcome& outcome) {
     raft::require(attempt->phase != CommitPhase::kDeciding,
                   "a participant has prepared after kCommit was sent");
     if (outcome.kind == Outcome::Kind::kReply) attempt->locked_shards.push_back(shard);
@@ -299,7 +300,7 @@ class TransactionCoordinator {
     step.id = attempt.id;
     step.lock_priority = attempt.lock_priority;
     step.is_broadcast = attempt.split_operation.is_broadcast();
-    step.needs_absent_keys = attempt.split_operation.is_msetnx();
+    step.only_if_keys_absent = attempt.split_operation.is_msetnx();
     std::vector<CommandInDatabase> commands;
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
@@ -310,7 +311,7 @@ class TransactionCoordinator {
         has_scripts(operation.type) ? OperationType::kCommitScripts : OperationType::kCommitStep;
     operation.arguments = encode_transaction(part.watched_keys, commands, number_text_buffers);
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
-    operation.awaits_locks = operation.awaits_locks || shard == attempt.decision_shard;
+    operation.may_wait_for_locks = operation.may_wait_for_locks || shard == attempt.decision_shard;
     return store_.propose(shard, std::move(operation), waiter);
   }
 
@@ -444,7 +445,7 @@ class TransactionCoordinator {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto previous_timers = std::exchange(stall_timer_started_at_ms_, {});
     for (const ShardWithOpenTransactions& shard : shards) {
-      const auto restart_timer_if_expired = [&](TransactionId id) {
+      const auto try_restart_expired_timer = [&](TransactionId id) {
         const auto found = previous_timers.find({shard.id, id});
         const std::uint64_t timer_started_at_ms =
             found == previous_timers.end() ? now_ms : found->second;
@@ -456,11 +457,11 @@ class TransactionCoordinator {
         return has_timed_out;
       };
       for (const auto& transaction : shard.access_state->prepared_transactions) {
-        if (restart_timer_if_expired(transaction->step.id))
+        if (try_restart_expired_timer(transaction->step.id))
           resolve_in_doubt(transaction->step.id, transaction->step.decision_shard, {shard.id});
       }
       for (const auto& transaction : shard.access_state->committed_transactions) {
-        if (restart_timer_if_expired(transaction->step.id))
+        if (try_restart_expired_timer(transaction->step.id))
           finish_participants(transaction->step.id, shard.id, transaction->step.other_shards,
                               [](GroupId) { return true; });
       }

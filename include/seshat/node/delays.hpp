@@ -52,10 +52,12 @@ class ApplyLagTracker {
   [[nodiscard]] std::uint64_t lag_ms(std::uint64_t now_ms, Index applied_index) const {
     if (samples_.empty() || (!has_caught_up_ && applied_index < catch_up_index_))
       return kUnknownLagMs;
-    const auto oldest_unapplied = std::find_if(
+    const auto oldest_unapplied_sample = std::find_if(
         samples_.begin(), samples_.end(),
         [&](const CommitSample& sample) { return sample.commit_index > applied_index; });
-    return oldest_unapplied == samples_.end() ? 0 : now_ms - oldest_unapplied->sampled_at_ms;
+    return oldest_unapplied_sample == samples_.end()
+               ? 0
+               : now_ms - oldest_unapplied_sample->sampled_at_ms;
   }
 
  private:
@@ -179,7 +181,7 @@ class BatchingPolicy {
 
   // The longest time that a write waits for its batch. The wait is also limited to twice the
   // average duration of a replication round.
-  static constexpr std::chrono::microseconds kMaxWait{5000};
+  static constexpr std::chrono::microseconds kMaxBatchDelay{5000};
   // The minimum number of concurrent writes for batching. With fewer writes, waiting for a late
   // client costs more than replicating each write separately.
   static constexpr std::uint64_t kMinConcurrentWrites = 4;
@@ -193,7 +195,7 @@ class BatchingPolicy {
   // deadline().
   [[nodiscard]] bool should_wait_for_more_writes(const LogIndexes& log_indexes,
                                                  Clock::time_point now) {
-    update_average_round_time(log_indexes.commit_index, now);
+    update_average_replication_time(log_indexes.commit_index, now);
     const std::uint64_t waiting_write_count =
         log_indexes.last_index - log_indexes.last_dispatched_index;
     if (waiting_write_count == 0) {
@@ -207,7 +209,8 @@ class BatchingPolicy {
         waiting_write_count >= expected_batch_size_ - expected_batch_size_ / 16;
     const bool is_new_wait = !send_deadline_;
     if (is_new_wait)
-      send_deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
+      send_deadline_ =
+          now + std::min<Clock::duration>(2 * average_replication_time_, kMaxBatchDelay);
     if (is_enabled_ && !is_batch_full && now < *send_deadline_) {
       if (is_new_wait) ++delayed_round_count_;
       return true;
@@ -222,7 +225,7 @@ class BatchingPolicy {
     send_deadline_.reset();
     round_being_timed_.reset();
     expected_batch_size_ = 0;
-    average_round_time_ = {};  // a stale average would delay the next term's first write
+    average_replication_time_ = {};  // a stale average would delay the next term's first write
   }
 
   // Returns how many rounds of replication were delayed to wait for more writes.
@@ -236,9 +239,10 @@ class BatchingPolicy {
   };
 
   // Updates the average replication time, if the batch that is being timed has now committed.
-  void update_average_round_time(std::uint64_t commit_index, Clock::time_point now) {
+  void update_average_replication_time(std::uint64_t commit_index, Clock::time_point now) {
     if (!round_being_timed_ || commit_index < round_being_timed_->last_index) return;
-    average_round_time_ += (now - round_being_timed_->started_at - average_round_time_) / 8;
+    average_replication_time_ +=
+        (now - round_being_timed_->started_at - average_replication_time_) / 8;
     round_being_timed_.reset();
   }
   // Ends the wait for a batch, and starts timing its replication. Also lets `expected_batch_size_`
@@ -253,8 +257,8 @@ class BatchingPolicy {
   bool is_enabled_ = false;
   // When to send the delayed writes; unset if no write is delayed.
   std::optional<Clock::time_point> send_deadline_;
-  std::uint64_t expected_batch_size_ = 0;  // recent peak number of uncommitted writes
-  Clock::duration average_round_time_{};   // moving average of the time to replicate a batch
+  std::uint64_t expected_batch_size_ = 0;       // recent peak number of uncommitted writes
+  Clock::duration average_replication_time_{};  // moving average of the time to replicate a batch
   // The batch whose replication time is being measured, if any.
   std::optional<ReplicationRound> round_being_timed_;
   std::uint64_t delayed_round_count_ = 0;

@@ -102,8 +102,9 @@ class DivergenceDetector {
           status.digests,
           fresh_peer_digests(status.group, configuration.voters, local_member, now_ms),
           configuration.voters.size(), configuration.is_voter(local_member.id()));
-      ComparisonProgress& progress = progress_by_group_[status.group];
-      progress.confirmed_index = std::max(progress.confirmed_index, comparison.confirmed_index);
+      ComparisonProgress& comparison_progress = progress_by_group_[status.group];
+      comparison_progress.confirmed_index =
+          std::max(comparison_progress.confirmed_index, comparison.confirmed_index);
       if (!comparison.mismatch) continue;
       record_mismatch(status.group, *comparison.mismatch, now_ms);
       if (!comparison.mismatch->is_outvoted) continue;

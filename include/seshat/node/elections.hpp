@@ -24,9 +24,10 @@ namespace seshat {
 
 // Tracks the groups that should elect a leader soon, so that their requests wait instead of
 // failing.
-class PendingElections {
+class PendingElectionTracker {
  public:
-  PendingElections(const Config& config, const Clock& clock, const ClusterMember& local_member)
+  PendingElectionTracker(const Config& config, const Clock& clock,
+                         const ClusterMember& local_member)
       : config_(config), clock_(clock), local_member_(local_member) {}
 
   // Finds the groups whose requests should wait for an election. Returns true if there is such a

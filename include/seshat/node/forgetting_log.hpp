@@ -27,13 +27,13 @@ class LostEntriesLogger {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
       if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
-        groups_with_pending_warning_.insert(group);
+        groups_with_unreported_loss_.insert(group);
         continue;
       }
       std::vector<NodeId> members_with_lost_entries = raft.members_that_forgot();
       // This node's own warning was postponed above, until the loss was on disk. Log that warning
       // even if the node has caught up by now. The next call then reports the catch-up.
-      if (groups_with_pending_warning_.erase(group) != 0 && !raft.has_forgotten())
+      if (groups_with_unreported_loss_.erase(group) != 0 && !raft.has_forgotten())
         members_with_lost_entries.push_back(raft.id());
       if (members_with_lost_entries.empty() && warned_members_by_group_.empty()) continue;
       const std::vector<NodeId> previously_warned_members =
@@ -76,7 +76,7 @@ class LostEntriesLogger {
   // Members that have lost entries, and for which the warning is already logged.
   std::map<GroupId, std::vector<NodeId>> warned_members_by_group_;
   // Groups in which this node has lost entries but has not logged the warning yet.
-  std::set<GroupId> groups_with_pending_warning_;
+  std::set<GroupId> groups_with_unreported_loss_;
 };
 
 }  // namespace seshat

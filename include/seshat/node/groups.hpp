@@ -62,7 +62,7 @@ class LocalGroups final : public LogStore {
   // ---- the event loop
   // If applying an entry has written much data, tells all groups to expect a slow disk. Otherwise
   // they could mistake the busy disk for a stalled one.
-  void extend_disk_timeouts() {
+  void extend_timeouts_after_large_apply() {
     for (const auto& shard : shards_)
       warn_groups_of_large_write(shard->take_largest_write_bytes(), {});
   }
@@ -73,14 +73,16 @@ class LocalGroups final : public LogStore {
   void probe_disk_if_stalled(bool is_reading_metadata) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool has_pending_disk_work = is_reading_metadata;
-    std::uint64_t index_sum = 0;
+    std::uint64_t disk_progress_counter = 0;
     for (const Group* group : groups_) {
       const raft::Raft& raft = group->raft();
       has_pending_disk_work =
           has_pending_disk_work || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
-      index_sum += raft.last_applied().value + raft.durable_index().value;
+      disk_progress_counter += raft.last_applied().value + raft.durable_index().value;
     }
-    if (std::exchange(previous_index_sum_, index_sum) != index_sum || !has_pending_disk_work)
+    if (std::exchange(last_disk_progress_counter_, disk_progress_counter) !=
+            disk_progress_counter ||
+        !has_pending_disk_work)
       last_disk_progress_at_ms_ = clock_.now_ms();
     if (clock_.now_ms() < last_disk_progress_at_ms_ + kStallBeforeProbeMs) return;
     last_disk_progress_at_ms_ = clock_.now_ms();
@@ -125,7 +127,7 @@ class LocalGroups final : public LogStore {
       summed_indexes.last_dispatched_index += raft.handed_out_index().value;
       summed_indexes.last_index += raft.log().last_index().value;
     }
-    if (std::exchange(locally_led_shards_mask_, led_shards_mask) != led_shards_mask)
+    if (std::exchange(previous_led_shards_mask_, led_shards_mask) != led_shards_mask)
       batching_policy_.reset();
     return led_shards_mask != 0 &&
            batching_policy_.should_wait_for_more_writes(summed_indexes, clock_.steady_now());
@@ -148,9 +150,9 @@ class LocalGroups final : public LogStore {
   std::array<Group*, kMaxGroups> groups_by_id_{};
   std::map<GroupId, Replica*> replicas_;
   BatchingPolicy batching_policy_;
-  std::uint64_t locally_led_shards_mask_ = 0;
+  std::uint64_t previous_led_shards_mask_ = 0;
   // Sum of all applied and durable indexes at the last tick.
-  std::uint64_t previous_index_sum_ = 0;
+  std::uint64_t last_disk_progress_counter_ = 0;
   std::uint64_t last_disk_progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };

@@ -59,7 +59,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // Makes the event loop process the queued storage events. If the calling thread has time to spare
   // (`may_run_long`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's
   // own thread.
-  void on_batch_end(bool may_run_long) override {
+  void on_event_batch_end(bool may_run_long) override {
     if (environment_.mailbox.try_claim_wake_up())
       may_run_long ? environment_.event_loop_callbacks.run_loop_iteration()
                    : environment_.event_loop_callbacks.wake();
@@ -85,7 +85,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   void on_storage_failed(std::string error_text) override {
     environment_.mailbox.push([this, error_text = std::move(error_text)] {
       environment_.stop_on_fatal_error("storage failure: " + error_text,
-                                       ClusterMember::kDataUnsafeMessage);
+                                       ClusterMember::kUnsafeDataStopMessage);
     });
   }
 
@@ -146,7 +146,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     environment_.mailbox.push(
         [this, peer, reason = std::move(reason)] { handle_peer_down(peer, reason); });
   }
-  void on_call(CallRequest request, std::function<void(CallReply)> send_reply) override {
+  void on_rpc(CallRequest request, std::function<void(CallReply)> send_reply) override {
     environment_.mailbox.push(
         [this, request = std::move(request), send_reply = std::move(send_reply)] {
           environment_.local_member.handle_rpc(request, send_reply);
@@ -202,7 +202,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     for (ForwardedReply& reply : frame.forwarded_replies) {
       environment_.request_forwarder.receive(from, std::move(reply));
     }
-    for (PubSubMessage& message : frame.published)
+    for (PubSubMessage& message : frame.pubsub_messages)
       environment_.pubsub_relay.receive(from, std::move(message));
     for (const EncodedMessage& message : frame.encoded) dispatch(from, message);
     if (!frame.status) return;

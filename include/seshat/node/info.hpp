@@ -148,20 +148,20 @@ inline void append_keyspace_section(std::string& out, const NodeComponents& node
   std::map<std::uint32_t, DatabaseState> totals_by_database;
   for (const GroupId shard : node.local_member.routing().shards()) {
     if (!node.has_local_replica(shard)) continue;
-    const Result<AppliedState> state =
+    const Result<AppliedState> applied_state =
         detail::read_applied_state(node.storage.nonblocking_view(shard), kAppliedStateRowKey);
-    if (!state) return;
-    state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
-      const DatabaseState database_state = database_state_of(*state, database);
+    if (!applied_state) return;
+    applied_state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
+      const DatabaseState database_state = database_state_of(*applied_state, database);
       totals_by_database[database].key_count += database_state.key_count;
-      totals_by_database[database].expiring_count += database_state.expiring_count;
+      totals_by_database[database].expiring_key_count += database_state.expiring_key_count;
     });
   }
   for (const auto& [database, database_state] : totals_by_database) {
     if (database_state.key_count == 0) continue;
     append_field(out, "db" + std::to_string(database),
-                 "keys=" + std::to_string(database_state.key_count) +
-                     ",expires=" + std::to_string(database_state.expiring_count) + ",avg_ttl=0");
+                 "keys=" + std::to_string(database_state.key_count) + ",expires=" +
+                     std::to_string(database_state.expiring_key_count) + ",avg_ttl=0");
   }
 }
 
@@ -185,16 +185,16 @@ inline void append_memory_fields(std::string& out, const NodeComponents& node) {
 
 // Appends the lines about the disk to the INFO section "persistence".
 inline void append_storage_fields(std::string& out, const StoreStats& stats, bool is_disk_low) {
-  append_field(out, "store_size_bytes", stats.size_bytes);
+  append_field(out, "store_size_bytes", stats.rocksdb_size_bytes);
   append_field(out, "store_live_bytes", stats.live_bytes);
   append_field(out, "store_dead_bytes", stats.dead_bytes);
-  append_field(out, "store_skipped_rows", stats.skipped_row_count);
+  append_field(out, "store_skipped_rows", stats.skipped_dead_row_count);
   append_field(out, "store_free_disk_bytes", stats.free_disk_bytes);
   append_field(out, "store_disk_low", is_disk_low ? 1 : 0);
   append_field(out, "store_unsynced_age_ms", stats.oldest_unsynced_write_age_ms);
   append_field(out, "store_batches", stats.log_write_batch_count);
   append_field(out, "store_syncs", stats.wal_sync_count);
-  append_field(out, "store_written_rows", stats.written_row_count);
+  append_field(out, "store_written_rows", stats.flushed_row_count);
   append_field(out, "store_row_cache_bytes", stats.row_cache_bytes);
   append_field(out, "store_log_cuts", stats.log_compaction_count);
   append_field(out, "store_snapshots_built", stats.built_snapshot_count);
@@ -233,12 +233,12 @@ inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
 }
 
 inline void append_persistence_section(std::string& out, const NodeComponents& node) {
-  const bool is_restoring =
+  const bool is_restoring_snapshot =
       std::ranges::any_of(node.groups.replicas(), [&](const auto& id_and_replica) {
         return node.hosts_group_needed_by_clients(id_and_replica.first) &&
                node.snapshot_exchange.has_incoming_snapshot(id_and_replica.first);
       });
-  append_field(out, "loading", is_restoring ? 1 : 0);
+  append_field(out, "loading", is_restoring_snapshot ? 1 : 0);
   append_field(out, "last_backup_time", last_backup_unix_secs(node));
   append_storage_fields(out, node.storage.stats(), node.storage.disk_low());
   const BgsaveStatus& save_status = node.background_save.status();
@@ -261,9 +261,9 @@ inline void append_persistence_section(std::string& out, const NodeComponents& n
 // uses the values that another node has reported.
 inline ShardUsage shard_usage(const NodeComponents& node, GroupId shard) {
   if (!node.has_local_replica(shard)) return node.local_member.placement().reported_usage(shard);
-  const auto state =
+  const auto applied_state =
       detail::read_applied_state(node.storage.nonblocking_view(shard), kAppliedStateRowKey);
-  return {state ? state->key_count : 0, node.storage.data_size_bytes(shard),
+  return {applied_state ? applied_state->key_count : 0, node.storage.data_size_bytes(shard),
           node.groups[shard].applied_entries_per_sec()};
 }
 
@@ -287,7 +287,7 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
     group_status.last_index = raft.log().last_index();
     group_status.log_size_bytes = log_stats.size_bytes;
     if (snapshot) group_status.snapshot_index = snapshot->snapshot.last_included_index;
-    group_status.has_forgotten_entries = raft.has_forgotten();
+    group_status.has_lost_acked_entries = raft.has_forgotten();
     group_status.is_restoring_snapshot = node.snapshot_exchange.has_incoming_snapshot(id);
     node.groups.find(id)->fill_status(group_status);
     if (replica->is_partially_replicated() && raft.is_leader())
@@ -535,14 +535,14 @@ class LiveNodeStatusView final : public NodeStatusView {
         member_state
             ? *member_state == MemberState::kJoining && components_.config.cluster.auto_promote
             : components_.storage.identity().origin.has_join_address();
-    const bool is_any_group_behind =
+    const bool is_any_group_not_serving =
         std::ranges::any_of(components_.groups.replicas(), [&](const auto& id_and_replica) {
           return components_.hosts_group_needed_by_clients(id_and_replica.first) &&
                  !why_not_serving(components_, *id_and_replica.second).empty();
         });
     const std::string leader_name =
         "node " + std::to_string(components_.groups[kFirstDataGroup].raft().leader().value);
-    if (is_any_group_behind || (awaits_promotion && !member_state))
+    if (is_any_group_not_serving || (awaits_promotion && !member_state))
       return "the data of " + leader_name + ", the leader";
     return awaits_promotion ? leader_name + ", the leader, to make this node a voter" : "";
   }
@@ -574,10 +574,10 @@ class LiveNodeStatusView final : public NodeStatusView {
         metrics.not_serving_reason = why_not_serving(components_, *replica);
       }
     }
-    if (metrics.not_serving_reason.empty() && !has_been_ready_) {
+    if (metrics.not_serving_reason.empty() && !has_passed_readiness_check_) {
       metrics.not_serving_reason = why_unsafe_to_stop_a_peer(
-          components_, topology, components_.clock.now_ms() < voter_contact_deadline_ms_);
-      has_been_ready_ = metrics.not_serving_reason.empty();
+          components_, topology, components_.clock.now_ms() < must_reach_voters_until_ms_);
+      has_passed_readiness_check_ = metrics.not_serving_reason.empty();
     }
     metrics.member_count = topology.nodes.size();
     metrics.move_status = topology.move_status;
@@ -605,8 +605,8 @@ class LiveNodeStatusView final : public NodeStatusView {
   const NodeComponents components_;
   // Until this time, the readiness check requires a connection to every voter that is up. Two
   // minutes is long enough for stale DNS records to expire.
-  const std::uint64_t voter_contact_deadline_ms_ = components_.clock.now_ms() + 120'000;
-  mutable bool has_been_ready_ = false;
+  const std::uint64_t must_reach_voters_until_ms_ = components_.clock.now_ms() + 120'000;
+  mutable bool has_passed_readiness_check_ = false;
 };
 
 }  // namespace seshat::node_info

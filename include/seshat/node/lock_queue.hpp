@@ -43,7 +43,7 @@ class LockQueue {
 
   // Returns whether `operation` must be proposed through this queue.
   [[nodiscard]] static bool is_required_for(const Operation& operation) {
-    return operation.awaits_locks || is_two_phase_commit_step(operation.type);
+    return operation.may_wait_for_locks || is_two_phase_commit_step(operation.type);
   }
   [[nodiscard]] bool is_idle() const { return queue_.empty() && unapplied_lock_entries_.empty(); }
 
@@ -63,7 +63,8 @@ class LockQueue {
       return append_to_log(std::move(operation), queued);
     queued.encoded_operation = codec::encode(operation);
     const bool should_enqueue = access_decision == ShardAccessState::AccessDecision::kWait &&
-                                operation.awaits_locks && queue_.size() < kMaxQueuedOperations;
+                                operation.may_wait_for_locks &&
+                                queue_.size() < kMaxQueuedOperations;
     if (should_enqueue) {
       queue_.push_back(std::move(queued));
     } else {
@@ -132,15 +133,16 @@ class LockQueue {
         queued.commit_step->is_broadcast)
       return ShardAccessState::AccessDecision::kReroute;
     if (access_decision != ShardAccessState::AccessDecision::kAllowed) return access_decision;
-    bool must_give_up = false;
+    bool is_blocked_by_higher_priority = false;
     const auto record_if_conflicting = [&](const ReadWriteSet& read_write_set,
                                            const CommitStep* other_step) {
       if (!read_write_set.conflicts_with(queued.read_write_set) ||
           (other_step != nullptr && has_pending_unlock(other_step->id)))
         return;
       queued.waits_for_lock = true;
-      must_give_up = must_give_up || (other_step != nullptr && queued.commit_step &&
-                                      has_higher_priority(*other_step, *queued.commit_step));
+      is_blocked_by_higher_priority =
+          is_blocked_by_higher_priority || (other_step != nullptr && queued.commit_step &&
+                                            has_higher_priority(*other_step, *queued.commit_step));
     };
     for (const OpenTransaction& transaction : unapplied_lock_entries_)
       record_if_conflicting(transaction.locks, &transaction.step);
@@ -155,7 +157,7 @@ class LockQueue {
             earlier_operation->read_write_set,
             earlier_operation->commit_step ? &*earlier_operation->commit_step : nullptr);
     }
-    if (must_give_up) return ShardAccessState::AccessDecision::kReroute;
+    if (is_blocked_by_higher_priority) return ShardAccessState::AccessDecision::kReroute;
     return queued.waits_for_lock ? ShardAccessState::AccessDecision::kWait
                                  : ShardAccessState::AccessDecision::kAllowed;
   }

@@ -64,7 +64,7 @@ class ClusterMetadataWriter {
   // copy of its disk could bootstrap the group a second time. Call this function every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
-        membership_.record()->sql_creator_incarnation == membership_.self().incarnation &&
+        membership_.record()->sql_bootstrap_node_incarnation == membership_.self().incarnation &&
         all_peers_have_empty_sql_log())
       sql_replica_->bootstrap_as_sole_voter();
   }
@@ -72,7 +72,7 @@ class ClusterMetadataWriter {
  private:
   void propose_shard_map_if_changed() {
     Placement::OperatorOverrides overrides = environment_.change_coordinator.placement_overrides();
-    overrides.wants_sql =
+    overrides.wants_sql_group =
         environment_.config.sql.enabled && membership_.have_initial_members_started();
     const ShardMap desired_map = environment_.placement.desired_shard_map(overrides);
     if (environment_.placement.shard_map() != desired_map)
@@ -102,11 +102,12 @@ class ClusterMetadataWriter {
     if (!sql_group_lacks_voters() || !all_peers_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next_record = *membership_.record();
     for (const auto& [member, member_info] : next_record.members) {
-      const bool is_bootstrap_node = next_record.sql_creator_incarnation != 0 &&
-                                     member_info.incarnation == next_record.sql_creator_incarnation;
+      const bool is_bootstrap_node =
+          next_record.sql_bootstrap_node_incarnation != 0 &&
+          member_info.incarnation == next_record.sql_bootstrap_node_incarnation;
       if (is_bootstrap_node && member_info.state != MemberState::kRemoved) return std::nullopt;
     }
-    next_record.sql_creator_incarnation = membership_.self().incarnation;
+    next_record.sql_bootstrap_node_incarnation = membership_.self().incarnation;
     ++next_record.membership_version;
     return next_record;
   }

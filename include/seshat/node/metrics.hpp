@@ -59,7 +59,7 @@ struct NodeMetrics {
   std::size_t reachable_member_count = 0;  // members that this node reaches, including itself
   std::size_t shard_count = 0;             // number of shards that own keys
   std::size_t shard_with_leader_count = 0;
-  MoveStatus move_status;
+  KeyMoveStatus move_status;
   std::size_t prepared_transaction_count = 0;
   std::uint64_t expired_key_count = 0;
   // Mismatches between replicas (node/divergence_detector.hpp).

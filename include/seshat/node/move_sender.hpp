@@ -51,10 +51,10 @@ class MoveHost {
   [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
-  [[nodiscard]] virtual std::uint64_t estimate_keys_size_bytes(GroupId shard,
+  [[nodiscard]] virtual std::uint64_t estimate_move_size_bytes(GroupId shard,
                                                                const KeySet& keys) const = 0;
   // Returns the object that records changes to the moving keys while they are copied.
-  [[nodiscard]] virtual MoveChangeRecorder& change_recorder(GroupId shard) = 0;
+  [[nodiscard]] virtual MoveChangeRecorder& move_change_recorder(GroupId shard) = 0;
   // Returns the index of the last applied log entry.
   [[nodiscard]] virtual Index applied_index(GroupId shard) const = 0;
   // Asks the local replica of `shard` to catch up with its leader. Does not wait.
@@ -177,7 +177,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     (void)store_.propose(pending_step_shard_,
                          {.type = OperationType::kMoveStep,
                           .arguments = {encoded_pending_step_},
-                          .awaits_locks = step_may_wait_for_locks_},
+                          .may_wait_for_locks = step_may_wait_for_locks_},
                          waiter);
   }
 
@@ -204,7 +204,7 @@ class MoveSender final : public MoveTask {
       : MoveTask(environment, move.number),
         move_(move),
         process_token_(process_token),
-        change_recorder_(host_.change_recorder(move.from)),
+        change_recorder_(host_.move_change_recorder(move.from)),
         is_target_shard_new_(move.to != kFirstDataGroup &&
                              !store_.routing_table().find_group(move.to)->owns_keys()) {
     change_recorder_.set_recorded_move(move.number);
@@ -215,27 +215,28 @@ class MoveSender final : public MoveTask {
   void stop_recording_changes() { change_recorder_.set_recorded_move(0); }
   // Fails the move if it is stuck or its sender has restarted. Call it every tick.
   void fail_if_stuck() {
-    constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
-    constexpr std::uint64_t kMaxStuckMs = 10'000;
+    constexpr std::uint64_t kMaxStuckWhileBlockedMs = 2'000;
+    constexpr std::uint64_t kMaxStuckAsFollowerMs = 10'000;
     const Ownership& ownership = key_ownership_of(move_.from);
     if (ownership.move_number == move_number() && ownership.sender_token != process_token_)
       return fail("its sender has restarted");
     const std::uint64_t time_without_progress_ms = now_ms() - last_progress_at_ms_;
     const bool may_keys_be_blocked =
         moving_keys_state_ != MovingKeysState::kOpen ||
-        (ownership.move_number == move_number() && ownership.is_closed);
-    if (may_keys_be_blocked && time_without_progress_ms > kMaxKeysBlockedMs)
+        (ownership.move_number == move_number() && ownership.are_keys_closed);
+    if (may_keys_be_blocked && time_without_progress_ms > kMaxStuckWhileBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
-    if (time_without_progress_ms > kMaxStuckMs && store_.is_leader_of(move_.from) == false)
+    if (time_without_progress_ms > kMaxStuckAsFollowerMs &&
+        store_.is_leader_of(move_.from) == false)
       fail("its sender was stuck");
   }
 
  private:
   // One scan reads enough rows to fill this many log entries.
-  static constexpr std::size_t kChunksPerScan = 4;
+  static constexpr std::size_t kLogEntriesPerScan = 4;
   // The limit on changes that wait to be sent to the target shard, measured in log entries. At this
   // limit, client requests for the moving keys must wait.
-  static constexpr std::size_t kMaxBacklogChunks = 8;
+  static constexpr std::size_t kMaxBacklogLogEntries = 8;
   // The limit on rounds of copying newly changed rows. After that, client access to the moving keys
   // is blocked even if changes remain.
   static constexpr int kMaxCatchUpRounds = 8;
@@ -249,13 +250,13 @@ class MoveSender final : public MoveTask {
     // Before the move starts, wait for disk space on the target. The size estimate is rough, so
     // only half of it is required.
     if (last_step_sequence_by_shard_[move_.to] == 0 &&
-        pause_if_target_lacks_space(host_.estimate_keys_size_bytes(move_.from, move_.keys) / 2))
+        pause_if_target_lacks_space(host_.estimate_move_size_bytes(move_.from, move_.keys) / 2))
       return;
     if (last_step_sequence_by_shard_[move_.to] == 0)
       return propose_sequenced_step(move_.to, {.kind = Kind::kReceive,
                                                .keys = move_.keys,
-                                               .target = move_.to,
-                                               .is_new_shard = is_target_shard_new_});
+                                               .target_shard = move_.to,
+                                               .is_target_shard_new = is_target_shard_new_});
     if (last_step_sequence_by_shard_[move_.from] == 0)
       return propose_sequenced_step(
           move_.from, {.kind = Kind::kSend,
@@ -263,11 +264,11 @@ class MoveSender final : public MoveTask {
                        .routing_epoch = store_.routing_table().shard_map().key_scope_epoch});
     if (moving_keys_state_ == MovingKeysState::kComplete)
       return finish(MoveReport::State::kComplete, {});
-    if (!is_source_caught_up()) return;
+    if (!is_change_recorder_up_to_date()) return;
     const bool are_keys_blocked = moving_keys_state_ == MovingKeysState::kBlocked;
     if (!are_keys_blocked && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
     const std::size_t backlog_chunk_count = change_recorder_.size_bytes() / chunk_size_bytes_;
-    if (!are_keys_blocked && backlog_chunk_count >= kMaxBacklogChunks)
+    if (!are_keys_blocked && backlog_chunk_count >= kMaxBacklogLogEntries)
       return propose_block_or_unblock(true);
     if (unsent_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
     if (!unsent_rows_.empty())
@@ -279,7 +280,7 @@ class MoveSender final : public MoveTask {
       if (!is_rate_limited(host_.rate_limit_mb_per_sec())) return read_next_rows();
       has_queued_changed_rows_ = backlog_chunk_count == 0;
     } else if (are_keys_blocked) {
-      raft::require(key_ownership_of(move_.from).is_closed ||
+      raft::require(key_ownership_of(move_.from).are_keys_closed ||
                         !key_ownership_of(move_.from).has_undecided_move(),
                     "a move is completed while its keys are open");
       if (!can_source_release_keys()) return;
@@ -324,7 +325,7 @@ class MoveSender final : public MoveTask {
   }
   // Returns whether `change_recorder_` is up to date. That is the case when this node's replica of
   // the source shard has applied the move's latest step and all writes seen by the last scan.
-  [[nodiscard]] bool is_source_caught_up() const {
+  [[nodiscard]] bool is_change_recorder_up_to_date() const {
     const Ownership& ownership = key_ownership_of(move_.from);
     return ownership.move_number == move_number() &&
            ownership.last_step_sequence == last_step_sequence_by_shard_.at(move_.from) &&
@@ -374,15 +375,15 @@ class MoveSender final : public MoveTask {
   // Reads the next batch of rows from a snapshot of the source shard. The snapshot includes all
   // changes sent so far, so these rows never overwrite newer data on the target shard.
   void read_next_rows() {
-    progress_report_.percent = row_scanner_.progress_percent();
+    progress_report_.percent_copied = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
-    read_in_background(move_.from, DiskReadKind::kSnapshotScan,
-                       [this](const OrderedMap& shard_rows) {
-                         return row_scanner_.read_next_chunk(
-                                    shard_rows, kChunksPerScan * chunk_size_bytes_, unsent_rows_) &&
-                                row_scanner_.read_garbage_markers(shard_rows, unsent_rows_,
-                                                                  page_deletion_markers_);
-                       });
+    read_in_background(
+        move_.from, DiskReadKind::kSnapshotScan, [this](const OrderedMap& shard_rows) {
+          return row_scanner_.read_next_chunk(shard_rows, kLogEntriesPerScan * chunk_size_bytes_,
+                                              unsent_rows_) &&
+                 row_scanner_.read_garbage_markers(shard_rows, unsent_rows_,
+                                                   page_deletion_markers_);
+        });
   }
   // Adds the changed rows to `unsent_rows_`, followed by the page deletion markers. A large
   // collection is stored in linked pages, and a marker tells the target shard which obsolete pages
@@ -399,7 +400,7 @@ class MoveSender final : public MoveTask {
   }
   void read_scripts_and_functions() {
     read_in_background(move_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& shard_rows) {
-      return lua_code_scanner_.read_next_chunk(shard_rows, kChunksPerScan * chunk_size_bytes_,
+      return lua_code_scanner_.read_next_chunk(shard_rows, kLogEntriesPerScan * chunk_size_bytes_,
                                                unsent_rows_);
     });
   }

@@ -39,12 +39,13 @@ class MoveFinisher final : public MoveTask {
       : MoveTask(environment, shard_map.move->number),
         finish_step_{.kind = Kind::kFinish,
                      .routing_epoch = shard_map.routing_epoch,
-                     .has_moved = shard_map.move->decision == Move::Decision::kMoved},
+                     .is_move_committed = shard_map.move->decision == Move::Decision::kMoved},
         shards_to_notify_{shard_map.move->from, shard_map.move->to},
         is_fallback_(is_fallback) {
     if (is_fallback) pause_for_ms(1'000);
-    if (finish_step_.has_moved) std::swap(shards_to_notify_[0], shards_to_notify_[1]);
-    if (store_.cluster_version() >= ClusterVersion::k1_1) finish_step_.target = shard_map.move->to;
+    if (finish_step_.is_move_committed) std::swap(shards_to_notify_[0], shards_to_notify_[1]);
+    if (store_.cluster_version() >= ClusterVersion::k1_1)
+      finish_step_.target_shard = shard_map.move->to;
   }
 
   [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }
@@ -58,9 +59,9 @@ class MoveFinisher final : public MoveTask {
   // Handles a shard's reply to the step that finishes the move. Returns false to retry the step.
   bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) override {
     constexpr std::uint64_t kMaxLaggingNodeWaitMs = 3'000;
-    MoveStep reply_step;
+    MoveStep decoded_reply;
     if (!store_.routing_table().find_group(shard)->is_abandoned) {
-      if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply_step))
+      if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, decoded_reply))
         return false;
       const auto old_rows_state = is_fallback_ ? Outcome::UnownedRowsState::kGone
                                                : outcome->detail_as<Outcome::UnownedRowsState>();
@@ -69,7 +70,7 @@ class MoveFinisher final : public MoveTask {
            now_ms() < wait_started_at_ms_ + kMaxLaggingNodeWaitMs))
         return false;
     }
-    finish_step_.counts = reply_step.counts;
+    finish_step_.moved_key_counts = decoded_reply.moved_key_counts;
     shards_to_notify_.pop_front();
     return true;
   }
@@ -102,14 +103,15 @@ class MovedRowsRetentionTask final : public MoveTask {
     const Ownership& ownership = key_ownership_of(shard_);
     const ShardMap& shard_map = store_.routing_table().shard_map();
     if (ownership.role == Ownership::Role::kKeeping) {
-      const bool is_in_next_move = shard_map.move && shard_map.move->number > move_number() &&
-                                   (shard_map.move->from == shard_ || shard_map.move->to == shard_);
-      if (is_in_next_move || now_ms() > wait_started_at_ms_ + kMaxRowRetentionMs ||
+      const bool is_shard_in_newer_move =
+          shard_map.move && shard_map.move->number > move_number() &&
+          (shard_map.move->from == shard_ || shard_map.move->to == shard_);
+      if (is_shard_in_newer_move || now_ms() > retention_started_at_ms_ + kMaxRowRetentionMs ||
           !are_old_rows_needed_(ownership.target_shard))
         propose_step(shard_, {.kind = Kind::kRelease});
       return;
     }
-    wait_started_at_ms_ = now_ms();
+    retention_started_at_ms_ = now_ms();
     if (ownership.role == Ownership::Role::kSending &&
         store_.routing_table().find_group(shard_)->is_abandoned)
       return finish_abandoned_shard_move();
@@ -124,15 +126,17 @@ class MovedRowsRetentionTask final : public MoveTask {
   // Finishes a move of keys on its source shard, which the cluster no longer uses. The move counts
   // as successful, because the cluster abandons a shard only after all its keys have moved.
   void finish_abandoned_shard_move() {
-    const auto state = detail::read_applied_state(store_.cached_rows(shard_), kAppliedStateRowKey);
-    if (!state) return;
+    const auto applied_state =
+        detail::read_applied_state(store_.cached_rows(shard_), kAppliedStateRowKey);
+    if (!applied_state) return;
     MoveStep step{.kind = Kind::kFinish,
                   .routing_epoch = store_.routing_table().shard_map().routing_epoch,
-                  .has_moved = true};
-    state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
-      const DatabaseState database_state = database_state_of(*state, database);
+                  .is_move_committed = true};
+    applied_state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
+      const DatabaseState database_state = database_state_of(*applied_state, database);
       if (database_state.key_count != 0)
-        step.counts.push_back({database, database_state.key_count, database_state.expiring_count});
+        step.moved_key_counts.push_back(
+            {database, database_state.key_count, database_state.expiring_key_count});
     });
     propose_step(shard_, step);
   }
@@ -143,41 +147,44 @@ class MovedRowsRetentionTask final : public MoveTask {
 
   const GroupId shard_;
   const std::function<bool(GroupId)> are_old_rows_needed_;
-  std::uint64_t wait_started_at_ms_ = now_ms();
+  std::uint64_t retention_started_at_ms_ = now_ms();
 };
 
 // Deletes the rows of keys that the shard does not own.
 class UnownedRowsPurger final : public MoveTask {
  public:
   UnownedRowsPurger(const Environment& environment, GroupId shard, const Ownership& ownership)
-      : MoveTask(environment, ownership.move_number), shard_(shard), scanner_(ownership.keys) {}
+      : MoveTask(environment, ownership.move_number),
+        shard_(shard),
+        leftover_row_scanner_(ownership.keys) {}
 
  private:
   // Each disk scan reads enough rows to fill this many log entries.
-  static constexpr std::size_t kChunksPerScan = 8;
+  static constexpr std::size_t kLogEntriesPerScan = 8;
 
   void start_next_action() override {
     if (!rows_to_delete_.empty())
       return propose_step(shard_,
                           {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_to_delete_)});
     if (has_read_failed_) return stop();
-    if (scanner_.is_finished()) return propose_step(shard_, {.kind = Kind::kPurged});
+    if (leftover_row_scanner_.is_finished()) return propose_step(shard_, {.kind = Kind::kPurged});
     // Passing 0 selects the adaptive rate limit. A fixed limit in MB/s would have little effect,
     // because deleting rows sends only their keys.
     if (is_rate_limited(0)) return;
-    read_in_background(shard_,
-                       scanner_.has_started() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
-                       [this](const OrderedMap& shard_rows) {
-                         return scanner_.read_next_chunk(
-                             shard_rows, kChunksPerScan * chunk_size_bytes_, rows_to_delete_);
-                       });
+    read_in_background(
+        shard_,
+        leftover_row_scanner_.has_started() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
+        [this](const OrderedMap& shard_rows) {
+          return leftover_row_scanner_.read_next_chunk(
+              shard_rows, kLogEntriesPerScan * chunk_size_bytes_, rows_to_delete_);
+        });
   }
   bool try_accept_step_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr && outcome->kind != Outcome::Kind::kOk) stop();
     return outcome != nullptr;
   }
   const GroupId shard_;
-  LeftoverRowScanner scanner_;
+  LeftoverRowScanner leftover_row_scanner_;
   MovedRows rows_to_delete_;
 };
 
@@ -254,15 +261,15 @@ class MoveRunner final : private MoveHost {
     if (sender_ && sender_->move_number() != outgoing_move_number)
       sender_->stop_recording_changes();
     run_or_stop_task(sender_, outgoing_move_number, move, process_token_);
-    const bool is_system_leader = environment_.local_member.raft().is_leader();
-    run_or_stop_task(finisher_, !is_move_undecided && is_system_leader ? move.number : 0,
+    const bool is_system_group_leader = environment_.local_member.raft().is_leader();
+    run_or_stop_task(finisher_, !is_move_undecided && is_system_group_leader ? move.number : 0,
                      shard_map(), false);
     const bool needs_fallback_finisher =
-        !is_move_undecided && !is_system_leader &&
+        !is_move_undecided && !is_system_group_leader &&
         (is_awaiting_move_result(move.from, move) || is_awaiting_move_result(move.to, move));
     run_or_stop_task(fallback_finisher_, needs_fallback_finisher ? move.number : 0, shard_map(),
                      true);
-    if (is_system_leader &&
+    if (is_system_group_leader &&
         std::exchange(announced_map_epoch_, shard_map().epoch) != shard_map().epoch)
       announce_shard_map(move);
     if (finisher_ && finisher_->is_done())
@@ -274,14 +281,14 @@ class MoveRunner final : private MoveHost {
     if (has_received_keys && std::exchange(last_received_move_number_, move.number) != move.number)
       return true;
     if (!sender_) return false;
-    const MoveReport& report = sender_->progress_report();
-    environment_.local_member.placement().on_move_report(report);
-    if (report.state == MoveReport::State::kCopying ||
+    const MoveReport& move_report = sender_->progress_report();
+    environment_.local_member.placement().on_move_report(move_report);
+    if (move_report.state == MoveReport::State::kCopying ||
         std::exchange(last_reported_move_number_, outgoing_move_number) == outgoing_move_number)
       return false;
-    if (!report.problem.empty())
+    if (!move_report.problem.empty())
       environment_.logger.warn("a move will be repeated",
-                               {{"move", outgoing_move_number}, {"reason", report.problem}});
+                               {{"move", outgoing_move_number}, {"reason", move_report.problem}});
     return true;
   }
 
@@ -326,22 +333,24 @@ class MoveRunner final : private MoveHost {
   }
   // Estimates the size of `keys` on disk. Assumes that keys are of equal size and spread evenly
   // over the slots.
-  [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId shard,
+  [[nodiscard]] std::uint64_t estimate_move_size_bytes(GroupId shard,
                                                        const KeySet& keys) const override {
-    const auto state = detail::read_applied_state(store_.cached_rows(shard), kAppliedStateRowKey);
-    if (!state || state->key_count == 0) return 0;
+    const auto applied_state =
+        detail::read_applied_state(store_.cached_rows(shard), kAppliedStateRowKey);
+    if (!applied_state || applied_state->key_count == 0) return 0;
     const std::size_t shard_slot_count =
         KeySet{store_.routing_table().find_group(shard)->slots}.to_bitset().count();
-    std::uint64_t estimated_key_count = database_state_of(*state, 0).key_count *
+    std::uint64_t estimated_key_count = database_state_of(*applied_state, 0).key_count *
                                         KeySet{keys.slots}.to_bitset().count() /
                                         std::max<std::size_t>(shard_slot_count, 1);
     for (const std::uint32_t database : keys.databases)
-      estimated_key_count += database_state_of(*state, database).key_count;
-    return environment_.storage.data_size_bytes(shard) / state->key_count * estimated_key_count;
+      estimated_key_count += database_state_of(*applied_state, database).key_count;
+    return environment_.storage.data_size_bytes(shard) / applied_state->key_count *
+           estimated_key_count;
   }
   // Returns the object that records writes to the shard's keys while they are being moved.
-  [[nodiscard]] MoveChangeRecorder& change_recorder(GroupId shard) override {
-    return environment_.groups[shard].change_recorder();
+  [[nodiscard]] MoveChangeRecorder& move_change_recorder(GroupId shard) override {
+    return environment_.groups[shard].move_change_recorder();
   }
   // Returns the last applied log index of this node's replica of the shard.
   [[nodiscard]] Index applied_index(GroupId shard) const override {

@@ -220,16 +220,16 @@ inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& round_trip) {
 // inside their parent, because they were timed by another clock.
 inline void TraceBuilder::add_leader_spans(const std::vector<TraceSpan>& spans,
                                            std::uint64_t sent_at_us) {
-  constexpr std::uint32_t kMaxDepth = 8;
+  constexpr std::uint32_t kMaxLeaderSpanDepth = 8;
   if (spans.empty()) return;
   const std::uint64_t round_trip_us = last_span_ended_at_us_ - sent_at_us;
-  const std::uint64_t time_on_leader_us = std::min(spans.front().took_us, round_trip_us);
+  const std::uint64_t time_on_leader_us = std::min(spans.front().duration_us, round_trip_us);
   const std::uint64_t leader_began_at_us = sent_at_us + (round_trip_us - time_on_leader_us) / 2;
   for (const TraceSpan& span : spans) {
     const std::uint64_t begin_us = std::min(span.begin_us, time_on_leader_us);
-    const std::uint64_t took_us = std::min(span.took_us, time_on_leader_us - begin_us);
-    add_span(span.name, span.node, 2 + std::min(span.depth, kMaxDepth),
-             leader_began_at_us + begin_us, leader_began_at_us + begin_us + took_us);
+    const std::uint64_t duration_us = std::min(span.duration_us, time_on_leader_us - begin_us);
+    add_span(span.name, span.node, 2 + std::min(span.depth, kMaxLeaderSpanDepth),
+             leader_began_at_us + begin_us, leader_began_at_us + begin_us + duration_us);
   }
 }
 
@@ -237,12 +237,13 @@ inline void TraceBuilder::add_leader_spans(const std::vector<TraceSpan>& spans,
 inline void add_write_spans(TraceBuilder& builder, const EntryTimes& entry_times,
                             std::uint64_t ended_at_us) {
   builder.add_top_level_span("execute", entry_times.proposed_at_us);
-  std::uint64_t first_sent_at_us = entry_times.write_started_at_us;
+  std::uint64_t replication_began_at_us = entry_times.write_started_at_us;
   for (const PeerRoundTrip& round_trip : entry_times.peer_round_trips) {
-    first_sent_at_us = first_sent_at_us == 0 ? round_trip.sent_at_us
-                                             : std::min(first_sent_at_us, round_trip.sent_at_us);
+    replication_began_at_us = replication_began_at_us == 0
+                                  ? round_trip.sent_at_us
+                                  : std::min(replication_began_at_us, round_trip.sent_at_us);
   }
-  builder.add_top_level_span("wait for other writes", first_sent_at_us);
+  builder.add_top_level_span("wait for other writes", replication_began_at_us);
   builder.add_top_level_span("replicate", entry_times.committed_at_us);
   if (entry_times.synced_at_us != 0) {
     builder.add_local_child_span("write and fsync", entry_times.write_started_at_us,
@@ -341,8 +342,8 @@ class RaftRecorder final : public RaftListener {
         {event.kind, now_us(), event.group, event.first_index, event.last_index, event.write_id});
   }
   void on_request_event(const RequestEvent& event) override;
-  void on_step(GroupId group, const raft::Raft& raft) override {
-    if (downstream_listener_ != nullptr) downstream_listener_->on_step(group, raft);
+  void on_raft_step(GroupId group, const raft::Raft& raft) override {
+    if (downstream_listener_ != nullptr) downstream_listener_->on_raft_step(group, raft);
   }
   void on_message_received(GroupId group, const raft::Message& message) override;
   void before_message_sent(GroupId group, raft::Message& message) override;
@@ -403,7 +404,8 @@ class RaftRecorder final : public RaftListener {
     event_ring_[oldest_event_position_] = event;
     oldest_event_position_ = (oldest_event_position_ + 1) % kMaxEvents;
   }
-  [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_times_of(const RequestPhase& phase) const;
+  [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_round_trips_of(
+      const RequestPhase& phase) const;
   // Stores the time of `event` in `entry_times` if the event concerns the log entry `index`.
   static void update_entry_times(const RecordedEvent& event, Index index, std::uint64_t& write_id,
                                  EntryTimes& entry_times);
@@ -559,14 +561,14 @@ inline RequestTimes RaftRecorder::recorded_times(std::uint64_t trace_id,
   if (found == timelines_by_trace_id_.end()) return request_times;
   request_times.phases = found->second.phases;
   for (RequestPhase& phase : request_times.phases) {
-    if (phase.heartbeat_round != 0) phase.peer_round_trips = heartbeat_times_of(phase);
+    if (phase.heartbeat_round != 0) phase.peer_round_trips = heartbeat_round_trips_of(phase);
   }
   return request_times;
 }
 
 // Returns each peer's send and reply times for the heartbeat round of `phase`. A reply to a later
 // round also counts, because a reply names only the latest round received.
-inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(
+inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_round_trips_of(
     const RequestPhase& phase) const {
   std::vector<PeerRoundTrip> round_trips;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
@@ -596,14 +598,14 @@ inline std::vector<TraceSpan> RaftRecorder::end_forwarded_trace(const TraceHandl
                                 .ended_at_us = now_us(),
                                 .group = group,
                                 .log_index = index};
-  const std::uint64_t took_us = request.ended_at_us - request.began_at_us;
+  const std::uint64_t request_duration_us = request.ended_at_us - request.began_at_us;
   const bool has_child_spans = index != Index{} || !timelines_by_trace_id_[trace.id].phases.empty();
   std::vector<TraceSpan> spans;
-  if (has_child_spans && took_us >= trace.min_duration_us &&
+  if (has_child_spans && request_duration_us >= trace.min_duration_us &&
       trace_rate_limiter_.try_acquire(request.ended_at_us)) {
     spans = build_trace_spans(request, recorded_times(trace.id, request));
   } else {
-    spans.push_back({std::string(request.command), own_node_id_, 0, 0, took_us});
+    spans.push_back({std::string(request.command), own_node_id_, 0, 0, request_duration_us});
   }
   discard_trace(trace.id);
   stop_recording();

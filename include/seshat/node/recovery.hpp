@@ -112,18 +112,20 @@ namespace recovery_detail {
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& membership_record,
                                                     RecoveryPlan& plan) {
-  const bool had_sql_database = std::exchange(membership_record.sql_creator_incarnation, 0) != 0 ||
-                                membership_record.has_restored_sql;
-  const Result<sql::LocalCopyMetadata> local_copy =
+  const bool had_sql_database =
+      std::exchange(membership_record.sql_bootstrap_node_incarnation, 0) != 0 ||
+      membership_record.has_restored_sql;
+  const Result<sql::LocalCopyMetadata> copy_metadata =
       sql::decode<sql::LocalCopyMetadata>(survivor.sql_metadata);
   const bool has_postgres_copy =
-      local_copy && local_copy->kind != sql::LocalCopyMetadata::Kind::kNone;
+      copy_metadata && copy_metadata->kind != sql::LocalCopyMetadata::Kind::kNone;
   membership_record.has_restored_sql = has_postgres_copy;
   const auto sql_group = survivor.groups.find(id);
-  const bool has_log = sql_group != survivor.groups.end() && sql_group->second.has_replica();
+  const bool has_sql_raft_log =
+      sql_group != survivor.groups.end() && sql_group->second.has_replica();
   sql::WalMetadata wal_metadata;
-  std::optional<DryRunBatch> row_batch;
-  if (has_log) {
+  std::optional<DryRunBatch> replayed_rows;
+  if (has_sql_raft_log) {
     const SurvivingNode::Group& group = sql_group->second;
     SqlStateMachine state_machine(
         [&](const sql::WalMetadata& applied_wal, Term) { wal_metadata = applied_wal; });
@@ -131,26 +133,26 @@ namespace recovery_detail {
     state_machine.on_batch_visible();
     if (Result<void> replay_result =
             replay_log_entries(state_machine, group.log.entries, group.state.applied_index,
-                               row_batch.emplace(*group.rows));
+                               replayed_rows.emplace(*group.rows));
         !replay_result)
       return replay_result;
   }
   const sql::CopyRole copy_role =
-      has_postgres_copy ? eligible_role(*local_copy, wal_metadata) : sql::CopyRole::kNone;
+      has_postgres_copy ? eligible_role(*copy_metadata, wal_metadata) : sql::CopyRole::kNone;
   if (copy_role == sql::CopyRole::kReplica || copy_role == sql::CopyRole::kPrimary) return {};
   if (has_postgres_copy) {
     if (copy_role != sql::CopyRole::kUnknown)
       plan.losses.sql_loss = RecoveryLosses::SqlLossExtent::kLaterCommits;
-    const sql::RandomId database_token = fnv1a(membership_record.cluster_id) | 1;
+    const sql::RandomId new_database_id = fnv1a(membership_record.cluster_id) | 1;
     plan.sql_metadata = sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary,
-                                                           database_token, database_token});
-  } else if (had_sql_database || wal_metadata.is_established) {
+                                                           new_database_id, new_database_id});
+  } else if (had_sql_database || wal_metadata.is_database_established) {
     plan.losses.sql_loss = RecoveryLosses::SqlLossExtent::kAll;
   }
 
-  if (!has_log) return {};
-  SqlStateMachine::reset_wal(*row_batch, wal_metadata);
-  plan.recovered_groups[id] = {sql_group->second.state, row_batch->take_changes()};
+  if (!has_sql_raft_log) return {};
+  SqlStateMachine::reset_wal(*replayed_rows, wal_metadata);
+  plan.recovered_groups[id] = {sql_group->second.state, replayed_rows->take_changes()};
   return {};
 }
 
@@ -204,9 +206,10 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
 
   shard_map->epoch = system_group.last_index().value + 1;
   const auto sql_group =
-      std::ranges::find(shard_map->other_groups, GroupKind::kSql, &GroupInfo::kind);
+      std::ranges::find(shard_map->non_shard_groups, GroupKind::kSql, &GroupInfo::kind);
   Result<void> result = recovery_detail::plan_sql_recovery(
-      survivor, sql_group == shard_map->other_groups.end() ? GroupId{kMaxGroups} : sql_group->id,
+      survivor,
+      sql_group == shard_map->non_shard_groups.end() ? GroupId{kMaxGroups} : sql_group->id,
       membership_record, plan);
   if (result) result = recovery_detail::plan_shard_recovery(survivor, *shard_map, plan);
   if (!result) return result.error();

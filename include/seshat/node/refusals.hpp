@@ -31,7 +31,7 @@ inline std::string moved_error_text(const Membership& membership,
   return "MOVED " + std::to_string(leader.value);
 }
 
-inline std::string not_voting_error_text(const Membership& membership) {
+inline std::string cannot_vote_error_text(const Membership& membership) {
   std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
   const std::optional<NodeId> blocking_peer = membership.peer_blocking_our_vote();
   if (!blocking_peer) return text + ": the cluster has not accepted it";
@@ -74,21 +74,21 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
       return "ERR request too large for another node: it needs the cluster version 1.1, and more "
              "limits.max_memory_per_write_mb on all nodes; nothing was done";
     case Refusal::kRetry:
-      return std::string(kv::kTryAgainError);
+      return std::string(kv::kKeyLockedOrMovingError);
     case Refusal::kNoQuorum:
       if (placement.has_local_replica(group)
               ? !context.local_member.can_reach_majority(context.replica)
               : placement.find_remote_leadership(group)->lacks_quorum) {
         // Send NOQUORUM only if this node knows which peers are alive. The error must be certain,
         // because clients do not retry after it.
-        if (!context.local_member.knows_peer_liveness()) break;
+        if (!context.local_member.can_detect_down_peers()) break;
         const std::string nodes_phrase = !placement.is_partially_replicated(group)
                                              ? "nodes"
                                              : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes_phrase + " can't be reached; nothing was done";
       }
       if (!context.local_member.may_vote_in_system_group())
-        return not_voting_error_text(context.local_member.membership());
+        return cannot_vote_error_text(context.local_member.membership());
       break;
     case Refusal::kNotLeader:
       break;

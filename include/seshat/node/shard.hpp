@@ -123,7 +123,7 @@ class Shard final : public Group {
   // Returns the number of the latest move of keys for which this replica has received all rows.
   [[nodiscard]] std::uint64_t last_received_move_number() const {
     const Ownership& ownership = *access_state().current()->ownership;
-    return ownership.role == Ownership::Role::kReceiving && !ownership.is_closed
+    return ownership.role == Ownership::Role::kReceiving && !ownership.are_keys_closed
                ? ownership.move_number - 1
                : ownership.move_number;
   }
@@ -134,10 +134,10 @@ class Shard final : public Group {
                                      : raft().is_leader();
   }
   // The longest time that a client's SCAN iteration is assumed to take.
-  static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
+  static constexpr std::uint64_t kMaxClientScanDurationMs = 15 * 60'000ULL;
   // Returns whether this node may have led the shard in the last `window_ms` milliseconds. If the
   // shard had data when this node stepped down, `window_ms` is raised to at least
-  // kMaxScanDurationMs. That lets clients finish a SCAN on the former leader.
+  // kMaxClientScanDurationMs. That lets clients finish a SCAN on the former leader.
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t window_ms) const {
     const std::uint64_t since_step_down_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.
@@ -146,7 +146,7 @@ class Shard final : public Group {
     return was_leader_last_iteration_ || may_have_led_before_restart ||
            (leadership_ended_at_ms_ != 0 &&
             since_step_down_ms <=
-                std::max(window_ms, had_data_at_step_down_ ? kMaxScanDurationMs : 0));
+                std::max(window_ms, had_data_at_step_down_ ? kMaxClientScanDurationMs : 0));
   }
 
   // ---- clients
@@ -157,7 +157,7 @@ class Shard final : public Group {
     return state_machine_.access_state();
   }
   // Returns the recorder of writes to keys that are moving to another shard.
-  [[nodiscard]] MoveChangeRecorder& change_recorder() {
+  [[nodiscard]] MoveChangeRecorder& move_change_recorder() {
     return state_machine_.move_change_recorder();
   }
   // Returns the highest timestamp of the entries that this node has applied.
@@ -201,14 +201,14 @@ class Shard final : public Group {
   // Returns the last access times of keys, for OBJECT IDLETIME.
   [[nodiscard]] KeyAccessTimes& key_access_times() { return state_machine_.key_access_times(); }
   // Pauses writes and returns true if the in-memory log is full. See try_end_write_pause().
-  [[nodiscard]] bool pause_if_log_full() {
+  [[nodiscard]] bool pause_writes_if_log_full() {
     if (!raft().log_is_full()) return false;
     are_writes_paused_ = true;
     return true;
   }
-  // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns true
-  // if writes have resumed. A quarter of the log's memory must be free, so that the next write does
-  // not cause another pause.
+  // Resumes the writes that pause_writes_if_log_full() has paused, if the log has room again.
+  // Returns true if writes have resumed. A quarter of the log's memory must be free, so that the
+  // next write does not cause another pause.
   [[nodiscard]] bool try_end_write_pause() {
     if (!are_writes_paused_) return false;
     are_writes_paused_ =
@@ -293,7 +293,7 @@ class Shard final : public Group {
   void propose_expired_key_removal(const ExpiryScanResult& expired_keys) {
     expiry_scheduler_.on_scan_result(expired_keys);
     std::vector<std::string> number_text_buffers;
-    for (std::size_t entry_number = 0; entry_number < expired_keys.removal_entry_count();
+    for (std::size_t entry_number = 0; entry_number < expired_keys.removal_log_entry_count();
          ++entry_number)
       (void)propose(make_removal_operation(expired_keys, number_text_buffers, entry_number),
                     expiry_scheduler_);

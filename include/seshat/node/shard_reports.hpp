@@ -48,7 +48,7 @@ struct ShardReport {
   struct ReportedReadyKey {
     std::uint32_t database = 0;
     std::string key;
-    KeyReadiness readiness;
+    KeyWakeup readiness;
   };
   GroupId group;
   Term term;
@@ -67,17 +67,17 @@ struct ShardReport {
 // replica.
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
-  // Creates the notifier for `groups`. Set `redirects_clients` if clients use the Redis Cluster
+  // Creates the notifier for `groups`. Set `uses_cluster_protocol` if clients use the Redis Cluster
   // protocol. Such clients subscribe on every master. To avoid duplicates, only a shard's leader
   // then delivers the keyspace events of a sharded database.
   ShardChangeNotifier(LocalGroups& groups, ClusterMember& local_member, PubSubRelay& pubsub_relay,
-                      const Clock& clock, bool redirects_clients)
+                      const Clock& clock, bool uses_cluster_protocol)
       : groups_(groups),
         placement_(local_member.placement()),
         pubsub_relay_(pubsub_relay),
         local_member_(local_member),
         clock_(clock),
-        redirects_clients_(redirects_clients) {}
+        uses_cluster_protocol_(uses_cluster_protocol) {}
 
   // ---- for the clients of this node
   [[nodiscard]] bool start_tracking_ready_keys(GroupId id) override {
@@ -106,12 +106,12 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
     if (!placement_.is_partially_replicated(id)) return groups_[id].take_ready_keys();
-    distribute_collected_keys(id);
+    distribute_key_changes(id);
     return std::exchange(state_of(id).ready_keys, {});
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
     if (!placement_.is_partially_replicated(id)) return groups_[id].take_changed_keys();
-    distribute_collected_keys(id);
+    distribute_key_changes(id);
     return std::exchange(state_of(id).changed_keys, {});
   }
 
@@ -127,26 +127,26 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Placement::refresh_shard_states() has returned `id`.
   void on_placement_changed(GroupId id) {
     ShardReportingState& state = state_of(id);
-    const std::uint64_t generation = placement_.local_replica_generation(id);
-    if (std::exchange(state.replica_generation, generation) != generation)
-      state.has_missed_reports = true;
+    const std::uint64_t replica_generation = placement_.local_replica_generation(id);
+    if (std::exchange(state.replica_generation, replica_generation) != replica_generation)
+      state.may_have_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
-    must_resend_status_ =
-        must_resend_status_ || (generation == 0 && state.locally_wanted_reports != WantedReports{});
+    must_resend_status_ = must_resend_status_ || (replica_generation == 0 &&
+                                                  state.locally_wanted_reports != WantedReports{});
   }
   void tick();
   // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
   void end_loop_iteration() {
     if (!has_listening_nodes_) return;
     for (const auto& shard : groups_.shards()) {
-      if (!state_of(shard->id()).listening_nodes.empty()) distribute_collected_keys(shard->id());
+      if (!state_of(shard->id()).listening_nodes.empty()) distribute_key_changes(shard->id());
     }
   }
 
   // ---- this node's status
   void add_wanted_reports_to(NodeStatus& own_status) {
     for (GroupStatus& status : own_status.groups) {
-      status.wants_gained_keys =
+      status.wants_ready_keys =
           status.lacks_replica && state_of(status.group).locally_wanted_reports.wants_ready_keys;
       status.wants_changed_keys =
           status.lacks_replica && state_of(status.group).locally_wanted_reports.wants_changed_keys;
@@ -176,7 +176,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   struct ListeningNode {
     WantedReports wanted_reports;
     // Which kinds of key changes the last report to this listener covered.
-    WantedReports last_sent_kinds = {};
+    WantedReports last_sent_report_kinds = {};
     std::uint64_t last_report_number = 0;
     std::uint64_t last_sent_at_ms = 0;
   };
@@ -185,7 +185,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     WantedReports locally_wanted_reports;  // the reports that the clients of this node need
     ReadyKeys ready_keys;                  // collected for take_ready_keys()
     ChangedKeys changed_keys;              // collected for take_changed_keys()
-    bool has_missed_reports = false;
+    bool may_have_missed_reports = false;
     std::uint64_t replica_generation = 1;  // changes when this node gains or loses its replica
     Index last_delivered_index;            // keyspace events were delivered up to this log index
     // The next two fields are used only on the shard's leader.
@@ -218,14 +218,14 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Makes the shard track the kinds of key changes in `wanted_reports`. Returns false if some
   // changes may be missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wanted_reports) {
-    const bool tracks_ready_keys =
+    const bool misses_no_ready_keys =
         !wanted_reports.wants_ready_keys || groups_[id].start_tracking_ready_keys();
     return (!wanted_reports.wants_changed_keys || groups_[id].start_tracking_changed_keys()) &&
-           tracks_ready_keys;
+           misses_no_ready_keys;
   }
   // Takes the key changes that the shard has collected, and passes them to the nodes that want
   // them.
-  void distribute_collected_keys(GroupId id);
+  void distribute_key_changes(GroupId id);
   [[nodiscard]] static ShardReport make_key_report(const ReadyKeys& ready_keys,
                                                    const ChangedKeys& changed_keys,
                                                    WantedReports wanted_reports);
@@ -248,7 +248,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   PubSubRelay& pubsub_relay_;
   ClusterMember& local_member_;
   const Clock& clock_;
-  const bool redirects_clients_;
+  const bool uses_cluster_protocol_;
   std::array<ShardReportingState, kMaxGroups> shard_states_;
   // Whether another node has asked this node to report the key changes of some shard.
   bool has_listening_nodes_ = false;
@@ -262,10 +262,11 @@ class ShardChangeNotifier final : public KeyChangeTracker {
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
-inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
+inline void ShardChangeNotifier::distribute_key_changes(GroupId id) {
   ShardReportingState& state = state_of(id);
-  if (state.has_missed_reports && start_tracking_wanted_keys(id, state.locally_wanted_reports)) {
-    state.has_missed_reports = false;
+  if (state.may_have_missed_reports &&
+      start_tracking_wanted_keys(id, state.locally_wanted_reports)) {
+    state.may_have_missed_reports = false;
     state.ready_keys.all_keys_changed = state.locally_wanted_reports.wants_ready_keys;
     if (state.locally_wanted_reports.wants_changed_keys && !is_awaiting_first_report(state))
       state.changed_keys.mark_all_changed();
@@ -274,23 +275,23 @@ inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
   ChangedKeys changed_keys = groups_[id].take_changed_keys();
   if (!placement_.has_local_replica(id)) return;
   for (auto& [node, listener] : state.listening_nodes) {
-    const bool is_report_due = listener.last_sent_kinds != listener.wanted_reports ||
+    const bool is_report_due = listener.last_sent_report_kinds != listener.wanted_reports ||
                                clock_.now_ms() >= listener.last_sent_at_ms + kKeepaliveIntervalMs;
     if (!is_report_due && ready_keys.empty() && changed_keys.empty()) continue;
-    if (listener.last_sent_kinds != listener.wanted_reports &&
+    if (listener.last_sent_report_kinds != listener.wanted_reports &&
         !start_tracking_wanted_keys(id, listener.wanted_reports)) {
-      listener.last_sent_kinds = {};
+      listener.last_sent_report_kinds = {};
       continue;
     }
     ShardReport report = make_key_report(ready_keys, changed_keys, listener.wanted_reports);
-    const WantedReports last_sent_kinds =
-        std::exchange(listener.last_sent_kinds, listener.wanted_reports);
+    const WantedReports last_sent_report_kinds =
+        std::exchange(listener.last_sent_report_kinds, listener.wanted_reports);
     report.are_all_keys_ready =
         report.are_all_keys_ready ||
-        last_sent_kinds.wants_ready_keys != listener.wanted_reports.wants_ready_keys;
+        last_sent_report_kinds.wants_ready_keys != listener.wanted_reports.wants_ready_keys;
     report.have_all_keys_changed =
         report.have_all_keys_changed ||
-        last_sent_kinds.wants_changed_keys != listener.wanted_reports.wants_changed_keys;
+        last_sent_report_kinds.wants_changed_keys != listener.wanted_reports.wants_changed_keys;
     report.group = id;
     report.term = groups_[id].raft().current_term();
     report.sequence_number = ++listener.last_report_number;
@@ -333,20 +334,20 @@ inline void ShardChangeNotifier::receive_report(std::string_view encoded_report)
   deliver_events_locally(report.group, report.events);
   ShardReportingState& state = state_of(report.group);
   if (report.sequence_number == 0 || placement_.has_local_replica(report.group)) return;
-  const bool is_consecutive = report.term == state.last_report_term &&
-                              report.sequence_number == state.last_report_number + 1;
+  const bool follows_last_report = report.term == state.last_report_term &&
+                                   report.sequence_number == state.last_report_number + 1;
   state.last_report_term = report.term;
   state.last_report_number = report.sequence_number;
   state.last_report_at_ms = clock_.now_ms();
   ReadyKeys ready_keys{.keys = {},
-                       .all_keys_changed = report.are_all_keys_ready || !is_consecutive};
+                       .all_keys_changed = report.are_all_keys_ready || !follows_last_report};
   for (ShardReport::ReportedReadyKey& ready_key : report.ready_keys) {
     ready_keys.add({ready_key.database, std::move(ready_key.key)}, ready_key.readiness);
   }
   ChangedKeys changed_keys;
   const bool was_awaiting_first_report = is_awaiting_first_report(state);
   if (report.have_all_keys_changed) state.first_report_deadline_ms = 0;
-  if ((report.have_all_keys_changed || !is_consecutive) && !was_awaiting_first_report)
+  if ((report.have_all_keys_changed || !follows_last_report) && !was_awaiting_first_report)
     changed_keys.mark_all_changed();
   for (const std::string& key : report.changed_keys) changed_keys.add(key, {});
   queue_keys_for_local_clients(state, std::move(ready_keys), std::move(changed_keys));
@@ -356,16 +357,16 @@ inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeS
   for (const GroupStatus& group_status : status.groups) {
     if (!placement_.is_partially_replicated(group_status.group)) continue;
     std::map<NodeId, ListeningNode>& listeners = state_of(group_status.group).listening_nodes;
-    const WantedReports wanted_reports{group_status.wants_gained_keys,
+    const WantedReports wanted_reports{group_status.wants_ready_keys,
                                        group_status.wants_changed_keys};
     if (wanted_reports == WantedReports{} || !groups_[group_status.group].raft().is_leader()) {
       listeners.erase(from);
     } else {
       ListeningNode& listener = listeners[from];
       listener.wanted_reports = wanted_reports;
-      listener.last_sent_kinds = {
-          listener.last_sent_kinds.wants_ready_keys && wanted_reports.wants_ready_keys,
-          listener.last_sent_kinds.wants_changed_keys && wanted_reports.wants_changed_keys};
+      listener.last_sent_report_kinds = {
+          listener.last_sent_report_kinds.wants_ready_keys && wanted_reports.wants_ready_keys,
+          listener.last_sent_report_kinds.wants_changed_keys && wanted_reports.wants_changed_keys};
       has_listening_nodes_ = true;
     }
   }
@@ -386,7 +387,7 @@ inline void ShardChangeNotifier::tick() {
         now_ms < state.last_report_at_ms + kReportTimeoutMs)
       continue;
     state.last_report_at_ms = now_ms;
-    state.has_missed_reports = state.locally_wanted_reports != WantedReports{};
+    state.may_have_missed_reports = state.locally_wanted_reports != WantedReports{};
   }
 }
 
@@ -422,7 +423,8 @@ inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
   state_of(id).last_delivered_index = std::max(delivered_index, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= delivered_index) continue;
-    const bool is_leader_only_event = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
+    const bool is_leader_only_event = uses_cluster_protocol_ &&
+                                      event.kind == KeyEvent::Kind::kChange &&
                                       local_member_.routing().is_database_sharded(event.database);
     if (is_leader_only_event && !groups_[id].was_leader_at_index(event.index)) continue;
     visit_notifications(event, groups_[id].key_event_classes(), [&](const auto&... message) {

@@ -221,7 +221,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   }
   [[nodiscard]] bool can_receive_leadership(NodeId node) const {
     const std::lock_guard lock(mutex_);
-    return !group_view_.wal_metadata.is_established || node == group_view_.leader ||
+    return !group_view_.wal_metadata.is_database_established || node == group_view_.leader ||
            std::ranges::count(transfer_candidates_, node) != 0;
   }
   template <class Notify>
@@ -240,7 +240,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     const bool only_appended_wal =
         is_caught_up_leader() &&
         wal_metadata.current_timeline() == group_view_.wal_metadata.current_timeline() &&
-        wal_metadata.is_established == group_view_.wal_metadata.is_established;
+        wal_metadata.is_database_established == group_view_.wal_metadata.is_database_established;
     group_view_.wal_metadata = wal_metadata;
     applied_term_ = applied_term;
     lock.unlock();
@@ -315,9 +315,11 @@ inline void SqlGroup::notify_replication_waiters() {
       return std::ranges::count(postgres_replicas_, peer.id) != 0 &&
              peer.match_index >= replication_waiters_.front().awaited_commit_index;
     };
-    const auto copy_count = std::ranges::count(group_view_.voters, group_view_.self) +
-                            std::ranges::count_if(peers, has_replicated_entry);
-    if (static_cast<std::size_t>(copy_count) < raft::majority_of(group_view_.voters.size())) return;
+    const auto caught_up_copy_count = std::ranges::count(group_view_.voters, group_view_.self) +
+                                      std::ranges::count_if(peers, has_replicated_entry);
+    if (static_cast<std::size_t>(caught_up_copy_count) <
+        raft::majority_of(group_view_.voters.size()))
+      return;
     const std::function<void()> on_replicated =
         std::move(replication_waiters_.front().on_replicated);
     replication_waiters_.pop_front();

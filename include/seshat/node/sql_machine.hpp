@@ -128,9 +128,10 @@ class SqlStateMachine final : public StateMachine {
     }
     if (entry->established_database_id == 0)
       return trim_wal(batch, entry->first_piece_to_keep, wal_metadata);
-    wal_metadata.is_established = wal_metadata.is_established ||
-                                  entry->established_database_id == wal_metadata.database.random_id;
-    return wal_metadata.is_established;
+    wal_metadata.is_database_established =
+        wal_metadata.is_database_established ||
+        entry->established_database_id == wal_metadata.database.random_id;
+    return wal_metadata.is_database_established;
   }
 
   // Deletes the WAL pieces with numbers below `first_kept_piece`. Returns false if there are no

@@ -38,9 +38,9 @@ class WriteLimits {
   // Returns the timeout of a forwarded request. The timeout is long, because the request may have
   // to wait for the slowest write.
   [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
-    constexpr std::uint64_t kAssumedWorkStepsPerSecond = 250'000'000;
+    constexpr std::uint64_t kAssumedLuaStepsPerSecond = 250'000'000;
     return 1000 * (configured_limits_.raft_rpc_timeout_secs +
-                   configured_limits_.max_steps_per_write / kAssumedWorkStepsPerSecond);
+                   configured_limits_.max_steps_per_write / kAssumedLuaStepsPerSecond);
   }
 
   // Checks `operation` against the size limits of all nodes. Other nodes may have lower limits than
@@ -60,14 +60,14 @@ class WriteLimits {
     const bool is_client_write =
         is_transaction || type == kSet || type == kDelete || type == kCommand;
     const std::uint64_t base_request_limit_bytes = config_.cluster_max_request_bytes();
-    const std::size_t size_with_overhead_bytes =
+    const std::size_t request_memory_bytes =
         TransactionQueue::command_size_bytes(operation.arguments);
-    if (!is_client_write || size_with_overhead_bytes <= base_request_limit_bytes) return true;
-    const std::size_t size_bytes =
-        size_with_overhead_bytes - operation.arguments.size() * sizeof(std::string);
-    if (size_bytes <= extended_size_limit_bytes()) return true;
-    if (!is_transaction) return size_bytes <= base_request_limit_bytes;
-    return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
+    if (!is_client_write || request_memory_bytes <= base_request_limit_bytes) return true;
+    const std::size_t argument_bytes =
+        request_memory_bytes - operation.arguments.size() * sizeof(std::string);
+    if (argument_bytes <= extended_size_limit_bytes()) return true;
+    if (!is_transaction) return argument_bytes <= base_request_limit_bytes;
+    return argument_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
            kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, base_request_limit_bytes,
                                          kUnlimitedSize, local_member_.routing().database_count()});
   }
@@ -77,14 +77,14 @@ class WriteLimits {
   // operation.
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
-    const std::uint64_t work_step_limit = configured_limits_.max_steps_per_write;
+    const std::uint64_t cpu_limit_steps = configured_limits_.max_steps_per_write;
     // Release 1.0 relies on the CPU limit to bound a write's memory use. So a very high CPU limit
     // is unsafe at cluster version 1.0, and is replaced by the default (encoded as 0).
-    const bool is_work_limit_too_high =
-        cluster_version() == ClusterVersion::k1_0 && work_step_limit > 5'000'000'000;
-    operation.max_steps = work_step_limit == Operation::kDefaultMaxSteps || is_work_limit_too_high
+    const bool is_cpu_limit_too_high =
+        cluster_version() == ClusterVersion::k1_0 && cpu_limit_steps > 5'000'000'000;
+    operation.max_steps = cpu_limit_steps == Operation::kDefaultMaxSteps || is_cpu_limit_too_high
                               ? 0
-                              : work_step_limit;
+                              : cpu_limit_steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
     operation.max_memory_bytes = lowest_memory_limit_bytes();
   }
@@ -104,7 +104,7 @@ class WriteLimits {
     for (const auto& [node, addr] : local_member_.other_nodes()) {
       const auto* report = local_member_.peer_statuses().last_status_report(node);
       const std::uint64_t peer_limit_bytes =
-          report != nullptr ? report->status.max_memory_bytes : 0;
+          report != nullptr ? report->status.max_memory_per_write_bytes : 0;
       if (peer_limit_bytes != 0) limit_bytes = std::min(limit_bytes, peer_limit_bytes);
     }
     return limit_bytes;

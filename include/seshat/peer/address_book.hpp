@@ -109,9 +109,9 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const Entry& entry = entries_[addr];
     if (!entry.lookup_error.empty())
       return "the DNS lookup of " + host_of(addr) + " fails: " + entry.lookup_error;
-    const bool is_slow =
+    const bool is_lookup_slow =
         entry.is_resolving && (entry.resolved_ips.empty() || Clock::now() > entry.next_lookup_at);
-    return is_slow ? "the DNS lookup of " + host_of(addr) + " has no answer yet" : "";
+    return is_lookup_slow ? "the DNS lookup of " + host_of(addr) + " has no answer yet" : "";
   }
 
  private:

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/call.hpp - a single request to another node, outside the streams.
 //
-//   GrpcNetwork::send_rpc ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_call
+//   GrpcNetwork::send_rpc ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_rpc
 //   done <─────────────────────────────────── CallReply ───── answer <──────── now, later, or never
 //
 // A call uses the unary gRPC method "/seshat.Peer/Call", on its own connection and without a
 // handshake. The caller need not be a member, because a new node uses a call to ask to join. The
-// request names its sender, and PeerEvents::on_call() decides whether to accept the request.
+// request names its sender, and PeerEvents::on_rpc() decides whether to accept the request.
 //
 // Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call or
 //             the GrpcNetwork is destroyed.
@@ -77,7 +77,7 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
 
  private:
   void on_done(const grpc::Status& status) override {
-    deliver_result(decode_result(status));
+    deliver_result(decode_reply_or_error(status));
     core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
   // Passes `result` to the caller's callback, unless the callback has already run.
@@ -92,7 +92,7 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
     });
   }
   // Returns the decoded reply of the finished gRPC call, or an error if the call has failed.
-  [[nodiscard]] Result<CallReply> decode_result(const grpc::Status& status) const {
+  [[nodiscard]] Result<CallReply> decode_reply_or_error(const grpc::Status& status) const {
     if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED) {
       return make_error("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
@@ -168,7 +168,7 @@ class IncomingCall final : public ServerStreamReactor,
       has_request_ = true;
     }
     core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
-      events.on_call(std::move(*request), [weak_self = weak_from_this()](const CallReply& reply) {
+      events.on_rpc(std::move(*request), [weak_self = weak_from_this()](const CallReply& reply) {
         if (const auto self = weak_self.lock()) self->send_reply(reply);
       });
     });
@@ -184,9 +184,9 @@ class IncomingCall final : public ServerStreamReactor,
   }
   // Sends `reply` and finishes the call, unless the call has already finished.
   void send_reply(const CallReply& reply) {
-    std::string bytes = encode_message(reply);
+    std::string encoded_reply = encode_message(reply);
     if (!try_mark_finished()) return;
-    write_buffer_ = to_grpc_buffer(std::move(bytes));
+    write_buffer_ = to_grpc_buffer(std::move(encoded_reply));
     write_and_finish(write_buffer_);
   }
   [[nodiscard]] bool try_mark_finished() {

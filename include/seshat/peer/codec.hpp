@@ -35,7 +35,7 @@ namespace seshat::codec {
 
 // The maximum number of forwarded, published or encoded messages in a frame. Without a limit, a
 // frame of empty requests would be small on the wire but huge in memory.
-inline constexpr std::size_t kMaxItemsPerFrame = 65'536;
+inline constexpr std::size_t kMaxMessagesPerFrameField = 65'536;
 inline constexpr std::size_t kMaxTraceSpans = 256;  // ample: a typical trace has about 20 spans
 
 // Passes each field of `request` to the visitor `field`, for protobuf encoding or decoding.
@@ -221,8 +221,8 @@ inline bool try_from_wire_message(OwnedWireRaftMessage& wire_message, PeerMessag
 
 // Returns `message` in the flat form that is written as protobuf.
 template <class Out>
-WireRaftMessageView record_to_encode(const PeerMessage& message,
-                                     const FieldWriter<Out>& /*writer*/) {
+WireRaftMessageView as_encodable_record(const PeerMessage& message,
+                                        const FieldWriter<Out>& /*writer*/) {
   return detail::to_wire_message(message);
 }
 
@@ -256,12 +256,12 @@ void describe(auto& field, Record& frame) {
   visit_nanopb_field<proto::HelloReply>(field, 2, frame.hello_reply);
   field(3, frame.messages);
   visit_nanopb_field<proto::NodeStatus>(field, 4, frame.status);
-  field(5, frame.forwarded, kMaxItemsPerFrame);
-  field(6, frame.forwarded_replies, kMaxItemsPerFrame);
+  field(5, frame.forwarded, kMaxMessagesPerFrameField);
+  field(6, frame.forwarded_replies, kMaxMessagesPerFrameField);
   field(7, frame.confirms_receipt);
   field(8, frame.body_size_bytes);
   field(9, frame.body_chunk);
-  field(10, frame.published, kMaxItemsPerFrame);
+  field(10, frame.pubsub_messages, kMaxMessagesPerFrameField);
   if constexpr (std::is_const_v<Record>) {
     for (const auto& [kind, bytes] : frame.encoded) field.encoded(to_uint64(kind), bytes);
   } else {
@@ -269,13 +269,13 @@ void describe(auto& field, Record& frame) {
                   [&](std::uint32_t field_number, std::string_view bytes) {
                     frame.encoded.push_back(
                         {static_cast<EncodedMessageKind>(field_number), std::string(bytes)});
-                    return frame.encoded.size() <= kMaxItemsPerFrame;
+                    return frame.encoded.size() <= kMaxMessagesPerFrameField;
                   });
   }
   field(18, frame.stream_token);
-  field(19, frame.status_number);
+  field(19, frame.status_sequence_number);
   field(20, frame.sent_bytes);
-  field(21, frame.delivered_bytes);
+  field(21, frame.acked_bytes);
 }
 
 namespace detail {
@@ -300,8 +300,8 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
     return detail::damaged_record_error("Frame", "it is incomplete or damaged");
   }
   // Skip published messages of kinds that only newer releases know.
-  std::erase_if(frame.published, [](const PubSubMessage& published) {
-    return published.kind > PubSubMessageKind::kCountReply;
+  std::erase_if(frame.pubsub_messages, [](const PubSubMessage& message) {
+    return message.kind > PubSubMessageKind::kCountReply;
   });
   return frame;
 }
@@ -331,7 +331,8 @@ inline void encode(const CallReply& reply, std::string& out) {
 
 inline Result<CallReply> decode_call_reply(std::string_view bytes) {
   CallReply reply;
-  if (!protobuf::decode<proto::CallReply>(bytes, reply) || (reply.map && !is_valid(*reply.map)) ||
+  if (!protobuf::decode<proto::CallReply>(bytes, reply) ||
+      (reply.shard_map && !is_valid(*reply.shard_map)) ||
       (reply.membership && !is_valid(*reply.membership))) {
     return detail::damaged_record_error("CallReply", "it is incomplete or damaged");
   }

@@ -413,14 +413,14 @@ inline void NetworkCore::log_peer_fault(std::string_view fault_text, NodeId peer
 
 inline void NetworkCore::log_repeated_fault(std::string_view fault_text,
                                             const std::string& remote_addr) {
-  constexpr std::uint64_t kRepeatIntervalMs = 60'000;
+  constexpr std::uint64_t kMinLogIntervalMs = 60'000;
   constexpr std::size_t kMaxRememberedFaults = 64;
   const std::string host = remote_addr.substr(0, remote_addr.rfind(':'));  // without the port
   {
     const std::lock_guard lock(mutex);
     const std::uint64_t time_ms = now_ms();
     std::erase_if(repeated_fault_logged_at_ms, [&](const auto& logged_fault) {
-      return time_ms >= logged_fault.second + kRepeatIntervalMs;
+      return time_ms >= logged_fault.second + kMinLogIntervalMs;
     });
     if (repeated_fault_logged_at_ms.size() >= kMaxRememberedFaults) return;
     if (!repeated_fault_logged_at_ms.emplace(host + " " + std::string(fault_text), time_ms).second)
@@ -476,15 +476,16 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
   if (!host_port || candidate_ips.empty() || candidate_ips == IpAddresses{host_port->host})
     return open_channel(addr, *security, arguments);
   const bool are_all_ipv4 = std::ranges::all_of(candidate_ips, config::detail::is_ipv4);
-  std::string target = are_all_ipv4 ? "ipv4:" : "ipv6:";
+  std::string grpc_target_uri = are_all_ipv4 ? "ipv4:" : "ipv6:";
   for (const std::string& ip : candidate_ips) {
     const bool needs_ipv6_mapping = !are_all_ipv4 && config::detail::is_ipv4(ip);
-    target += join_host_port(needs_ipv6_mapping ? "::ffff:" + ip : ip, host_port->port) + ",";
+    grpc_target_uri +=
+        join_host_port(needs_ipv6_mapping ? "::ffff:" + ip : ip, host_port->port) + ",";
   }
-  target.pop_back();
+  grpc_target_uri.pop_back();
   // Verify the certificate against the host name, not the IP address.
   if (security->server_name.empty()) arguments.SetSslTargetNameOverride(host_port->host);
-  return open_channel(target, *security, arguments);
+  return open_channel(grpc_target_uri, *security, arguments);
 }
 
 }  // namespace seshat::peer_detail

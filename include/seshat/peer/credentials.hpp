@@ -285,8 +285,8 @@ inline GrpcLogLine parse_handshake_failure(std::string_view text) {
 inline void capture_grpc_log_line(gpr_log_func_args* record) {
   const std::string_view source_file = record->file;
   const std::string_view text = record->message;
-  const bool is_from_listener = source_file.ends_with("chttp2_server.cc");
-  const bool is_handshake_failure = is_from_listener && text.starts_with("Handshaking failed");
+  const bool is_from_grpc_server = source_file.ends_with("chttp2_server.cc");
+  const bool is_handshake_failure = is_from_grpc_server && text.starts_with("Handshaking failed");
   // Skip lines of gRPC's TLS layer. They repeat failures that are already reported as a failed
   // handshake or call.
   const bool is_from_tls_layer = source_file.ends_with("ssl_transport_security.cc");

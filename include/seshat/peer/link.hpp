@@ -72,15 +72,15 @@ inline std::shared_ptr<const std::string> single_entry_payload(const raft::Messa
 [[nodiscard]] inline bool try_attach_large_value(Frame& frame, std::string value) {
   const bool has_one_message = frame.messages.size() + frame.forwarded.size() +
                                    frame.forwarded_replies.size() + frame.encoded.size() +
-                                   frame.published.size() ==
+                                   frame.pubsub_messages.size() ==
                                1;
   if (!has_one_message) return false;
   if (!frame.forwarded.empty()) {
     frame.forwarded.front().operation = std::move(value);
   } else if (!frame.forwarded_replies.empty()) {
     frame.forwarded_replies.front().reply = std::move(value);
-  } else if (!frame.published.empty()) {
-    frame.published.front().body = std::move(value);
+  } else if (!frame.pubsub_messages.empty()) {
+    frame.pubsub_messages.front().body = std::move(value);
   } else if (!frame.encoded.empty()) {
     frame.encoded.front().bytes = std::move(value);
   } else {
@@ -104,28 +104,28 @@ class FrameAssembler {
 
  private:
   const std::size_t max_value_size_bytes_;
-  std::optional<Frame> incomplete_frame_;  // the frame that announced `partial_value_`
+  std::optional<Frame> frame_awaiting_value_;  // the frame that announced `partial_value_`
   std::string partial_value_;
 };
 
 inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
   if (frame.body_size_bytes != 0) {
-    const bool can_accept_value =
-        !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
-    if (!can_accept_value || !try_attach_large_value(frame, {}))
+    const bool can_accept_large_value =
+        !frame_awaiting_value_ && frame.body_size_bytes <= max_value_size_bytes_;
+    if (!can_accept_large_value || !try_attach_large_value(frame, {}))
       return Error{"a frame with a body that it can't have"};
     partial_value_.reserve(frame.body_size_bytes);  // uses no physical memory until it is filled
-    incomplete_frame_ = std::move(frame);
+    frame_awaiting_value_ = std::move(frame);
     return std::optional<Frame>{};
   }
   if (frame.body_chunk.empty()) return std::optional(std::move(frame));
-  if (!incomplete_frame_ ||
-      partial_value_.size() + frame.body_chunk.size() > incomplete_frame_->body_size_bytes) {
+  if (!frame_awaiting_value_ ||
+      partial_value_.size() + frame.body_chunk.size() > frame_awaiting_value_->body_size_bytes) {
     return Error{"a piece that belongs to no frame"};
   }
   partial_value_ += frame.body_chunk;
-  if (partial_value_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
-  std::optional<Frame> complete_frame = std::exchange(incomplete_frame_, std::nullopt);
+  if (partial_value_.size() < frame_awaiting_value_->body_size_bytes) return std::optional<Frame>{};
+  std::optional<Frame> complete_frame = std::exchange(frame_awaiting_value_, std::nullopt);
   complete_frame->body_size_bytes = 0;
   static_cast<void>(try_attach_large_value(*complete_frame, std::exchange(partial_value_, {})));
   return complete_frame;
@@ -138,7 +138,7 @@ namespace seshat {
 // Returns whether `frame` has messages or a status, and so is more than a keepalive.
 [[nodiscard]] inline bool has_messages_or_status(const Frame& frame) {
   return !frame.messages.empty() || !frame.forwarded.empty() || !frame.forwarded_replies.empty() ||
-         !frame.encoded.empty() || !frame.published.empty() || frame.status;
+         !frame.encoded.empty() || !frame.pubsub_messages.empty() || frame.status;
 }
 
 // Limits of the queue to one peer. Sizes are estimates, slightly above the size on the wire.
@@ -159,7 +159,7 @@ struct PeerQueueLimits {
   // The preferred size of a frame. The send window can lower it. Each kind of message may fill a
   // quarter of a frame, and a larger value is sent in pieces.
   std::size_t target_frame_size_bytes = 1u << 20;
-  std::size_t min_window_bytes = 128u << 10;  // minimum size of the send window
+  std::size_t min_send_window_bytes = 128u << 10;  // minimum size of the send window
   // The limits of the queue of forwarded requests and replies.
   std::size_t max_forwarded_messages = 65536;
   std::size_t max_forwarded_size_bytes = 64u << 20;
@@ -232,7 +232,7 @@ class PeerEvents {
 
   // Called when a node sends a unary request. The sender need not be a member. Call `answer` once,
   // on any thread; the sender waits for up to a minute. The sender's identity is not verified.
-  virtual void on_call(CallRequest request, std::function<void(CallReply)> answer) = 0;
+  virtual void on_rpc(CallRequest request, std::function<void(CallReply)> answer) = 0;
 
   // Called when a node offers a snapshot. The implementation must verify the offer's cluster,
   // sender (message.from) and term. Call `answer` once, on any thread, within
@@ -325,8 +325,8 @@ class PeerLink {
   // ---- flow control, and duplicates for the heartbeat connection
   // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
   // it after on_connected(). Do not call it for a peer of release 1.0, which supports neither.
-  void enable_send_window() { send_window_.emplace(limits_.min_window_bytes); }
-  // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
+  void enable_send_window() { send_window_.emplace(limits_.min_send_window_bytes); }
+  // Records that the peer has acknowledged `total_bytes` (Frame::acked_bytes). That frees room
   // in the send window, so take_next_frame() may return another frame.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (send_window_) send_window_->on_bytes_acked(total_bytes, now_ms);
@@ -348,7 +348,8 @@ class PeerLink {
   }
   // Returns a frame for the heartbeat connection. The frame duplicates the newest urgent message of
   // each group and type. It also carries the node's status if the status has changed. Returns
-  // nullopt if there is nothing to send. Returns at most one frame per kMinDuplicateIntervalMs.
+  // nullopt if there is nothing to send. Returns at most one frame per
+  // kMinDuplicateFrameIntervalMs.
   [[nodiscard]] std::optional<Frame> take_urgent_duplicates(std::uint64_t now_ms);
 
   // ---- the dialing schedule
@@ -392,7 +393,7 @@ class PeerLink {
   // A send queue for non-Raft messages. In `non_raft_queues_`, the first queue
   // holds forwarded requests and replies, and the last holds Pub/Sub messages. The queues in
   // between hold one EncodedMessageKind each.
-  struct SendQueue {
+  struct NonRaftQueue {
     // The queued messages, each with its size in bytes.
     std::deque<std::pair<NonRaftMessage, std::size_t>> messages;
     std::size_t size_bytes = 0;
@@ -412,7 +413,7 @@ class PeerLink {
   // The link repeats a group's last heartbeat if none was sent for this long.
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   // The minimum time between two frames with duplicates of urgent messages.
-  static constexpr std::uint64_t kMinDuplicateIntervalMs = 40;
+  static constexpr std::uint64_t kMinDuplicateFrameIntervalMs = 40;
   // How long is_carrying_bulk_data() stays true after the last bulk data was sent.
   static constexpr std::uint64_t kBulkDataCooldownMs = 3000;
   // How long the timer thread repeats the last heartbeat while the event loop is busy. After that,
@@ -444,9 +445,9 @@ class PeerLink {
     if (auto* pubsub_message = std::get_if<PubSubMessage>(&message)) return pubsub_message->body;
     return std::get<EncodedMessage>(message).bytes;
   }
-  PushResult push(SendQueue& queue, std::size_t max_size_bytes, NonRaftMessage message);
+  PushResult push(NonRaftQueue& queue, std::size_t max_size_bytes, NonRaftMessage message);
   // Moves the first message of `queue` into `frame`.
-  static void move_first_message_to_frame(SendQueue& queue, Frame& frame);
+  static void move_first_message_to_frame(NonRaftQueue& queue, Frame& frame);
   // Returns whether the next message in the queue `queue_index` is so large that it must be sent in
   // pieces. `queue_index` may be kEntryQueueIndex.
   [[nodiscard]] bool is_next_message_large(std::size_t queue_index) const {
@@ -541,7 +542,7 @@ class PeerLink {
   std::deque<PeerMessage> urgent_messages_;      // Raft messages without entries
   peer_detail::AppendEntriesQueue entry_queue_;  // Raft messages with entries
   // The send queues for non-Raft messages, such as forwarded requests and Pub/Sub messages.
-  std::array<SendQueue, kNonRaftQueueCount> non_raft_queues_;
+  std::array<NonRaftQueue, kNonRaftQueueCount> non_raft_queues_;
   std::map<GroupId, RepeatableHeartbeat> last_heartbeats_;
 
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
@@ -632,7 +633,7 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   update_queue_stats();
 }
 
-inline PeerLink::PushResult PeerLink::push(SendQueue& queue, std::size_t max_size_bytes,
+inline PeerLink::PushResult PeerLink::push(NonRaftQueue& queue, std::size_t max_size_bytes,
                                            NonRaftMessage message) {
   const auto* reply = std::get_if<ForwardedReply>(&message);
   const std::size_t size_bytes =
@@ -685,7 +686,7 @@ inline Frame PeerLink::take_small_messages_frame(std::size_t& frame_size_bytes,
   move_urgent_messages_to_frame(frame, frame_size_bytes);
   if (std::exchange(is_status_due_, false)) {
     frame.status = node_status_;
-    if (send_window_) frame.status_number = status_sequence_number_;
+    if (send_window_) frame.status_sequence_number = status_sequence_number_;
     frame.confirms_receipt = std::exchange(must_confirm_receipt_, false);
   }
   if (should_take_only_urgent) return frame;
@@ -704,7 +705,7 @@ inline Frame PeerLink::take_large_value_header() {
     large_value_queue_index_ = (large_value_queue_index_ + 1) % (kNonRaftQueueCount + 1);
   } while (!is_next_message_large(large_value_queue_index_));
   if (large_value_queue_index_ != kEntryQueueIndex) {
-    SendQueue& queue = non_raft_queues_[large_value_queue_index_];
+    NonRaftQueue& queue = non_raft_queues_[large_value_queue_index_];
     large_value_ = std::make_shared<const std::string>(
         std::exchange(payload_of(queue.messages.front().first), {}));
     move_first_message_to_frame(queue, frame);
@@ -727,7 +728,7 @@ inline void PeerLink::move_urgent_messages_to_frame(Frame& frame, std::size_t& f
   urgent_messages_.clear();
 }
 
-inline void PeerLink::move_first_message_to_frame(SendQueue& queue, Frame& frame) {
+inline void PeerLink::move_first_message_to_frame(NonRaftQueue& queue, Frame& frame) {
   auto& [queued_message, size_bytes] = queue.messages.front();
   if (auto* message = std::get_if<ForwardedRequest>(&queued_message))
     frame.forwarded.push_back(std::move(*message));
@@ -736,7 +737,7 @@ inline void PeerLink::move_first_message_to_frame(SendQueue& queue, Frame& frame
   if (auto* message = std::get_if<EncodedMessage>(&queued_message))
     frame.encoded.push_back(std::move(*message));
   if (auto* message = std::get_if<PubSubMessage>(&queued_message))
-    frame.published.push_back(std::move(*message));
+    frame.pubsub_messages.push_back(std::move(*message));
   queue.size_bytes -= size_bytes;
   queue.messages.pop_front();
 }
@@ -770,14 +771,14 @@ inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
 
 inline std::optional<Frame> PeerLink::take_urgent_duplicates(std::uint64_t now_ms) {
   if (!has_urgent_duplicates() || now_ms < next_duplicate_send_at_ms_) return std::nullopt;
-  next_duplicate_send_at_ms_ = now_ms + kMinDuplicateIntervalMs;
+  next_duplicate_send_at_ms_ = now_ms + kMinDuplicateFrameIntervalMs;
   Frame frame;
   frame.messages = std::exchange(urgent_duplicates_, {});
   if (std::exchange(last_duplicated_status_number_, status_sequence_number_) ==
       status_sequence_number_)
     return frame;
   frame.status = node_status_;
-  frame.status_number = status_sequence_number_;
+  frame.status_sequence_number = status_sequence_number_;
   return frame;
 }
 
@@ -803,7 +804,7 @@ inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
   urgent_duplicates_.clear();
   is_carrying_bulk_data_ = false;
   large_value_.reset();
-  non_raft_queues_.fill(SendQueue());
+  non_raft_queues_.fill(NonRaftQueue());
   disconnected_at_ms_ = now_ms;
   // A connection that breaks soon after it was established counts as a failed dial.
   failed_dial_count_ = now_ms - connected_at_ms_ < kMaxDialDelayMs ? failed_dial_count_ + 1 : 0;

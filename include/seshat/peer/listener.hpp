@@ -113,12 +113,12 @@ class IncomingPeerStream final : public IncomingStream,
   // Records in the peer's PeerLink that a frame has arrived.
   void record_frame_receipt() {
     if (const std::uint64_t version = core_->peers_version; version != cached_peers_version_) {
-      outgoing_peer_ = core_->find_peer(peer_id_);
+      cached_peer_ = core_->find_peer(peer_id_);
       cached_peers_version_ = version;
     }
-    if (!outgoing_peer_) return;
-    const std::lock_guard lock(outgoing_peer_->mutex);
-    outgoing_peer_->link.on_frame_received();
+    if (!cached_peer_) return;
+    const std::lock_guard lock(cached_peer_->mutex);
+    cached_peer_->link.on_frame_received();
   }
   // Returns whether this node's outgoing stream has recently told the peer that the peer's frames
   // arrive (Frame::confirms_receipt). If so, this incoming stream need not send a keepalive.
@@ -146,11 +146,11 @@ class IncomingPeerStream final : public IncomingStream,
   FrameAssembler frame_assembler_;  // reassembles large values; used only by gRPC's read callbacks
   // The state of the outgoing link to the same peer; null if this node does not dial that peer. The
   // pointer is refreshed when the set of peers changes. Used only by gRPC's read callbacks.
-  std::shared_ptr<Peer> outgoing_peer_;
+  std::shared_ptr<Peer> cached_peer_;
   std::uint64_t cached_peers_version_ = 0;
   // The sequence number of the peer's newest status report; older reports are dropped. Used only by
   // gRPC's read callbacks.
-  std::uint64_t newest_status_number_ = 0;
+  std::uint64_t newest_status_sequence_number_ = 0;
   // The random id by which the peer's heartbeat connection refers to this stream.
   const std::uint64_t stream_token_ = system_random() | 1;
 
@@ -211,7 +211,7 @@ inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t total_received_b
     const std::lock_guard lock(mutex_);
     pending_ack_total_bytes_ = std::max(pending_ack_total_bytes_, total_received_bytes);
     if (pending_ack_total_bytes_ == 0 || is_end_requested_ || is_writing_) return;
-    frame.delivered_bytes = std::exchange(pending_ack_total_bytes_, 0);
+    frame.acked_bytes = std::exchange(pending_ack_total_bytes_, 0);
     last_write_at_ms_ = core_->now_ms();
     is_writing_ = true;
     ++hold_open_count_;
@@ -238,9 +238,8 @@ inline std::optional<std::string> IncomingPeerStream::receive_frame(
   if (state == HandshakeState::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
   record_frame_receipt();
-  if (frame->confirms_receipt && outgoing_peer_) {
-    if (const std::shared_ptr<OutgoingPeerStream> outgoing_stream =
-            outgoing_peer_->current_stream())
+  if (frame->confirms_receipt && cached_peer_) {
+    if (const std::shared_ptr<OutgoingPeerStream> outgoing_stream = cached_peer_->current_stream())
       outgoing_stream->on_peer_confirmed_receipt();
   }
   if (frame->sent_bytes != 0) acknowledge_bytes(frame->sent_bytes);
@@ -252,8 +251,9 @@ inline std::optional<std::string> IncomingPeerStream::receive_frame(
 }
 
 inline void IncomingPeerStream::deliver_frame(Frame frame) {
-  if (frame.status_number < newest_status_number_) frame.status.reset();
-  newest_status_number_ = std::max(newest_status_number_, frame.status_number);
+  if (frame.status_sequence_number < newest_status_sequence_number_) frame.status.reset();
+  newest_status_sequence_number_ =
+      std::max(newest_status_sequence_number_, frame.status_sequence_number);
   core_->drop_misaddressed_messages(peer_id_, frame);
   if (!has_messages_or_status(frame)) return;
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {

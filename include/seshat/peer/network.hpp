@@ -66,7 +66,7 @@ class Network : public Transport, public SnapshotTransport {
   virtual void send_pubsub_message(NodeId /*to*/, PubSubMessage&& /*pubsub_message*/) {}
   // Sets this node's status. It is sent to all peers with the next flush(), with every keepalive,
   // and on every new stream.
-  virtual void send_status(NodeStatus status) = 0;
+  virtual void set_node_status(NodeStatus status) = 0;
   // Starts to send the queued messages to each peer. If a write to a peer is in progress, that
   // peer's messages are sent after the write.
   virtual void flush() = 0;

@@ -86,7 +86,7 @@ class PeerPort {
     ino_t inode;  // the socket's inode, which reveals whether `fd` was closed or reused
     HostPort remote_addr;
     Clock::time_point auth_deadline;  // the connection must authenticate by this time
-    bool is_disconnected = false;
+    bool was_shut_down = false;
   };
 
   // Configures an accepted socket, tracks it as unauthenticated, and passes it to `on_accepted`.
@@ -193,18 +193,19 @@ inline bool PeerPort::try_make_room_for_connection() {
   const std::size_t max_connections = options_.max_connections;
   std::unique_lock lock(mutex_);
   if (connections_.size() < max_connections - max_connections / 4) return true;
-  std::size_t connected_count = 0;
+  std::size_t live_connection_count = 0;
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
-    const bool is_closed = socket_inode(connection.fd) != connection.inode;
-    if (is_closed) unauthenticated_connections_.remove(id);
-    if (!is_closed && !connection.is_disconnected) ++connected_count;
-    return is_closed;
+    const bool is_closed_by_grpc = socket_inode(connection.fd) != connection.inode;
+    if (is_closed_by_grpc) unauthenticated_connections_.remove(id);
+    if (!is_closed_by_grpc && !connection.was_shut_down) ++live_connection_count;
+    return is_closed_by_grpc;
   });
   const bool has_room = connections_.size() < max_connections;
   const std::optional<UnauthenticatedConnections::Id> id_to_close =
       unauthenticated_connections_.next_to_close();
-  if (connected_count < max_connections - max_connections / 4 || !id_to_close) return has_room;
+  if (live_connection_count < max_connections - max_connections / 4 || !id_to_close)
+    return has_room;
   const HostPort remote_addr = connections_.at(*id_to_close).remote_addr;
   disconnect(*id_to_close);
   lock.unlock();
@@ -234,7 +235,7 @@ inline void PeerPort::close_overdue_connections() {
 inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   unauthenticated_connections_.remove(id);
   Connection& connection = connections_.at(id);
-  connection.is_disconnected = true;
+  connection.was_shut_down = true;
   if (socket_inode(connection.fd) != connection.inode) return;
   const int duplicate_fd = ::fcntl(connection.fd, F_DUPFD_CLOEXEC, 0);
   // Use the original descriptor if the process has no descriptor left for a duplicate.

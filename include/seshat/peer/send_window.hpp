@@ -2,7 +2,7 @@
 // seshat/peer/send_window.hpp - flow control for the stream to a peer.
 //
 //   this node ── Frame::sent_bytes: the total sent so far, several times per window ──> the peer
-//             <── Frame::delivered_bytes: that total, as an acknowledgement ────────────┘
+//             <── Frame::acked_bytes: that total, as an acknowledgement ────────────────┘
 //
 // The send window limits how many bytes may be unacknowledged. Without it, gRPC and the kernel
 // would buffer megabytes, and heartbeats would have to wait behind that data. With the window, the
@@ -57,29 +57,28 @@ class SendWindow {
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= total_acked_bytes_ || total_bytes > ack_requested_total_bytes_) return;
     recent_acks_.push_back({now_ms, total_bytes - std::exchange(total_acked_bytes_, total_bytes)});
-    recently_acked_bytes_ += recent_acks_.back().size_bytes;
+    recently_acked_bytes_ += recent_acks_.back().newly_acked_bytes;
     ack_awaited_since_ms_.reset();
     tick(now_ms);
   }
-  // Forgets acknowledgements older than kMeasurementPeriodMs, and records when the wait for an
+  // Forgets acknowledgements older than kThroughputPeriodMs, and records when the wait for an
   // acknowledgement began.
   void tick(std::uint64_t now_ms) {
-    for (;
-         !recent_acks_.empty() && recent_acks_.front().acked_at_ms + kMeasurementPeriodMs < now_ms;
+    for (; !recent_acks_.empty() && recent_acks_.front().acked_at_ms + kThroughputPeriodMs < now_ms;
          recent_acks_.pop_front())
-      recently_acked_bytes_ -= recent_acks_.front().size_bytes;
+      recently_acked_bytes_ -= recent_acks_.front().newly_acked_bytes;
     if (is_awaiting_ack() && !ack_awaited_since_ms_) ack_awaited_since_ms_ = now_ms;
   }
 
  private:
   // The window's size is the number of bytes acknowledged within this period. The period spans
   // several round trips, so that TCP has data to send while it repairs a loss.
-  static constexpr std::uint64_t kMeasurementPeriodMs = 500;
+  static constexpr std::uint64_t kThroughputPeriodMs = 500;
 
   // How many bytes the peer has newly acknowledged, and when.
   struct Acknowledgement {
     std::uint64_t acked_at_ms;
-    std::size_t size_bytes;
+    std::size_t newly_acked_bytes;
   };
 
   std::size_t min_size_bytes_;
@@ -87,7 +86,7 @@ class SendWindow {
   // The last total that the peer was asked to acknowledge.
   std::uint64_t ack_requested_total_bytes_ = 0;
   std::uint64_t total_acked_bytes_ = 0;
-  std::deque<Acknowledgement> recent_acks_;  // those within the last kMeasurementPeriodMs
+  std::deque<Acknowledgement> recent_acks_;  // those within the last kThroughputPeriodMs
   std::size_t recently_acked_bytes_ = 0;
   std::optional<std::uint64_t> ack_awaited_since_ms_;
 };

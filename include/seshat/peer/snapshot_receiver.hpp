@@ -67,13 +67,13 @@ class IncomingSnapshotStream final : public IncomingStream,
  private:
   void on_read_done(bool ok) override {
     if (!ok) return end("the stream ended", grpc::StatusCode::CANCELLED);
-    bool has_offer = false;
+    bool has_received_offer = false;
     {
       const std::lock_guard lock(mutex_);
       last_received_at_ms_ = core_->now_ms();
-      has_offer = state_ != State::kAwaitingOffer;
+      has_received_offer = state_ != State::kAwaitingOffer;
     }
-    const auto protocol_violation = has_offer ? receive_chunk() : receive_offer();
+    const auto protocol_violation = has_received_offer ? receive_chunk() : receive_offer();
     if (protocol_violation) refuse_protocol_violation(*protocol_violation);
   }
   void on_write_done(bool ok) override;
@@ -143,9 +143,9 @@ class IncomingSnapshotStream final : public IncomingStream,
   // caller must have incremented hold_open_count_ and set is_writer_busy_.
   void store_chunk(const SnapshotChunk& chunk) {
     const bool were_rows_written = try_write_rows(chunk);
-    if (were_rows_written && chunk.last) finish_snapshot();
+    if (were_rows_written && chunk.is_last) finish_snapshot();
     mark_writer_idle();
-    if (were_rows_written && !chunk.last) acknowledge_chunk(chunk.number);
+    if (were_rows_written && !chunk.is_last) acknowledge_chunk(chunk.number);
     release_hold();
   }
   // Validates `chunk` and passes its rows to the snapshot writer. A chunk marked `is_partial` is
@@ -205,23 +205,23 @@ class IncomingSnapshotStream final : public IncomingStream,
     send_reply(std::move(refusal));
   }
   void write_next_reply() {
-    std::string bytes;
+    std::string encoded_reply;
     {
       const std::lock_guard lock(mutex_);
       if (is_end_requested_ || is_writing_ || !pending_reply_) return;
-      bytes = encode_message(*pending_reply_);
+      encoded_reply = encode_message(*pending_reply_);
       pending_reply_.reset();
       is_writing_ = true;
       last_write_at_ms_ = core_->now_ms();
       ++hold_open_count_;
     }
-    write_buffer_ = to_grpc_buffer(std::move(bytes));
+    write_buffer_ = to_grpc_buffer(std::move(encoded_reply));
     write(write_buffer_);
   }
 
   // The bytes of partial chunks that are not written yet. Only the thread that has set
   // is_writer_busy_ uses them.
-  std::string encoded_rows_buffer_;
+  std::string unwritten_rows_;
 
   // mutex_ guards the members below.
   State state_ = State::kAwaitingOffer;
@@ -356,13 +356,13 @@ inline void IncomingSnapshotStream::maybe_begin_receiving() {
   }
   if (is_stream_ending) return static_cast<void>(release_writer(writer));
   // Accept the offer, and tell the sender after which key to continue.
-  SnapshotReply acceptance;
-  acceptance.status = SnapshotReply::Status::kContinue;
-  acceptance.after_key = writer->last_key();
-  acceptance.takes_partial_chunks = true;
+  SnapshotReply accept_reply;
+  accept_reply.status = SnapshotReply::Status::kContinue;
+  accept_reply.after_key = writer->last_key();
+  accept_reply.accepts_partial_chunks = true;
   writer = nullptr;
   mark_writer_idle();
-  send_reply(std::move(acceptance));
+  send_reply(std::move(accept_reply));
   start_read();
   release_hold();
 }
@@ -412,20 +412,20 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
 inline bool IncomingSnapshotStream::try_write_rows(const SnapshotChunk& chunk) {
   // No lock is needed: no other thread uses writer_ while is_writer_busy_ is set.
   SnapshotWriter& writer = *writer_;
-  encoded_rows_buffer_ += chunk.rows;
+  unwritten_rows_ += chunk.rows;
   std::optional<std::string> protocol_violation;
   if (fnv1a(chunk.rows) != chunk.checksum) protocol_violation = "a chunk has a wrong checksum";
-  if (encoded_rows_buffer_.size() > max_snapshot_chunk_bytes(core_->options.limits))
+  if (unwritten_rows_.size() > max_snapshot_chunk_bytes(core_->options.limits))
     protocol_violation = "a row is too large";
-  if (!protocol_violation && chunk.is_partial && !chunk.last) return true;
+  if (!protocol_violation && chunk.is_partial && !chunk.is_last) return true;
   if (!protocol_violation)
-    protocol_violation = why_rows_are_invalid(encoded_rows_buffer_, writer.last_key());
+    protocol_violation = why_rows_are_invalid(unwritten_rows_, writer.last_key());
   if (protocol_violation) {
     refuse_protocol_violation(*protocol_violation);
     return false;
   }
-  if (encoded_rows_buffer_.empty()) return true;
-  const Result<void> write_result = writer.write(std::exchange(encoded_rows_buffer_, {}));
+  if (unwritten_rows_.empty()) return true;
+  const Result<void> write_result = writer.write(std::exchange(unwritten_rows_, {}));
   if (!write_result) report_write_failure(write_result.error().text);
   return static_cast<bool>(write_result);
 }

@@ -64,7 +64,7 @@ class OutgoingSnapshotTransfer final
                            SnapshotTransferOptions options, SnapshotResultCallback done);
 
   void cancel() override { fail_transfer("it was cancelled"); }
-  [[nodiscard]] SnapshotProgress progress() const override {
+  [[nodiscard]] SnapshotTransferProgress progress() const override {
     const std::lock_guard lock(mutex_);
     return progress_;
   }
@@ -105,7 +105,7 @@ class OutgoingSnapshotTransfer final
     std::shared_ptr<SnapshotReader> reader;
     const std::lock_guard lock(mutex_);
     is_reading_rows_ = false;
-    if (is_end_reported_) reader = std::move(reader_);
+    if (is_finished_) reader = std::move(reader_);
   }
   // Refills the token bucket of the rate limit. The bucket holds two ticks' worth of bytes, so that
   // a late tick does not lower the average rate.
@@ -134,7 +134,7 @@ class OutgoingSnapshotTransfer final
   mutable std::mutex mutex_;
   SnapshotResultCallback on_result_;  // the caller's callback; cleared when the result is delivered
   std::shared_ptr<SnapshotReader> reader_;
-  bool is_end_reported_ = false;
+  bool is_finished_ = false;
   bool is_reading_rows_ = false;
   std::shared_ptr<OutgoingSnapshotStream> stream_;  // the stream of the current attempt, or null
   std::uint64_t next_dial_at_ms_ = 0;
@@ -145,7 +145,7 @@ class OutgoingSnapshotTransfer final
   std::string last_failure_reason_ = "nothing was heard from it";
   std::int64_t token_bucket_bytes_;  // how many bytes the rate limit allows now
   std::uint64_t bucket_refilled_at_ms_;
-  SnapshotProgress progress_;
+  SnapshotTransferProgress progress_;
 };
 
 // The gRPC stream of one attempt to send a snapshot. A failed read means that the stream has ended.
@@ -215,14 +215,14 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   // Tells the transfer that this attempt has ended. The transfer may then retry. Later calls do
   // nothing.
   void report_attempt_ended(const std::string& reason) {
-    std::string first_reason;
+    std::string reason_to_report;
     {
       const std::lock_guard lock(mutex_);
       if (std::exchange(is_end_reported_, true)) return;
-      first_reason = end_reason_.empty() ? reason : end_reason_;
+      reason_to_report = end_reason_.empty() ? reason : end_reason_;
       unsent_chunks_.clear();
     }
-    transfer_->on_stream_lost(*this, first_reason);
+    transfer_->on_stream_lost(*this, reason_to_report);
   }
   // Returns how many chunks the rows of one disk read normally fill.
   [[nodiscard]] std::size_t chunks_per_row_batch() const {
@@ -289,7 +289,7 @@ inline void OutgoingSnapshotTransfer::tick() {
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
-    if (is_end_reported_) return;
+    if (is_finished_) return;
     refill_token_bucket();
     if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms)
       stall_reason = last_failure_reason_;
@@ -312,7 +312,7 @@ inline void OutgoingSnapshotTransfer::schedule_disk_read() {
   std::optional<std::string> after_key;
   {
     const std::lock_guard lock(mutex_);
-    if (is_end_reported_ || is_reading_rows_ || !stream_) return;
+    if (is_finished_ || is_reading_rows_ || !stream_) return;
     if (options_.max_bytes_per_second != 0 && token_bucket_bytes_ <= 0) return;
     after_key = stream_->next_read_cursor();
     if (!after_key) return;
@@ -376,7 +376,7 @@ inline void OutgoingSnapshotTransfer::finish_transfer(Result<Index> result) {
     SnapshotResultCallback done;
     {
       const std::lock_guard lock(mutex_);
-      if (std::exchange(is_end_reported_, true)) return;
+      if (std::exchange(is_finished_, true)) return;
       done = std::exchange(on_result_, nullptr);
       stream = std::move(stream_);
       if (!is_reading_rows_) reader = std::move(reader_);
@@ -405,12 +405,12 @@ inline void OutgoingSnapshotStream::start(const std::string& addr, std::string e
 
 inline void OutgoingSnapshotStream::tick() {
   const char* failure_reason = nullptr;
-  bool is_end_report_due = false;
+  bool should_report_end = false;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
-      is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
+      should_report_end = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (!is_offer_accepted_) {
       const bool is_overdue = now_ms - began_at_ms_ > core_->options.handshake_timeout_ms;
       if (is_overdue) failure_reason = "no answer to the offer";
@@ -421,7 +421,7 @@ inline void OutgoingSnapshotStream::tick() {
       unsent_chunks_.push_back({0, "", kFnv1aOffsetBasis, false});
     }
   }
-  if (is_end_report_due) return report_attempt_ended("it broke");
+  if (should_report_end) return report_attempt_ended("it broke");
   failure_reason != nullptr ? abort_call(failure_reason) : write_next_chunk();
 }
 
@@ -465,9 +465,9 @@ inline void OutgoingSnapshotStream::write_next_chunk() {
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
   }
-  std::string bytes = encode_message(chunk, chunk.rows.size() + 64);
-  transfer_->record_sent_bytes(bytes.size());
-  write_buffer_ = to_grpc_buffer(std::move(bytes));
+  std::string encoded_chunk = encode_message(chunk, chunk.rows.size() + 64);
+  transfer_->record_sent_bytes(encoded_chunk.size());
+  write_buffer_ = to_grpc_buffer(std::move(encoded_chunk));
   write(write_buffer_);
 }
 
@@ -492,7 +492,7 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
     if (reply.received_chunk_number > sent_chunk_count_) return false;
     is_first_reply = !std::exchange(is_offer_accepted_, true);
     if (is_first_reply) last_queued_key_ = reply.after_key;
-    if (is_first_reply) can_send_partial_chunks_ = reply.takes_partial_chunks;
+    if (is_first_reply) can_send_partial_chunks_ = reply.accepts_partial_chunks;
     // Once the last chunk is acknowledged, count every reply as progress. Otherwise the transfer
     // could time out while the receiver installs the snapshot.
     has_progressed = reply.received_chunk_number > acknowledged_chunk_count_ ||

@@ -75,8 +75,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   // delay that confirmation.
   [[nodiscard]] bool has_recently_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_carrying_bulk_data() && receipt_confirmed_at_ms_ &&
-           core_->now_ms() - *receipt_confirmed_at_ms_ < core_->keepalive_interval_ms;
+    return !peer_.link.is_carrying_bulk_data() && confirmation_sent_at_ms_ &&
+           core_->now_ms() - *confirmation_sent_at_ms_ < core_->keepalive_interval_ms;
   }
   [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
@@ -148,7 +148,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
   // When this stream last told the peer that the peer's frames arrive (Frame::confirms_receipt).
-  std::optional<std::uint64_t> receipt_confirmed_at_ms_;
+  std::optional<std::uint64_t> confirmation_sent_at_ms_;
   // The id by which the heartbeat connection refers to this stream. The id is 0 if the peer accepts
   // no heartbeat connection.
   std::uint64_t stream_token_ = 0;
@@ -192,14 +192,14 @@ inline void OutgoingPeerStream::write_queued_frames() {
     lock.lock();
   }
   for (int inline_write_count = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
-    std::size_t size_bytes = 0;
-    const std::optional<Frame> frame = peer_.link.take_next_frame(size_bytes);
+    std::size_t frame_size_bytes = 0;
+    const std::optional<Frame> frame = peer_.link.take_next_frame(frame_size_bytes);
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
-    if (frame->confirms_receipt) receipt_confirmed_at_ms_ = last_write_at_ms_;
+    if (frame->confirms_receipt) confirmation_sent_at_ms_ = last_write_at_ms_;
     lock.unlock();
-    write_buffer_ = to_grpc_buffer(encode_message(*frame, size_bytes));
+    write_buffer_ = to_grpc_buffer(encode_message(*frame, frame_size_bytes));
     if (!try_write_inline(write_buffer_)) return;
     lock.lock();
     // Write only a few frames on this thread, then let the callback thread continue. Otherwise this
@@ -227,12 +227,12 @@ inline void OutgoingPeerStream::on_write_done(bool) {
 inline void OutgoingPeerStream::tick() {
   const std::uint64_t liveness_timeout_ms = core_->options.liveness_timeout_ms;
   const char* failure_reason = nullptr;
-  bool is_end_report_due = false;
+  bool should_report_end = false;
   {
     const std::lock_guard lock(peer_.mutex);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
-      is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
+      should_report_end = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (state_ != State::kUp) {
       const bool is_overdue = now_ms - began_at_ms_ > core_->options.handshake_timeout_ms;
       if (is_overdue) failure_reason = "no answer to the handshake";
@@ -248,7 +248,7 @@ inline void OutgoingPeerStream::tick() {
     peer_.link.tick(now_ms);
     if (core_->options.should_repeat_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
-  if (is_end_report_due) return report_stream_ended("it broke");
+  if (should_report_end) return report_stream_ended("it broke");
   if (failure_reason != nullptr) return abort_call(failure_reason);
   ensure_heartbeat_stream();
   write_queued_frames();
@@ -288,10 +288,10 @@ inline void OutgoingPeerStream::on_read_done(bool ok) {
                                   : "its first message is not an answer to the handshake");
   } else if (frame->hello_reply) {
     on_hello_reply(*frame->hello_reply, frame->stream_token);
-  } else if (frame->delivered_bytes != 0) {
+  } else if (frame->acked_bytes != 0) {
     {
       const std::lock_guard lock(peer_.mutex);
-      if (!ended_at_ms_) peer_.link.on_bytes_acked(frame->delivered_bytes, core_->now_ms());
+      if (!ended_at_ms_) peer_.link.on_bytes_acked(frame->acked_bytes, core_->now_ms());
     }
     write_queued_frames();
   }
@@ -342,8 +342,8 @@ inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
   {
     const std::lock_guard lock(peer_.mutex);
     was_dialing = state_ == State::kDialing && !is_end_reported_;
-    const bool is_unauthenticated = status.error_code() == grpc::StatusCode::UNAUTHENTICATED;
-    if (was_dialing && is_unauthenticated) state_ = State::kSecretRejected;
+    const bool is_secret_rejected = status.error_code() == grpc::StatusCode::UNAUTHENTICATED;
+    if (was_dialing && is_secret_rejected) state_ = State::kSecretRejected;
   }
   const std::string& reason = status.error_message();
   if (reason.empty()) {

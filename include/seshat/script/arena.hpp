@@ -81,7 +81,7 @@ class Arena {
   // Gives the pages above kRetainedMemoryBytes back to the operating system. Call restore() before
   // the arena is used again.
   void release_excess_pages() {
-    if (std::exchange(peak_bytes_, 0) <= kRetainedMemoryBytes) return;
+    if (std::exchange(peak_used_bytes_, 0) <= kRetainedMemoryBytes) return;
     (void)madvise(base_ + kRetainedMemoryBytes, kMaxBytes - kRetainedMemoryBytes, MADV_DONTNEED);
   }
 
@@ -101,15 +101,15 @@ class Arena {
  private:
   using Offset = std::uint32_t;  // bytes from base_; 0 means no block
 
-  // The sizes of small blocks are multiples of this value. Blocks up to kMaxSmallBlockBytes are
+  // The sizes of small blocks are multiples of one granule. Blocks up to kMaxSmallBlockBytes are
   // carved out of chunks, and have one free list per size class. Larger blocks are multiples of
   // kPageBytes, and share one free list that is sorted by address.
-  static constexpr std::size_t kBlockGranularityBytes = 16;
+  static constexpr std::size_t kGranuleBytes = 16;
   static constexpr std::size_t kLinearSizeClassCount = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;
   // Above 512 bytes, there are four size classes for each power of two.
   static constexpr std::size_t kSizeClassCount = kLinearSizeClassCount + 4 * 6;
-  static constexpr std::size_t kChunkBytes = 64 << 10;
+  static constexpr std::size_t kSmallBlockChunkBytes = 64 << 10;
   static constexpr std::size_t kPageBytes = 4096;
   // How much memory the arena keeps between scripts. The rest is returned to the operating system.
   static constexpr std::size_t kRetainedMemoryBytes = 2 << 20;
@@ -130,22 +130,22 @@ class Arena {
   };
 
   [[nodiscard]] static std::size_t size_class_of(std::size_t size) {
-    const std::size_t granule_count =
-        (std::max<std::size_t>(size, 1) + kBlockGranularityBytes - 1) / kBlockGranularityBytes;
-    if (granule_count <= kLinearSizeClassCount) return granule_count - 1;
+    const std::size_t size_in_granules =
+        (std::max<std::size_t>(size, 1) + kGranuleBytes - 1) / kGranuleBytes;
+    if (size_in_granules <= kLinearSizeClassCount) return size_in_granules - 1;
     // There are four size classes between each power of two and the next.
-    const auto log2_granules = static_cast<std::size_t>(std::bit_width(granule_count - 1)) - 1;
-    const std::size_t quarter_index =
-        (granule_count - 1 - (std::size_t{1} << log2_granules)) >> (log2_granules - 2);
-    return kLinearSizeClassCount + 4 * (log2_granules - 5) + quarter_index;
+    const auto log2_granules = static_cast<std::size_t>(std::bit_width(size_in_granules - 1)) - 1;
+    const std::size_t sub_class_index =
+        (size_in_granules - 1 - (std::size_t{1} << log2_granules)) >> (log2_granules - 2);
+    return kLinearSizeClassCount + 4 * (log2_granules - 5) + sub_class_index;
   }
 
   [[nodiscard]] static std::size_t size_class_bytes(std::size_t size_class) {
-    if (size_class < kLinearSizeClassCount) return (size_class + 1) * kBlockGranularityBytes;
+    if (size_class < kLinearSizeClassCount) return (size_class + 1) * kGranuleBytes;
     const std::size_t log2_granules = 5 + (size_class - kLinearSizeClassCount) / 4;
-    const std::size_t quarter_index = (size_class - kLinearSizeClassCount) % 4;
-    return ((std::size_t{1} << log2_granules) + ((quarter_index + 1) << (log2_granules - 2))) *
-           kBlockGranularityBytes;
+    const std::size_t sub_class_index = (size_class - kLinearSizeClassCount) % 4;
+    return ((std::size_t{1} << log2_granules) + ((sub_class_index + 1) << (log2_granules - 2))) *
+           kGranuleBytes;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
   [[nodiscard]] static std::size_t rounded_block_bytes(std::size_t size) {
@@ -182,10 +182,11 @@ class Arena {
     }
     const std::size_t block_bytes = size_class_bytes(size_class);
     if (allocator_state().chunk_end - allocator_state().chunk_free_begin < block_bytes) {
-      const Offset chunk = allocate_large(kChunkBytes);  // the rest of the old chunk is wasted
+      const Offset chunk =
+          allocate_large(kSmallBlockChunkBytes);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
       allocator_state().chunk_free_begin = chunk;
-      allocator_state().chunk_end = static_cast<Offset>(chunk + kChunkBytes);
+      allocator_state().chunk_end = static_cast<Offset>(chunk + kSmallBlockChunkBytes);
     }
     const Offset block = allocator_state().chunk_free_begin;
     allocator_state().chunk_free_begin += static_cast<Offset>(block_bytes);
@@ -213,7 +214,7 @@ class Arena {
     const Offset block = allocator_state().used_end;
     if (!has_room(size)) return 0;
     allocator_state().used_end += static_cast<Offset>(size);
-    peak_bytes_ = std::max<std::size_t>(peak_bytes_, allocator_state().used_end);
+    peak_used_bytes_ = std::max<std::size_t>(peak_used_bytes_, allocator_state().used_end);
     return block;
   }
 
@@ -262,7 +263,7 @@ class Arena {
   }
 
   char* base_ = nullptr;
-  std::size_t peak_bytes_ = 0;
+  std::size_t peak_used_bytes_ = 0;
   std::size_t limit_bytes_ = kMaxBytes;
   // The memory that the script uses outside the arena; see try_charge_external_bytes().
   std::size_t external_bytes_ = 0;
@@ -363,7 +364,7 @@ inline bool Arena::try_begin_script_region() {
   script_region_state.interpreter_end = state.used_end;
   script_region_state.used_end = kScriptRegionOffset;
   state = script_region_state;
-  peak_bytes_ = kScriptRegionOffset;
+  peak_used_bytes_ = kScriptRegionOffset;
   return true;
 }
 
@@ -376,7 +377,7 @@ inline void Arena::restore(const Image& image) {
   release_excess_pages();
   std::memcpy(base_, image.interpreter_memory.data(), image.interpreter_memory.size());
   std::memcpy(base_ + kScriptRegionOffset, image.script_memory.data(), image.script_memory.size());
-  peak_bytes_ = allocator_state().used_end;
+  peak_used_bytes_ = allocator_state().used_end;
 }
 
 }  // namespace seshat::script

@@ -62,9 +62,9 @@ inline void push_tostring_result(lua_State* lua, int index) {
     lua_pushfstring(lua, "%s: (nil)", luaL_typename(lua, index));
     return;
   }
-  std::string digits;
-  append_hex(digits, arena_offset, 8);
-  lua_pushfstring(lua, "%s: 0x%s", luaL_typename(lua, index), digits.c_str());
+  std::string offset_hex;
+  append_hex(offset_hex, arena_offset, 8);
+  lua_pushfstring(lua, "%s: 0x%s", luaL_typename(lua, index), offset_hex.c_str());
 }
 
 namespace base_library {
@@ -131,11 +131,12 @@ inline const char* read_source_piece(lua_State* lua, void* user_data,
   *piece_bytes_out = 0;
   if (unread_source.empty()) return nullptr;
   const vm::HashChainStats chain_stats = vm::measure_compiler_hash_chains(lua);
-  if (chain_stats.longest_chain_length == vm::HashChainStats::kMaxCountedLength)
+  if (chain_stats.longest_chain_length == vm::HashChainStats::kMaxCountedChainLength)
     stop_script(lua, StopReason::kStepLimit);
   const std::size_t piece_bytes =
-      std::min(unread_source.size(), std::max(kMinPieceBytes, chain_stats.bucket_count / 4));
-  charge_steps(lua, chain_stats.bucket_count / kBucketsPerStep + kStepsPerSourceByte * piece_bytes +
+      std::min(unread_source.size(), std::max(kMinPieceBytes, chain_stats.total_bucket_count / 4));
+  charge_steps(lua, chain_stats.total_bucket_count / kBucketsPerStep +
+                        kStepsPerSourceByte * piece_bytes +
                         piece_bytes / kMinBytesPerIdentifier *
                             hash_collision_steps(chain_stats.longest_chain_length));
   const char* const piece = unread_source.data();
@@ -148,7 +149,7 @@ inline const char* read_source_piece(lua_State* lua, void* user_data,
 // text, or nullopt if nothing was replaced.
 [[nodiscard]] inline std::optional<std::string> charge_and_rewrite_operators(
     lua_State* lua, std::string_view text) {
-  constexpr std::size_t kStepsPerByte = 4;
+  constexpr std::size_t kRewriteStepsPerByte = 4;
   // The cost of rewriting one operator as a call. Charging it limits the number of operators, and
   // thus the memory that rewriting needs.
   constexpr std::size_t kStepsPerOperator = 100;
@@ -158,7 +159,7 @@ inline const char* read_source_piece(lua_State* lua, void* user_data,
   const auto operator_count =
       static_cast<std::size_t>(std::ranges::count_if(text, is_replaced_operator));
   if (operator_count == 0) return std::nullopt;
-  charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operator_count);
+  charge_steps(lua, kRewriteStepsPerByte * text.size() + kStepsPerOperator * operator_count);
   return rewrite_operators_as_calls(text);
 }
 
@@ -328,9 +329,9 @@ inline constexpr std::string_view kWhitespace = " \f\n\r\t\v";
 // Parses `text` as an integer in `base`, as strtoul() does, and pushes the result. Returns false if
 // `text` is not an integer.
 inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int base) {
-  const std::size_t text_start = text.find_first_not_of(kWhitespace);
-  if (text_start == text.npos) return false;
-  text = text.substr(text_start, text.find_last_not_of(kWhitespace) + 1 - text_start);
+  const std::size_t first_non_space = text.find_first_not_of(kWhitespace);
+  if (first_non_space == text.npos) return false;
+  text = text.substr(first_non_space, text.find_last_not_of(kWhitespace) + 1 - first_non_space);
   const bool is_negative = text.starts_with('-');
   if (is_negative || text.starts_with('+')) text.remove_prefix(1);
   if (base == 16 && (text.starts_with("0x") || text.starts_with("0X"))) text.remove_prefix(2);
@@ -423,7 +424,7 @@ inline int create_coroutine(lua_State* lua) {
   lua_State* const coroutine = lua_newthread(lua);
   // Give the coroutine its own random interval for the hook that samples instruction costs. With an
   // inherited interval, the hook would sample the same instruction in every coroutine.
-  Runtime::from_lua_state(lua).schedule_metering_hook(coroutine);
+  Runtime::from_lua_state(lua).schedule_instruction_hook(coroutine);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, coroutine, 1);
   return 1;

@@ -34,8 +34,8 @@ struct DoubleDouble {
 // Returns a + b as the rounded sum and its rounding error (Knuth's TwoSum).
 inline DoubleDouble two_sum(double a, double b) {
   const double sum = a + b;
-  const double rounded_b = sum - a;
-  return {sum, (a - (sum - rounded_b)) + (b - rounded_b)};
+  const double b_part_of_sum = sum - a;
+  return {sum, (a - (sum - b_part_of_sum)) + (b - b_part_of_sum)};
 }
 // Returns high + low as a pair: the rounded sum and its rounding error.
 inline DoubleDouble fast_two_sum(double high, double low) {
@@ -351,8 +351,9 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
         asin_near_0(precise_magnitude, precise_magnitude * precise_magnitude).to_double(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
-  const DoubleDouble reduced_square = two_sum(1, -magnitude) * DoubleDouble{0.5, 0};
-  const DoubleDouble half_acos = asin_near_0(double_double_sqrt(reduced_square), reduced_square);
+  const DoubleDouble asin_argument_squared = two_sum(1, -magnitude) * DoubleDouble{0.5, 0};
+  const DoubleDouble half_acos =
+      asin_near_0(double_double_sqrt(asin_argument_squared), asin_argument_squared);
   return std::copysign((kHalfPi - half_acos - half_acos).to_double(), x);
 }
 
@@ -366,9 +367,9 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
 }
 
 [[nodiscard]] inline double sinh(double x) {
-  constexpr double kSeriesThreshold = 1e-5;
+  constexpr double kTaylorSeriesThreshold = 1e-5;
   if (!std::isfinite(x) || x == 0) return std::isnan(x) ? kNan : x;
-  if (std::abs(x) < kSeriesThreshold) return x + x * x * x / 6;
+  if (std::abs(x) < kTaylorSeriesThreshold) return x + x * x * x / 6;
   if (std::abs(x) > 700) return std::copysign(exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2), x);
   const DoubleDouble exp_x = double_double_exp({x, 0});
   return ((exp_x - DoubleDouble{1, 0} / exp_x) / DoubleDouble{2, 0}).to_double();
@@ -382,10 +383,10 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
 }
 
 [[nodiscard]] inline double tanh(double x) {
-  constexpr double kSeriesThreshold = 1e-5;
+  constexpr double kTaylorSeriesThreshold = 1e-5;
   constexpr double kSaturationThreshold = 20;  // for any larger x, tanh x rounds to 1
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
-  if (std::abs(x) < kSeriesThreshold) return x - x * x * x / 3;
+  if (std::abs(x) < kTaylorSeriesThreshold) return x - x * x * x / 3;
   if (std::abs(x) > kSaturationThreshold) return std::copysign(1.0, x);
   const DoubleDouble exp_2x = double_double_exp({2 * x, 0});
   return ((exp_2x - DoubleDouble{1, 0}) / (exp_2x + DoubleDouble{1, 0})).to_double();

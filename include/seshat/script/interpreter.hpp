@@ -73,7 +73,7 @@ struct Limits {
   // The limit on execution time, in steps (simple Lua instructions). The default is about 0.25 s.
   std::int64_t max_steps = 50'000'000;
   std::size_t max_reply_bytes = kMaxLuaStringBytes;
-  std::uint32_t seed = 0;  // seed of math.random()
+  std::uint32_t random_seed = 0;  // seed of math.random()
   // Set this if the calling thread must not be blocked for long. The interpreter then gives up on a
   // script that is slow to compile.
   bool must_finish_quickly = false;
@@ -118,10 +118,10 @@ class Interpreter {
   };
   [[nodiscard]] const CompileResult& last_compile_result() const { return last_compile_result_; }
 
-  // The result of loading a Redis function library (FUNCTION LOAD).
-  struct LoadedLibrary {
+  // Describes a compiled script or function library (FUNCTION LOAD). A script has no `functions`.
+  struct CompiledCodeInfo {
     std::vector<LibraryFunction> functions;
-    std::uint64_t steps = 0;  // cost of compiling and loading the library
+    std::uint64_t steps = 0;  // cost of compiling, plus loading if it is a library
     // Whether to measure the cost of every Lua instruction, instead of a sample. Set if compiling
     // or loading the library has created a very large value.
     bool needs_exact_metering = false;
@@ -129,8 +129,8 @@ class Interpreter {
   // Runs a library and returns the functions that it registered. `body` must not include the
   // "#!lua" header line. The result is valid until the next call to this interpreter. On failure,
   // appends an error and returns null.
-  [[nodiscard]] const LoadedLibrary* load_library(std::string_view sha1, std::string_view body,
-                                                  resp::Writer& reply);
+  [[nodiscard]] const CompiledCodeInfo* load_library(std::string_view sha1, std::string_view body,
+                                                     resp::Writer& reply);
 
   // Returns whether the compiled script is cached. If so, run() does not need the script's body.
   [[nodiscard]] bool is_script_cached(std::string_view sha1) const {
@@ -158,7 +158,7 @@ class Interpreter {
     Arena::Image image;
     // The value of `lru_clock_` when this entry was last used.
     std::uint64_t last_use_tick = 0;
-    LoadedLibrary library = {};
+    CompiledCodeInfo code_info = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
     std::set<std::string, std::less<>> functions_known_to_write = {};
   };
@@ -181,9 +181,9 @@ class Interpreter {
   // Puts the compiled code of a script or library into Lua's registry. Compiles only if the code is
   // not cached. The returned pointer is valid until compile_or_restore() is called again. On
   // failure, appends an error to `reply` and returns null.
-  [[nodiscard]] const LoadedLibrary* compile_or_restore(const ScriptCall& script,
-                                                        bool must_finish_quickly,
-                                                        resp::Writer& reply);
+  [[nodiscard]] const CompiledCodeInfo* compile_or_restore(const ScriptCall& script,
+                                                           bool must_finish_quickly,
+                                                           resp::Writer& reply);
   [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t max_steps,
                                   resp::Writer& reply);
   // Runs the compiled library, so that it registers its functions. Returns false after an error.
@@ -225,7 +225,7 @@ class Interpreter {
   std::uint64_t lru_clock_ = 0;
   std::uint64_t last_run_steps_ = 0;
   CompileResult last_compile_result_;
-  LoadedLibrary last_loaded_library_;
+  CompiledCodeInfo last_code_info_;
 };
 
 // =================================================================================================
@@ -254,15 +254,16 @@ inline void disable_weak_tables(lua_State* lua) {
 
 // Adds the script's SHA-1 and the line number to an error message, as Redis does.
 inline int add_error_location(lua_State* lua) {
-  std::string text;
+  std::string error_message;
   lua_settop(lua, 1);
   if (lua_istable(lua, 1)) {
     lua_pushliteral(lua, "err");
     lua_rawget(lua, 1);
-    text = lua_type(lua, -1) == LUA_TSTRING ? std::string(string_at(lua, -1)) : "ERR unknown error";
+    error_message =
+        lua_type(lua, -1) == LUA_TSTRING ? std::string(string_at(lua, -1)) : "ERR unknown error";
   } else {
     push_tostring_result(lua, 1);
-    text = "ERR " + std::string(string_at(lua, -1));
+    error_message = "ERR " + std::string(string_at(lua, -1));
   }
   lua_Debug frame{};
   bool has_found_script_frame = false;
@@ -272,10 +273,10 @@ inline int add_error_location(lua_State* lua) {
     has_found_script_frame = std::string_view(frame.what) != "C";
   }
   if (has_found_script_frame) {
-    text += " script: " + Runtime::from_lua_state(lua).script_id_for_errors + ", on " +
-            frame.source + ":" + std::to_string(frame.currentline) + ".";
+    error_message += " script: " + Runtime::from_lua_state(lua).script_id_for_errors + ", on " +
+                     frame.source + ":" + std::to_string(frame.currentline) + ".";
   }
-  push_string(lua, text);
+  push_string(lua, error_message);
   return 1;
 }
 
@@ -299,7 +300,7 @@ inline void set_global_string_array(lua_State* lua, const char* name,
 
 // Pushes the function that was registered under `name` with redis.register_function().
 inline void push_registered_function(lua_State* lua, std::string_view name) {
-  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
+  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionTableRegistryIndex);
   push_string(lua, name);
   lua_rawget(lua, -2);
   lua_remove(lua, -2);
@@ -346,7 +347,7 @@ inline int load_library_in_pcall(lua_State* lua) {
   std::string& error_message = *static_cast<std::string*>(lua_touserdata(lua, 1));
   lua_settop(lua, 0);
   lua_newtable(lua);
-  lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
+  lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionTableRegistryIndex);
   lua_getglobal(lua, "redis");
   push_backing_table(lua, 1);
   lua_replace(lua, 1);
@@ -411,7 +412,7 @@ inline Interpreter::Interpreter() {
     init_error_ = "the system refuses 256 MB of address space (see `ulimit -v`)";
     return;
   }
-  runtime_.metering_hook = &instruction_count_hook;
+  runtime_.instruction_hook = &instruction_count_hook;
   for (std::size_t version = 0; version < initial_images_.size(); ++version) {
     set_cluster_version(static_cast<ClusterVersion>(version));
     initial_images_[version] = create_initial_image();
@@ -439,37 +440,36 @@ inline Arena::Image Interpreter::create_initial_image() {
 // tenfold. Few scripts allocate that much.
 inline void Interpreter::collect_garbage() {
   constexpr int kFirstGcPausePercent = 1000;
-  constexpr int kGcPausePercent = 200;  // Lua's default
+  constexpr int kDefaultGcPausePercent = 200;  // Lua's default
   lua_gc(lua_, LUA_GCSETPAUSE, kFirstGcPausePercent);
   lua_gc(lua_, LUA_GCCOLLECT, 0);
-  lua_gc(lua_, LUA_GCSETPAUSE, kGcPausePercent);
+  lua_gc(lua_, LUA_GCSETPAUSE, kDefaultGcPausePercent);
 }
 
 // ---- Compiling ----------------------------------------------------------------------------------
 
-inline const Interpreter::LoadedLibrary* Interpreter::compile_or_restore(const ScriptCall& script,
-                                                                         bool must_finish_quickly,
-                                                                         resp::Writer& reply) {
+inline const Interpreter::CompiledCodeInfo* Interpreter::compile_or_restore(
+    const ScriptCall& script, bool must_finish_quickly, resp::Writer& reply) {
   const std::string key = cache_key(script);
   const auto cached = script_cache_.find(key);
   if (cached != script_cache_.end()) {
     cached->second.last_use_tick = ++lru_clock_;
     runtime_.arena.restore(cached->second.image);
-    last_compile_result_ = {cached->second.library.steps, true, true, false};
-    return &cached->second.library;
+    last_compile_result_ = {cached->second.code_info.steps, true, true, false};
+    return &cached->second.code_info;
   }
-  last_loaded_library_ = {};
+  last_code_info_ = {};
   runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.cluster_version)]);
   runtime_.arena.set_limit_bytes(kMaxCompileMemoryBytes);
   bool succeeded =
       compile_body(script, must_finish_quickly ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);
-  last_loaded_library_.needs_exact_metering = runtime_.has_allocated_large_string();
+  last_code_info_.needs_exact_metering = runtime_.has_allocated_large_string();
   if (succeeded && script.function_name) {
     succeeded = run_library_body(reply);
-    last_loaded_library_.needs_exact_metering =
-        last_loaded_library_.needs_exact_metering || runtime_.is_metering_exact();
+    last_code_info_.needs_exact_metering =
+        last_code_info_.needs_exact_metering || runtime_.is_metering_exact();
   }
-  last_compile_result_ = {last_loaded_library_.steps, false, false, true};
+  last_compile_result_ = {last_code_info_.steps, false, false, true};
   if (!succeeded) return nullptr;
   collect_garbage();
   if (script.function_name && runtime_.arena.used_bytes() > kMaxImageBytes) {
@@ -478,7 +478,7 @@ inline const Interpreter::LoadedLibrary* Interpreter::compile_or_restore(const S
   }
   last_compile_result_.succeeded = true;
   last_compile_result_.is_cached = try_cache_image(key);
-  return &last_loaded_library_;
+  return &last_code_info_;
 }
 
 // Compiles the script's body into a function in Lua's registry. On failure, appends an error to
@@ -504,7 +504,7 @@ inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t max
   const bool was_stopped = lua_cpcall(lua_, compile_source, &compile_job) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
-  last_loaded_library_.steps = kStepsToSaveImage + steps_used(max_steps);
+  last_code_info_.steps = kStepsToSaveImage + steps_used(max_steps);
   if (!was_stopped && compile_job.compile_status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
   const std::string_view failure_reason = was_stopped ? "it is too large" : string_at(lua_, -1);
@@ -515,7 +515,7 @@ inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t max
 }
 
 inline bool Interpreter::try_cache_image(const std::string& key) {
-  CachedScript cache_entry{runtime_.arena.save(), ++lru_clock_, last_loaded_library_};
+  CachedScript cache_entry{runtime_.arena.save(), ++lru_clock_, last_code_info_};
   const std::size_t size_bytes = cache_entry.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
   script_cache_bytes_ += size_bytes;
@@ -532,9 +532,9 @@ inline bool Interpreter::try_cache_image(const std::string& key) {
 
 // ---- Libraries ----------------------------------------------------------------------------------
 
-inline const Interpreter::LoadedLibrary* Interpreter::load_library(std::string_view sha1,
-                                                                   std::string_view body,
-                                                                   resp::Writer& reply) {
+inline const Interpreter::CompiledCodeInfo* Interpreter::load_library(std::string_view sha1,
+                                                                      std::string_view body,
+                                                                      resp::Writer& reply) {
   const ScriptCall script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function_name = ""};
   return compile_or_restore(script, false, reply);
 }
@@ -544,14 +544,14 @@ inline const Interpreter::LoadedLibrary* Interpreter::load_library(std::string_v
 inline bool Interpreter::run_library_body(resp::Writer& reply) {
   std::string error_message;
   runtime_.host = nullptr;
-  runtime_.registered_functions = &last_loaded_library_.functions;
+  runtime_.registered_functions = &last_code_info_.functions;
   runtime_.begin_script(lua_, kMaxLibraryLoadSteps, 0);
   const bool was_stopped =
       lua_cpcall(lua_, &interpreter_detail::load_library_in_pcall, &error_message) != 0;
   lua_settop(lua_, 0);
   runtime_.end_script();
   runtime_.registered_functions = nullptr;
-  last_loaded_library_.steps += steps_used(kMaxLibraryLoadSteps);
+  last_code_info_.steps += steps_used(kMaxLibraryLoadSteps);
   if (was_stopped) {
     const bool hit_step_limit = runtime_.stop_reason() == StopReason::kStepLimit;
     error_message =
@@ -569,7 +569,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   const std::size_t reply_start_offset = reply.size();
   last_run_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
-  const LoadedLibrary* const compiled =
+  const CompiledCodeInfo* const compiled =
       compile_or_restore(script, limits.must_finish_quickly, reply);
   if (compiled == nullptr) {
     if (!limits.must_finish_quickly || runtime_.stop_reason() == StopReason::kNone)
@@ -580,7 +580,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   runtime_.arena.set_limit_bytes(limits.max_memory_bytes);
   runtime_.host = &host;
   runtime_.script_id_for_errors = script.function_name.value_or(script.sha1);
-  runtime_.begin_script(lua_, limits.max_steps, limits.seed);
+  runtime_.begin_script(lua_, limits.max_steps, limits.random_seed);
   if (compiled->needs_exact_metering) runtime_.enable_exact_metering();
   const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptRegionOffset;
   (void)runtime_.try_spend_steps(kStepsToRestoreImage + restored_bytes / kBytesCopiedPerStep);

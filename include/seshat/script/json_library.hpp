@@ -81,31 +81,32 @@ class Encoder {
   void append_json_string(std::string_view text) {
     charge_steps(lua_, text.size() / kCharsScannedPerStep);
     out_.append('"');
-    std::size_t unwritten_offset = 0;  // offset in `text` of the first byte not yet written
+    std::size_t first_unwritten_offset = 0;  // offset in `text` of the first byte not yet written
     for (std::size_t i = 0; i < text.size(); ++i) {
       const std::string_view escape_sequence = escape_sequence_for(text[i]);
       if (escape_sequence.empty()) continue;
       charge_steps(lua_, kStepsPerEscape);
-      out_.append(text.substr(unwritten_offset, i - unwritten_offset));
+      out_.append(text.substr(first_unwritten_offset, i - first_unwritten_offset));
       out_.append(escape_sequence);
-      unwritten_offset = i + 1;
+      first_unwritten_offset = i + 1;
     }
-    out_.append(text.substr(unwritten_offset));
+    out_.append(text.substr(first_unwritten_offset));
     out_.append('"');
   }
 
   // Returns the escape sequence for `c`, or "" if it needs none.
   [[nodiscard]] std::string_view escape_sequence_for(char c) {
-    const auto code = static_cast<unsigned char>(c);
-    if (code >= 48 && code != '\\' && code != 127) return {};
+    const auto byte_value = static_cast<unsigned char>(c);
+    if (byte_value >= 48 && byte_value != '\\' && byte_value != 127) return {};
     const std::size_t escape_index = kEscapedCharacters.find(c);
     if (escape_index != kEscapedCharacters.npos) {
       escape_buffer_ = {'\\', kEscapeLetters[escape_index]};
       return {escape_buffer_.data(), 2};
     }
-    if (code >= 32 && code != 127) return {};
+    if (byte_value >= 32 && byte_value != 127) return {};
     constexpr std::string_view kHexDigits = "0123456789abcdef";
-    escape_buffer_ = {'\\', 'u', '0', '0', kHexDigits[code >> 4], kHexDigits[code & 15]};
+    escape_buffer_ = {
+        '\\', 'u', '0', '0', kHexDigits[byte_value >> 4], kHexDigits[byte_value & 15]};
     return {escape_buffer_.data(), 6};
   }
 
@@ -297,11 +298,11 @@ class Decoder {
     StringBuilder decoded_text(lua_);
     ++read_offset_;
     while (char_at(read_offset_) != '"') {
-      const std::size_t plain_run_end =
-          std::min(input_.find_first_of(kPlainRunTerminators, read_offset_), input_.size());
-      charge_steps(lua_, kStepsPerEscape + plain_run_end - read_offset_);
-      decoded_text.append(input_.substr(read_offset_, plain_run_end - read_offset_));
-      read_offset_ = plain_run_end;
+      const std::size_t plain_text_end =
+          std::min(input_.find_first_of(kPlainTextTerminators, read_offset_), input_.size());
+      charge_steps(lua_, kStepsPerEscape + plain_text_end - read_offset_);
+      decoded_text.append(input_.substr(read_offset_, plain_text_end - read_offset_));
+      read_offset_ = plain_text_end;
       if (char_at(read_offset_) == '\0') return set_error_token("unexpected end of string");
       if (char_at(read_offset_) == '\\' && !try_read_escape(decoded_text)) return;
     }
@@ -487,7 +488,7 @@ class Decoder {
   }
 
   // The bytes that end a run of plain characters in a JSON string.
-  static constexpr std::string_view kPlainRunTerminators{"\"\\\0", 3};
+  static constexpr std::string_view kPlainTextTerminators{"\"\\\0", 3};
 
   lua_State* lua_;
   const JsonSettings& settings_;
@@ -557,11 +558,11 @@ inline int encode_invalid_numbers(lua_State* lua) {
   InvalidNumberEncoding& setting =
       Runtime::from_lua_state(lua).json_settings.invalid_number_encoding;
   if (lua_type(lua, 1) == LUA_TSTRING) {
-    const std::string_view name = string_at(lua, 1);
-    luaL_argcheck(lua, name == "null" || name == "on" || name == "off", 1, "invalid option");
-    setting = name == "null" ? InvalidNumberEncoding::kNull
-              : name == "on" ? InvalidNumberEncoding::kAllowed
-                             : InvalidNumberEncoding::kRefused;
+    const std::string_view option = string_at(lua, 1);
+    luaL_argcheck(lua, option == "null" || option == "on" || option == "off", 1, "invalid option");
+    setting = option == "null" ? InvalidNumberEncoding::kNull
+              : option == "on" ? InvalidNumberEncoding::kAllowed
+                               : InvalidNumberEncoding::kRefused;
   } else if (!lua_isnoneornil(lua, 1)) {
     setting = lua_toboolean(lua, 1) != 0 ? InvalidNumberEncoding::kAllowed
                                          : InvalidNumberEncoding::kRefused;

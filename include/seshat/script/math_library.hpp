@@ -129,7 +129,7 @@ inline int bitwise_not(lua_State* lua) { return push_int32(lua, ~uint32_argument
 
 // Combines all arguments with BitwiseOperator, and pushes the result.
 template <class BitwiseOperator>
-int fold_arguments(lua_State* lua) {
+int combine_arguments(lua_State* lua) {
   std::uint32_t result = uint32_argument(lua, 1);
   for (int i = lua_gettop(lua); i > 1; --i)
     result = BitwiseOperator()(result, uint32_argument(lua, i));
@@ -182,11 +182,11 @@ inline void open_bit_library(lua_State* lua) {
   namespace lib = bit_library;
   lua_newtable(lua);
   add_functions_to_table(lua, {{"arshift", &lib::shift_right_arithmetic},
-                               {"band", &lib::fold_arguments<std::bit_and<>>},
+                               {"band", &lib::combine_arguments<std::bit_and<>>},
                                {"bnot", &lib::bitwise_not},
-                               {"bor", &lib::fold_arguments<std::bit_or<>>},
+                               {"bor", &lib::combine_arguments<std::bit_or<>>},
                                {"bswap", &lib::swap_bytes},
-                               {"bxor", &lib::fold_arguments<std::bit_xor<>>},
+                               {"bxor", &lib::combine_arguments<std::bit_xor<>>},
                                {"lshift", &lib::shift_left},
                                {"rol", &lib::rotate_left},
                                {"ror", &lib::rotate_right},

@@ -27,8 +27,8 @@ namespace msgpack_library {
 inline constexpr int kMaxPackNestingDepth = 16;  // tables that are nested deeper are packed as nil
 
 // Appends `type_byte`, followed by `number` as a big-endian integer of `size_bytes`.
-inline void append_tagged_number(StringBuilder& out, std::uint8_t type_byte, std::uint64_t number,
-                                 std::size_t size_bytes) {
+inline void append_type_and_number(StringBuilder& out, std::uint8_t type_byte, std::uint64_t number,
+                                   std::size_t size_bytes) {
   out.append(static_cast<char>(type_byte));
   out.append({to_big_endian(number).data() + 8 - size_bytes, size_bytes});
 }
@@ -36,17 +36,17 @@ inline void append_tagged_number(StringBuilder& out, std::uint8_t type_byte, std
 inline void append_integer(StringBuilder& out, std::int64_t number) {
   const auto bits = static_cast<std::uint64_t>(number);
   if (number >= 0) {
-    if (number <= 0x7f) return append_tagged_number(out, static_cast<std::uint8_t>(number), 0, 0);
-    if (number <= 0xff) return append_tagged_number(out, 0xcc, bits, 1);
-    if (number <= 0xffff) return append_tagged_number(out, 0xcd, bits, 2);
-    return number <= 0xffffffff ? append_tagged_number(out, 0xce, bits, 4)
-                                : append_tagged_number(out, 0xcf, bits, 8);
+    if (number <= 0x7f) return append_type_and_number(out, static_cast<std::uint8_t>(number), 0, 0);
+    if (number <= 0xff) return append_type_and_number(out, 0xcc, bits, 1);
+    if (number <= 0xffff) return append_type_and_number(out, 0xcd, bits, 2);
+    return number <= 0xffffffff ? append_type_and_number(out, 0xce, bits, 4)
+                                : append_type_and_number(out, 0xcf, bits, 8);
   }
-  if (number >= -32) return append_tagged_number(out, static_cast<std::uint8_t>(number), 0, 0);
-  if (number >= -0x80) return append_tagged_number(out, 0xd0, bits, 1);
-  if (number >= -0x8000) return append_tagged_number(out, 0xd1, bits, 2);
-  return number >= -0x80000000LL ? append_tagged_number(out, 0xd2, bits, 4)
-                                 : append_tagged_number(out, 0xd3, bits, 8);
+  if (number >= -32) return append_type_and_number(out, static_cast<std::uint8_t>(number), 0, 0);
+  if (number >= -0x80) return append_type_and_number(out, 0xd0, bits, 1);
+  if (number >= -0x8000) return append_type_and_number(out, 0xd1, bits, 2);
+  return number >= -0x80000000LL ? append_type_and_number(out, 0xd2, bits, 4)
+                                 : append_type_and_number(out, 0xd3, bits, 8);
 }
 
 inline void append_number(StringBuilder& out, double number) {
@@ -56,21 +56,21 @@ inline void append_number(StringBuilder& out, double number) {
     return append_integer(out, integer);
   const auto as_float = static_cast<float>(number);
   if (static_cast<double>(as_float) == number) {
-    return append_tagged_number(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
+    return append_type_and_number(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
   }
-  append_tagged_number(out, 0xcb,
-                       std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
+  append_type_and_number(
+      out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
 
 inline void append_string(StringBuilder& out, std::string_view text) {
   const std::size_t size = text.size();
   if (size < 32) {
-    append_tagged_number(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
+    append_type_and_number(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
   } else if (size <= 0xff) {
-    append_tagged_number(out, 0xd9, size, 1);
+    append_type_and_number(out, 0xd9, size, 1);
   } else {
-    size <= 0xffff ? append_tagged_number(out, 0xda, size, 2)
-                   : append_tagged_number(out, 0xdb, size, 4);
+    size <= 0xffff ? append_type_and_number(out, 0xda, size, 2)
+                   : append_type_and_number(out, 0xdb, size, 4);
   }
   out.append(text);
 }
@@ -81,9 +81,10 @@ inline void append_container_header(StringBuilder& out, std::size_t count,
                                     std::uint8_t short_form_type_byte,
                                     std::uint8_t long_form_type_byte) {
   if (count <= 15)
-    return append_tagged_number(out, static_cast<std::uint8_t>(short_form_type_byte | count), 0, 0);
-  if (count <= 0xffff) return append_tagged_number(out, long_form_type_byte, count, 2);
-  append_tagged_number(out, static_cast<std::uint8_t>(long_form_type_byte + 1), count, 4);
+    return append_type_and_number(out, static_cast<std::uint8_t>(short_form_type_byte | count), 0,
+                                  0);
+  if (count <= 0xffff) return append_type_and_number(out, long_form_type_byte, count, 2);
+  append_type_and_number(out, static_cast<std::uint8_t>(long_form_type_byte + 1), count, 4);
 }
 
 // The number of keys in a Lua table, and whether the table is an array.
@@ -141,11 +142,11 @@ inline void pop_and_append_value(lua_State* lua, StringBuilder& out, int depth) 
   } else if (type == LUA_TNUMBER) {
     append_number(out, lua_tonumber(lua, -1));
   } else if (type == LUA_TBOOLEAN) {
-    append_tagged_number(out, lua_toboolean(lua, -1) != 0 ? 0xc3 : 0xc2, 0, 0);
+    append_type_and_number(out, lua_toboolean(lua, -1) != 0 ? 0xc3 : 0xc2, 0, 0);
   } else if (type == LUA_TTABLE && depth < kMaxPackNestingDepth) {
     append_table(lua, out, depth);
   } else {
-    append_tagged_number(out, 0xc0, 0, 0);
+    append_type_and_number(out, 0xc0, 0, 0);
   }
   lua_pop(lua, 1);
 }
@@ -176,12 +177,12 @@ class Decoder {
     if (++nesting_depth_ > kMaxUnpackNestingDepth)
       raise_error(lua_, "stack overflow (in function cmsgpack.unpack)");
     luaL_checkstack(lua_, 3, "in function cmsgpack.unpack");
-    read_tagged_value();
+    read_type_and_value();
     --nesting_depth_;
   }
 
  private:
-  void read_tagged_value() {
+  void read_type_and_value() {
     charge_steps(lua_, 10);
     const auto type_byte = static_cast<std::uint8_t>(take_bytes(1)[0]);
     if (type_byte <= 0x7f || type_byte >= 0xe0)
@@ -215,7 +216,7 @@ class Decoder {
         unused_bit_count;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
-  // Decodes the types that read_tagged_value() does not handle itself, such as nil, booleans and
+  // Decodes the types that read_type_and_value() does not handle itself, such as nil, booleans and
   // floats.
   void read_other_value(std::uint8_t type_byte) {
     switch (type_byte) {
@@ -271,22 +272,22 @@ inline constexpr std::int64_t kUnlimitedValueCount = std::numeric_limits<std::in
 // Decodes up to `max_value_count` MessagePack values from the first Lua argument, starting at byte
 // `offset`. Pushes the decoded values.
 inline int unpack_values(lua_State* lua, std::int64_t max_value_count, std::int64_t offset) {
-  const std::string_view data = string_argument(lua, 1);
+  const std::string_view packed_bytes = string_argument(lua, 1);
   if (offset < 0 || max_value_count < 0) {
     raise_error(lua, "Invalid request to unpack with offset of %d and limit of %d.",
-                static_cast<int>(offset), static_cast<int>(data.size()));
+                static_cast<int>(offset), static_cast<int>(packed_bytes.size()));
   }
-  if (offset > static_cast<std::int64_t>(data.size())) {
+  if (offset > static_cast<std::int64_t>(packed_bytes.size())) {
     raise_error(lua, "Start offset %d greater than input length %d.", static_cast<int>(offset),
-                static_cast<int>(data.size()));
+                static_cast<int>(packed_bytes.size()));
   }
   lua_settop(lua, 1);
-  Decoder decoder(lua, data.substr(static_cast<std::size_t>(offset)));
+  Decoder decoder(lua, packed_bytes.substr(static_cast<std::size_t>(offset)));
   int value_count = 0;
   for (; decoder.bytes_left() > 0 && value_count < max_value_count; ++value_count)
     decoder.read_next_value();
   if (max_value_count == kUnlimitedValueCount) return value_count;
-  const std::size_t next_offset = data.size() - decoder.bytes_left();
+  const std::size_t next_offset = packed_bytes.size() - decoder.bytes_left();
   lua_pushnumber(lua, decoder.bytes_left() == 0 ? -1 : static_cast<double>(next_offset));
   lua_insert(lua, 2);
   return value_count + 1;

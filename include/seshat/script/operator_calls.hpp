@@ -209,10 +209,11 @@ class OperatorRewriter {
     replace_operator_with_call(left_operand_start, operator_offset);
   }
   void parse_operand() {
-    const bool may_have_suffixes = lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
+    const bool can_be_called_or_indexed =
+        lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
     accept_token("(") || accept_token("{") || accept_token("function") ? parse_until_closing_token()
                                                                        : lexer_.advance();
-    while (may_have_suffixes) {
+    while (can_be_called_or_indexed) {
       if (accept_token("(") || accept_token("[") || accept_token("{")) {
         parse_until_closing_token();
       } else if (accept_token(".") || accept_token(":") || lexer_.token_kind() == Kind::kString) {
@@ -281,18 +282,18 @@ inline std::optional<std::string> OperatorRewriter::rewrite() {
   std::ranges::sort(edits_, {},
                     [](const Edit& edit) { return std::pair(edit.offset, edit.sort_order); });
   std::string out;
-  std::size_t next_source_offset = 0;
+  std::size_t first_uncopied_offset = 0;
   for (const Edit& edit : edits_) {
-    out += source_.substr(next_source_offset, edit.offset - next_source_offset);
+    out += source_.substr(first_uncopied_offset, edit.offset - first_uncopied_offset);
     // A comma replaces the operator, so skip the operator's character.
-    next_source_offset = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
+    first_uncopied_offset = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
     if (edit.edit_kind == EditKind::kCallOpening)
       out.append("((\"\")[\"").append(1, edit.operator_symbol).append("\"](");
     if (edit.edit_kind == EditKind::kComma) out += ',';
     if (edit.edit_kind == EditKind::kCallClosing) out += "))";
     if (edit.edit_kind == EditKind::kSemicolon) out += ';';
   }
-  return out.append(source_.substr(next_source_offset));
+  return out.append(source_.substr(first_uncopied_offset));
 }
 
 }  // namespace operator_calls

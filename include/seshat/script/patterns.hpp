@@ -81,7 +81,7 @@ class PatternMatcher {
   static constexpr std::size_t kMaxCaptures = 32;
   static constexpr int kMaxRecursionDepth = 1000;
   // How many match attempts accumulate before they are charged to the script's work limit.
-  static constexpr std::uint32_t kMaxUnchargedAttempts = 256;
+  static constexpr std::uint32_t kMatchAttemptsPerCharge = 256;
 
   // In the functions below, `subject_offset` is an offset in the subject (the string being
   // searched), and `pattern_offset` is an offset in the pattern.
@@ -225,11 +225,12 @@ class PatternMatcher {
     if (capture_index >= capture_count_ || captures_[capture_index].size == kUnfinishedCapture)
       raise_error(lua_, "invalid capture index");
     if (captures_[capture_index].size == kPositionCapture) return kNoMatch;
-    const std::string_view captured =
+    const std::string_view captured_text =
         subject_.substr(captures_[capture_index].start_offset, captures_[capture_index].size);
-    charge_match_attempts(1 + captured.size() / kBytesCopiedPerStep);
-    return subject_.substr(subject_offset).starts_with(captured) ? subject_offset + captured.size()
-                                                                 : kNoMatch;
+    charge_match_attempts(1 + captured_text.size() / kBytesCopiedPerStep);
+    return subject_.substr(subject_offset).starts_with(captured_text)
+               ? subject_offset + captured_text.size()
+               : kNoMatch;
   }
 
   // Matches %f[set]. Returns true if the character at `subject_offset` is in the set and the
@@ -288,7 +289,7 @@ class PatternMatcher {
   // Returns whether `c` is in a set such as "[a-z]". The set occupies the offsets
   // [pattern_offset, set_end) of the pattern.
   [[nodiscard]] bool is_in_character_set(char c, std::size_t pattern_offset, std::size_t set_end) {
-    const auto code = static_cast<unsigned char>(c);
+    const auto byte_value = static_cast<unsigned char>(c);
     const std::size_t closing_bracket_offset = set_end - 1;
     ++pattern_offset;
     const bool is_negated = pattern_[pattern_offset] == '^';
@@ -302,7 +303,8 @@ class PatternMatcher {
                  pattern_[pattern_offset + 1] == '-') {
         const auto range_start = static_cast<unsigned char>(pattern_[pattern_offset]);
         pattern_offset += 2;
-        if (range_start <= code && code <= static_cast<unsigned char>(pattern_[pattern_offset]))
+        if (range_start <= byte_value &&
+            byte_value <= static_cast<unsigned char>(pattern_[pattern_offset]))
           return !is_negated;
       } else if (pattern_[pattern_offset] == c) {
         return !is_negated;
@@ -313,17 +315,17 @@ class PatternMatcher {
 
   // Returns whether `c` is in the Lua character class `class_letter`, such as 'd' for %d.
   [[nodiscard]] static bool is_in_character_class(char c, char class_letter) {
-    const auto code = static_cast<unsigned char>(c);
+    const auto byte_value = static_cast<unsigned char>(c);
     const bool is_digit = c >= '0' && c <= '9';
     const bool is_lower = c >= 'a' && c <= 'z';
     const bool is_upper = c >= 'A' && c <= 'Z';
-    const bool is_graphic = code > 32 && code < 127;
+    const bool is_graphic = byte_value > 32 && byte_value < 127;
     const bool is_negated = class_letter <= 'Z';
     switch (class_letter | 0x20) {
       case 'a':
         return is_negated != (is_lower || is_upper);
       case 'c':
-        return is_negated != (code < 32 || code == 127);
+        return is_negated != (byte_value < 32 || byte_value == 127);
       case 'd':
         return is_negated != is_digit;
       case 'l':
@@ -331,7 +333,7 @@ class PatternMatcher {
       case 'p':
         return is_negated != (is_graphic && !is_digit && !is_lower && !is_upper);
       case 's':
-        return is_negated != (c == ' ' || (code >= 9 && code <= 13));
+        return is_negated != (c == ' ' || (byte_value >= 9 && byte_value <= 13));
       case 'u':
         return is_negated != is_upper;
       case 'w':
@@ -348,7 +350,7 @@ class PatternMatcher {
   // Counts match attempts, and charges them to the script's work limit in batches.
   void charge_match_attempts(std::size_t count = 1) {
     uncharged_attempt_count_ += count;
-    if (uncharged_attempt_count_ < kMaxUnchargedAttempts) return;
+    if (uncharged_attempt_count_ < kMatchAttemptsPerCharge) return;
     charge_steps(lua_, uncharged_attempt_count_ * 3 / 2);
     uncharged_attempt_count_ = 0;
   }

@@ -39,7 +39,7 @@ inline constexpr const char* kRedisVersion = "7.4.7";
 inline constexpr int kRedisVersionNumber = 0x00070407;
 
 // The Lua registry index of the table that holds the loaded library's functions by name.
-inline constexpr int kFunctionsRegistryIndex = 2;
+inline constexpr int kFunctionTableRegistryIndex = 2;
 
 namespace redis_library {
 
@@ -150,15 +150,15 @@ inline int acl_check_cmd(lua_State* lua) {
 
 // Calls push(text) if the only argument is a string. Otherwise pushes an error.
 template <class Push>
-int with_string_argument(lua_State* lua, Push push) {
-  const bool is_single_string = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
-  is_single_string ? push(string_at(lua, 1))
-                   : push_error_table(lua, "ERR wrong number or type of arguments");
+int reply_from_string_argument(lua_State* lua, Push push) {
+  const bool has_one_string_argument = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
+  has_one_string_argument ? push(string_at(lua, 1))
+                          : push_error_table(lua, "ERR wrong number or type of arguments");
   return 1;
 }
 
 inline int error_reply(lua_State* lua) {
-  return with_string_argument(lua, [&](std::string_view text) {
+  return reply_from_string_argument(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
     // A message of a single word has no error code, so prefix it with "ERR".
     const bool has_error_code = text.find(' ') != text.npos;
@@ -167,14 +167,14 @@ inline int error_reply(lua_State* lua) {
 }
 
 inline int status_reply(lua_State* lua) {
-  return with_string_argument(lua, [&](std::string_view) {
+  return reply_from_string_argument(lua, [&](std::string_view) {
     lua_createtable(lua, 0, 1);
     lua_pushvalue(lua, 1);
     lua_setfield(lua, -2, "ok");
   });
 }
 
-inline int set_protocol(lua_State* lua) {
+inline int set_resp_version(lua_State* lua) {
   if (lua_gettop(lua) != 1) raise_redis_error(lua, "redis.setresp() requires one argument.");
   const std::int64_t version = integer_argument(lua, 1);
   if (version != 2 && version != 3) {
@@ -347,9 +347,9 @@ inline int register_function(lua_State* lua) {
   }
   LibraryFunction function =
       argument_count == 1 ? read_named_arguments(lua) : read_positional_arguments(lua);
-  const std::size_t metadata_bytes =
+  const std::size_t name_and_description_bytes =
       function.name.size() + function.description.value_or("").size();
-  charge_steps(lua, 100 + registered_functions->size() / 16 + metadata_bytes);
+  charge_steps(lua, 100 + registered_functions->size() / 16 + name_and_description_bytes);
   if (!is_valid_function_name(function.name)) {
     push_error_table(lua, kInvalidLibraryNameError);
     return lua_error(lua);
@@ -359,7 +359,7 @@ inline int register_function(lua_State* lua) {
         return equals_ignoring_case(registered.name, function.name);
       });
   if (is_duplicate) raise_redis_error(lua, "Function already exists in the library");
-  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
+  lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionTableRegistryIndex);
   push_string(lua, function.name);
   lua_pushvalue(lua, 2);
   lua_rawset(lua, -3);
@@ -393,7 +393,7 @@ inline void open_redis_library(lua_State* lua) {
                                {"pcall", &lib::protected_call},
                                {"replicate_commands", &lib::replicate_commands},
                                {"set_repl", &lib::set_repl},
-                               {"setresp", &lib::set_protocol},
+                               {"setresp", &lib::set_resp_version},
                                {"sha1hex", &lib::sha1hex},
                                {"status_reply", &lib::status_reply}});
   struct Constant {

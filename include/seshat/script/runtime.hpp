@@ -136,10 +136,10 @@ class TraversalCursors {
     });
   }
   void set_last_returned_key(const void* table, std::uint64_t key_id) {
-    const auto existing =
+    const auto existing_cursor =
         std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
-    Cursor& cursor = existing != cursors_.end()
-                         ? *existing
+    Cursor& cursor = existing_cursor != cursors_.end()
+                         ? *existing_cursor
                          : cursors_[next_cursor_to_replace_++ % cursors_.size()];
     cursor = {table, key_id};
   }
@@ -187,7 +187,7 @@ class Runtime {
     peak_arena_bytes_ = arena.used_bytes();
     is_running_ = true;
     current_thread_ = lua;
-    schedule_metering_hook(lua);
+    schedule_instruction_hook(lua);
   }
   // Marks the script as finished, so that resource usage is no longer counted.
   void end_script() { is_running_ = false; }
@@ -229,14 +229,15 @@ class Runtime {
   void set_current_thread(lua_State* thread) {
     current_thread_ = thread;
     const bool hooks_every_instruction = lua_gethookcount(thread) == 1;
-    if (lua_gethook(thread) != metering_hook || hooks_every_instruction != is_metering_exact_)
-      schedule_metering_hook(thread);
+    if (lua_gethook(thread) != instruction_hook || hooks_every_instruction != is_metering_exact_)
+      schedule_instruction_hook(thread);
   }
-  // Chooses how many instructions `thread` runs before Lua next calls the metering hook.
-  void schedule_metering_hook(lua_State* thread) {
+  // Chooses how many instructions `thread` runs before Lua next calls the instruction hook.
+  void schedule_instruction_hook(lua_State* thread) {
     const auto random_interval =
         static_cast<int>(cost_sampling_rng_.next() % kMaxInstructionsBetweenHooks);
-    lua_sethook(thread, metering_hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + random_interval);
+    lua_sethook(thread, instruction_hook, LUA_MASKCOUNT,
+                is_metering_exact_ ? 1 : 2 + random_interval);
   }
   // Returns whether the caller should measure the cost of its operation this time. The result is
   // true once in kCallsPerCostSample calls on average. The choice depends on the script's seed, so
@@ -250,7 +251,7 @@ class Runtime {
   void enable_exact_metering() {
     if (is_metering_exact_) return;
     is_metering_exact_ = true;
-    if (current_thread_ != nullptr) schedule_metering_hook(current_thread_);
+    if (current_thread_ != nullptr) schedule_instruction_hook(current_thread_);
   }
   static constexpr std::size_t kLargeAllocationBytes = 16 << 10;
 
@@ -292,7 +293,7 @@ class Runtime {
   JsonSettings json_settings;
   TraversalCursors traversal_cursors;
   // The instruction hook, which Lua calls to count the script's work.
-  lua_Hook metering_hook = nullptr;
+  lua_Hook instruction_hook = nullptr;
 
  private:
   // Returns the cost of an allocation. The cost includes garbage collection and page faults.
@@ -307,9 +308,9 @@ class Runtime {
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
   // nodes.
   [[nodiscard]] static bool is_hash_part_allocation(std::size_t old_size, std::size_t new_size) {
-    constexpr std::size_t kNodeBytes = sizeof(vm::HashNode);
-    return old_size == 0 && new_size % kNodeBytes == 0 &&
-           std::has_single_bit(new_size / kNodeBytes);
+    constexpr std::size_t kHashNodeBytes = sizeof(vm::HashNode);
+    return old_size == 0 && new_size % kHashNodeBytes == 0 &&
+           std::has_single_bit(new_size / kHashNodeBytes);
   }
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t new_size) {
     return new_size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, new_size);
@@ -380,8 +381,8 @@ inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught_error) {
 }
 
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
-[[nodiscard]] inline std::uint64_t string_collision_steps(lua_State* lua,
-                                                          const vm::Value& lua_string) {
+[[nodiscard]] inline std::uint64_t interning_collision_steps(lua_State* lua,
+                                                             const vm::Value& lua_string) {
   constexpr std::size_t kMaxUnchargedCollisions = 4;
   const std::size_t chain_length = vm::interned_string_chain_length(lua, lua_string);
   const std::uint64_t steps_per_comparison = 2 + Runtime::from_lua_state(lua).cache_miss_steps() +
@@ -393,10 +394,10 @@ inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught_error) {
 // strings at zero bytes and compares the segments one by one.
 [[nodiscard]] inline std::uint64_t steps_to_compare_strings(std::string_view a,
                                                             std::string_view b) {
-  constexpr std::uint64_t kStepsPerSegment = 10;
+  constexpr std::uint64_t kStepsPerStringSegment = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
   const auto zero_byte_count = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
-  return kStepsPerSegment * (1 + zero_byte_count) + shorter.size() / kCharsScannedPerStep / 4;
+  return kStepsPerStringSegment * (1 + zero_byte_count) + shorter.size() / kCharsScannedPerStep / 4;
 }
 
 inline constexpr std::uint64_t kStepsPerExponentiation = 400;
@@ -492,7 +493,7 @@ inline void push_string(lua_State* lua, std::string_view text) {
     constexpr std::uint64_t kStepsPerLookup = 6;
     const std::uint64_t steps = kStepsPerLookup + Runtime::from_lua_state(lua).cache_miss_steps() +
                                 text.size() / kBytesCopiedPerStep +
-                                string_collision_steps(lua, vm::stack_value_at(lua, -1));
+                                interning_collision_steps(lua, vm::stack_value_at(lua, -1));
     charge_steps(lua, Runtime::kCallsPerCostSample * steps);
   }
 }
@@ -551,9 +552,9 @@ class StringBuilder {
 // Charges for scanning all slots of the table,
 // and pushes nil as the initial key for next_table_entry().
 inline void begin_table_traversal(lua_State* lua, int table_index) {
-  constexpr std::size_t kSlotsPerStep = 8;
+  constexpr std::size_t kTableSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, table_index));
-  charge_steps(lua, vm::table_slot_count(table) / kSlotsPerStep);
+  charge_steps(lua, vm::table_slot_count(table) / kTableSlotsPerStep);
   lua_pushnil(lua);
 }
 

@@ -29,8 +29,8 @@ namespace seshat::script {
 namespace string_library {
 
 // Converts a negative string position (-1 is the last byte) to a 1-based position from the front.
-[[nodiscard]] inline std::int64_t absolute_position(std::int64_t position,
-                                                    std::size_t string_size) {
+[[nodiscard]] inline std::int64_t position_from_start(std::int64_t position,
+                                                      std::size_t string_size) {
   if (position >= 0) return position;
   const auto signed_size = static_cast<std::int64_t>(string_size);
   return position < -signed_size ? 0 : signed_size + position + 1;
@@ -45,9 +45,10 @@ namespace string_library {
                                                                std::int64_t first_position,
                                                                std::int64_t last_position) {
   first_position = std::max<std::int64_t>(
-      1, absolute_position(integer_argument(lua, 2, first_position), text.size()));
-  last_position = std::min(static_cast<std::int64_t>(text.size()),
-                           absolute_position(integer_argument(lua, 3, last_position), text.size()));
+      1, position_from_start(integer_argument(lua, 2, first_position), text.size()));
+  last_position =
+      std::min(static_cast<std::int64_t>(text.size()),
+               position_from_start(integer_argument(lua, 3, last_position), text.size()));
   if (first_position > last_position) return {};
   return text.substr(static_cast<std::size_t>(first_position - 1),
                      static_cast<std::size_t>(last_position - first_position + 1));
@@ -64,7 +65,7 @@ inline int byte(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
   const std::int64_t first_position = integer_argument(lua, 2, 1);
   const std::string_view bytes =
-      substring_from_arguments(lua, text, 1, absolute_position(first_position, text.size()));
+      substring_from_arguments(lua, text, 1, position_from_start(first_position, text.size()));
   const auto byte_count = static_cast<int>(bytes.size());
   charge_steps(lua, bytes.size());
   luaL_checkstack(lua, byte_count, "string slice too long");
@@ -116,13 +117,13 @@ inline int reverse(lua_State* lua) {
 }
 
 inline int repeat(lua_State* lua) {
-  const std::string_view piece = string_argument(lua, 1);
+  const std::string_view text_to_repeat = string_argument(lua, 1);
   const std::int64_t repeat_count = integer_argument(lua, 2);
   StringBuilder text(lua);
-  if (piece.size() == 1 && repeat_count > 0) {
-    text.append(static_cast<std::size_t>(repeat_count), piece[0]);
-  } else if (!piece.empty()) {
-    for (std::int64_t i = 0; i < repeat_count; ++i) text.append(piece);
+  if (text_to_repeat.size() == 1 && repeat_count > 0) {
+    text.append(static_cast<std::size_t>(repeat_count), text_to_repeat[0]);
+  } else if (!text_to_repeat.empty()) {
+    for (std::int64_t i = 0; i < repeat_count; ++i) text.append(text_to_repeat);
   }
   return text.push_result();
 }
@@ -148,10 +149,10 @@ inline int repeat(lua_State* lua) {
 inline int find_or_match(lua_State* lua, bool wants_positions) {
   const std::string_view text = string_argument(lua, 1);
   std::string_view pattern = string_argument(lua, 2);
-  const std::int64_t requested_offset =
-      absolute_position(integer_argument(lua, 3, 1), text.size()) - 1;
-  std::size_t start_offset =
-      std::min(static_cast<std::size_t>(std::max<std::int64_t>(requested_offset, 0)), text.size());
+  const std::int64_t unclamped_start_offset =
+      position_from_start(integer_argument(lua, 3, 1), text.size()) - 1;
+  std::size_t start_offset = std::min(
+      static_cast<std::size_t>(std::max<std::int64_t>(unclamped_start_offset, 0)), text.size());
   const auto push_match_positions = [&](std::size_t begin, std::size_t end) {
     lua_pushnumber(lua, static_cast<double>(begin + 1));
     lua_pushnumber(lua, static_cast<double>(end));
@@ -342,10 +343,10 @@ inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& 
   if (is_digit(char_at(specifier_end)))
     raise_error(lua, "invalid format (width or precision too long)");
   specifier.conversion = char_at(specifier_end);
-  const bool is_integer =
+  const bool is_integer_conversion =
       std::string_view("diouxX").find(specifier.conversion) != unread_format.npos;
   std::string format = "%" + std::string(unread_format.substr(0, specifier_end));
-  if (is_integer) format += "ll";
+  if (is_integer_conversion) format += "ll";
   format += specifier.conversion;
   std::copy(format.begin(), format.end(), specifier.printf_format.begin());
   unread_format.remove_prefix(std::min(specifier_end + 1, unread_format.size()));
@@ -418,9 +419,9 @@ inline int format(lua_State* lua) {
   StringBuilder out(lua);
   int argument_index = 1;
   while (!unread_format.empty()) {
-    const std::size_t literal_bytes = std::min(unread_format.find('%'), unread_format.size());
-    out.append(unread_format.substr(0, literal_bytes));
-    unread_format.remove_prefix(literal_bytes);
+    const std::size_t literal_text_size = std::min(unread_format.find('%'), unread_format.size());
+    out.append(unread_format.substr(0, literal_text_size));
+    unread_format.remove_prefix(literal_text_size);
     if (unread_format.empty()) break;
     unread_format.remove_prefix(1);
     charge_steps(lua, 100);

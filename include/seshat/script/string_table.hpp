@@ -84,7 +84,7 @@ template <class Object>
 [[gnu::used]] inline void resize_buckets(lua_State* lua, int bucket_count) {
   constexpr std::uint8_t kSweepStringsPhase = 2;
   vm::GlobalState& global_state = global_state_of(lua);
-  if (global_state.collector_state == kSweepStringsPhase) return;
+  if (global_state.gc_phase == kSweepStringsPhase) return;
   const std::span old_buckets(global_state.string_buckets,
                               static_cast<std::size_t>(global_state.string_bucket_count));
   global_state.string_buckets = static_cast<vm::String**>(

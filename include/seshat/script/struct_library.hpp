@@ -72,7 +72,7 @@ class FormatParser {
     if (format_code_ == '<' || format_code_ == '>') {
       is_little_endian_ = format_code_ == '<';
     } else if (format_code_ == '!') {
-      max_alignment_bytes_ = read_number(8);
+      max_alignment_bytes_ = read_size_suffix(8);
       if (!std::has_single_bit(max_alignment_bytes_)) {
         raise_error(lua_, "alignment %d is not a power of 2",
                     static_cast<int>(max_alignment_bytes_));
@@ -84,7 +84,7 @@ class FormatParser {
 
  private:
   // Consumes a decimal number from the format string. Returns `default_value` if no digit follows.
-  [[nodiscard]] std::size_t read_number(std::size_t default_value) {
+  [[nodiscard]] std::size_t read_size_suffix(std::size_t default_value) {
     const auto is_next_char_digit = [&] {
       return !unread_format_.empty() && unread_format_[0] >= '0' && unread_format_[0] <= '9';
     };
@@ -107,9 +107,9 @@ class FormatParser {
     if (is_format_code_one_of("hH")) return 2;
     if (format_code_ == 'f') return 4;
     if (is_format_code_one_of("lLTd")) return 8;
-    if (format_code_ == 'c') return read_number(1);
+    if (format_code_ == 'c') return read_size_suffix(1);
     if (!is_format_code_one_of("iI")) return 0;
-    const std::size_t size_bytes = read_number(4);
+    const std::size_t size_bytes = read_size_suffix(4);
     if (size_bytes <= kMaxIntegerBytes) return size_bytes;
     raise_error(lua_, "integral size %d is larger than limit of %d", static_cast<int>(size_bytes),
                 static_cast<int>(kMaxIntegerBytes));
@@ -225,7 +225,7 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format_pars
 
 inline int unpack(lua_State* lua) {
   FormatParser format_parser(lua, string_argument(lua, 1));
-  const std::string_view data = string_argument(lua, 2);
+  const std::string_view packed_bytes = string_argument(lua, 2);
   const std::int64_t start_position = integer_argument(lua, 3, 1);
   luaL_argcheck(lua, start_position > 0, 3, "offset must be 1 or greater");
   std::size_t data_offset = static_cast<std::size_t>(start_position - 1);
@@ -233,10 +233,10 @@ inline int unpack(lua_State* lua) {
   while (format_parser.read_next_format_code(data_offset)) {
     data_offset += format_parser.padding_bytes();
     std::size_t size = format_parser.value_size_bytes();
-    luaL_argcheck(lua, size <= data.size() && data_offset <= data.size() - size, 2,
+    luaL_argcheck(lua, size <= packed_bytes.size() && data_offset <= packed_bytes.size() - size, 2,
                   "data string too short");
     luaL_checkstack(lua, 2, "too many results");
-    const std::string_view unread_data = data.substr(data_offset);
+    const std::string_view unread_data = packed_bytes.substr(data_offset);
     const std::uint64_t value_bits =
         format_parser.format_code() == 'c'
             ? 0

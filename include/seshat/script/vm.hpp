@@ -44,7 +44,7 @@ struct String {
   std::uint8_t type;
   std::uint8_t gc_mark_bits;
   // Nonzero if the string is a reserved word of Lua.
-  std::uint8_t keyword_id;
+  std::uint8_t reserved_word_id;
   std::uint32_t hash;
   std::size_t size;
 };
@@ -58,7 +58,7 @@ struct Table {
   GcHeader header;
   const void* metatable;
   const Value* array;
-  const HashNode* nodes;
+  const HashNode* hash_nodes;
   const void* last_free_node;
   const void* gray_list;
   // The size of the table's array part (`sizearray` in Lua's source).
@@ -99,7 +99,7 @@ struct GlobalState {
   void* allocator_user_data;
   // The garbage collector's current "white" color: the mark of objects not yet reached.
   std::uint8_t current_white_mark;
-  std::uint8_t collector_state;
+  std::uint8_t gc_phase;
   std::uint64_t skipped_fields[17];
   GcHeader* main_thread;
   std::uint64_t open_upvalue_list_head[5];
@@ -257,7 +257,7 @@ template <class ChainNode>
 // Returns the length of the hash chain that Lua searches for this key.
 [[nodiscard]] inline std::size_t key_chain_length(const Table& table, const Value& key) {
   if (key.type == LUA_TNIL) return 0;  // nil can't be hashed: its value bits are arbitrary
-  return hash_chain_length(table.nodes +
+  return hash_chain_length(table.hash_nodes +
                            bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count));
 }
 
@@ -273,9 +273,10 @@ template <class ChainNode>
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
 struct HashChainStats {
-  static constexpr std::size_t kMaxCountedLength = 200;  // chain length at which counting stops
+  static constexpr std::size_t kMaxCountedChainLength =
+      200;  // chain length at which counting stops
   std::size_t longest_chain_length = 0;
-  std::size_t bucket_count = 0;  // total number of buckets in all tables
+  std::size_t total_bucket_count = 0;  // total number of buckets in all tables
 };
 
 // Measures the hash chains of the interned strings and of the tables on the stack. Lua's compiler
@@ -285,8 +286,8 @@ struct HashChainStats {
   const auto measure_chain = [&](const auto* chain_head) {
     chain_stats.longest_chain_length =
         std::max(chain_stats.longest_chain_length,
-                 hash_chain_length(chain_head, HashChainStats::kMaxCountedLength));
-    ++chain_stats.bucket_count;
+                 hash_chain_length(chain_head, HashChainStats::kMaxCountedChainLength));
+    ++chain_stats.total_bucket_count;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);
   const auto string_bucket_count =
@@ -297,7 +298,7 @@ struct HashChainStats {
     if (value->type != LUA_TTABLE) continue;
     const Table& table = *reinterpret_cast<const Table*>(value->object);
     const std::size_t node_count = std::size_t{1} << table.header.log2_hash_node_count;
-    for (std::size_t i = 0; i < node_count; ++i) measure_chain(table.nodes + i);
+    for (std::size_t i = 0; i < node_count; ++i) measure_chain(table.hash_nodes + i);
   }
   return chain_stats;
 }

@@ -33,7 +33,7 @@ namespace seshat::script {
 
 // Returns how many characters Lua may read to parse `text` as a number that is written with
 // letters, such as " -0xff", "inf" or "nan(abc)". Returns 0 if `text` does not begin like that.
-[[nodiscard]] inline std::size_t special_number_length(const char* text) {
+[[nodiscard]] inline std::size_t hex_inf_or_nan_length(const char* text) {
   const char* const after_sign = text + std::strspn(text, "+- \t\n\v\f\r");
   const auto begins_with = [&](const char* prefix) {
     return strncasecmp(after_sign, prefix, std::strlen(prefix)) == 0;
@@ -50,7 +50,7 @@ namespace seshat::script {
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
   if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) {
-    if (const std::size_t parsed_length = special_number_length(text); parsed_length != 0)
+    if (const std::size_t parsed_length = hex_inf_or_nan_length(text); parsed_length != 0)
       return kBaseParseSteps + parsed_length;
   }
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
@@ -65,12 +65,12 @@ namespace seshat::script {
 [[nodiscard]] inline std::uint64_t call_instruction_steps(lua_State* lua, const vm::Frame& frame,
                                                           vm::Instruction call_instruction) {
   constexpr std::uint64_t kStepsPerCall = 10;
-  const std::uint64_t value_count =
+  const std::uint64_t function_and_argument_count =
       call_instruction.operand_b() == 0
           ? frame.value_count_to_stack_top(call_instruction.operand_a())
           : call_instruction.operand_b();
-  std::uint64_t steps = kStepsPerCall + value_count;
-  for (unsigned i = 1; i < value_count; ++i)
+  std::uint64_t steps = kStepsPerCall + function_and_argument_count;
+  for (unsigned i = 1; i < function_and_argument_count; ++i)
     steps += steps_to_parse_number(lua, frame.register_value(call_instruction.operand_a() + i));
   return steps;
 }
@@ -141,7 +141,7 @@ namespace seshat::script {
   std::uint64_t steps = 0;
   if (previous_instruction.opcode() == vm::kConcat) {
     const vm::Value& concatenated = frame.register_value(previous_instruction.operand_a());
-    if (concatenated.type == LUA_TSTRING) steps = string_collision_steps(lua, concatenated);
+    if (concatenated.type == LUA_TSTRING) steps = interning_collision_steps(lua, concatenated);
   }
   const auto add_table_lookup_cost = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
@@ -167,7 +167,7 @@ namespace seshat::script {
     default:
       break;
   }
-  return steps + hash_collision_steps(total_chain_length) + vm::implicit_lookup_steps(lua);
+  return steps + hash_collision_steps(total_chain_length) + vm::metatable_and_length_steps(lua);
 }
 
 // Implements Lua's count hook: charges the script for the instructions since the hook last ran.
@@ -184,7 +184,7 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   charge_steps(
       lua, instruction_count + Runtime::kMaxInstructionsBetweenHooks / 2 *
                                    (extra_instruction_steps(lua) + instruction_lookup_steps(lua)));
-  runtime.schedule_metering_hook(lua);
+  runtime.schedule_instruction_hook(lua);
 }
 
 // Returns whether the structures in vm.hpp match the linked Lua library. As a test, runs a string

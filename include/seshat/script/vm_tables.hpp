@@ -104,7 +104,7 @@ class LookupCostCounter {
   // Returns table[key], or null if the value is nil. `key` must be a string or a nonzero number.
   const Value* find_table_value(const Table& table, const Value& key) {
     const HashNode* node =
-        table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count);
+        table.hash_nodes + bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count);
     std::size_t chain_length = 0;
     for (; node != nullptr && !(node->key.type == key.type && node->key.raw_bits == key.raw_bits);
          ++chain_length) {
@@ -129,7 +129,7 @@ class LookupCostCounter {
 
 // Returns what the current instruction costs for metatable lookups and for the length operator.
 // Only the instruction hook may call this function.
-[[nodiscard]] inline std::uint64_t implicit_lookup_steps(lua_State* lua) {
+[[nodiscard]] inline std::uint64_t metatable_and_length_steps(lua_State* lua) {
   const Frame frame(lua);
   const Instruction instruction = frame.current_instruction();
   const unsigned opcode = instruction.opcode();
@@ -167,7 +167,7 @@ class LookupCostCounter {
 [[nodiscard]] inline const Table* table_being_rehashed(lua_State* lua) {
   const Table* rehashed_table = nullptr;
   const auto record_if_rehashing = [&](const Table& table) {
-    if (table.last_free_node < static_cast<const void*>(table.nodes)) rehashed_table = &table;
+    if (table.last_free_node < static_cast<const void*>(table.hash_nodes)) rehashed_table = &table;
   };
   const Frame frame(lua);
   if (!frame.has_current_instruction()) {
@@ -194,7 +194,7 @@ class LookupCostCounter {
   std::vector<std::uint32_t> chain_lengths(bucket_count);
   std::uint64_t steps = 0;
   for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_hash_node_count; ++i) {
-    const HashNode& node = table.nodes[i];
+    const HashNode& node = table.hash_nodes[i];
     if (node.value.type == LUA_TNIL) continue;
     const double numeric_key = node.key.type == LUA_TNUMBER ? node.key.number : 0;
     const bool moves_to_array_part = numeric_key >= 1 && numeric_key <= table.array_size &&

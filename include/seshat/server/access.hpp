@@ -93,7 +93,7 @@ class AclLog {
     // Truncate the strings that came from the client. Unlike resize(), assigning a substring frees
     // the excess memory.
     for (std::string* text : {&entry.denied_object, &entry.user}) {
-      if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
+      if (text->size() > kMaxEntryFieldBytes) *text = text->substr(0, kMaxEntryFieldBytes);
     }
     const auto search_end = entries_.begin() + static_cast<std::ptrdiff_t>(
                                                    std::min(kMaxEntriesToSearch, entries_.size()));
@@ -132,7 +132,7 @@ class AclLog {
   // add() looks for a duplicate only among this many recent entries, to keep the search fast.
   static constexpr std::size_t kMaxEntriesToSearch = 10;
   // The texts of an entry are truncated to this length.
-  static constexpr std::size_t kMaxTextBytes = 1024;
+  static constexpr std::size_t kMaxEntryFieldBytes = 1024;
 
   std::deque<Entry> entries_;
   std::uint64_t next_id_ = 0;

@@ -60,9 +60,9 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
   if (server.client_event_logger == nullptr ||
       (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))
     return;
-  const bool has_subcommands =
+  const bool is_sql_or_backup =
       command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
-  if (has_subcommands && std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) != 0) return;
+  if (is_sql_or_backup && std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) != 0) return;
   server.client_event_logger->info(
       "a client requests " + std::string(name),
       {{"user", session.user},

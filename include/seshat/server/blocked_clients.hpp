@@ -68,7 +68,7 @@ struct WaitSpec {
   std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
   std::optional<std::uint64_t> deadline_ms = {};  // nullopt: wait forever
-  bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
+  bool consumes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
   // A label shared by requests that compete for the same elements. Each data type and each stream
   // consumer group has its own label.
   std::string wait_queue_name = {};
@@ -142,14 +142,14 @@ class BlockedClients {
     // element.
     std::optional<DatabaseAndKey> wake_key = {};
     // Whether one of the awaited keys changed while the request's command was running.
-    bool has_key_changed_in_flight = false;
+    bool key_changed_during_attempt = false;
     // Set if the request was unblocked while its command was running. If the command then finds no
     // element, the request ends for this reason instead of waiting again.
     std::optional<UnblockReason> unblock_reason = {};
     // Time of the next timeout or retry; 0 if there is none.
     std::uint64_t timer_due_ms = 0;
   };
-  // The requests that wait for one key, grouped by the fields `takes_elements` and
+  // The requests that wait for one key, grouped by the fields `consumes_elements` and
   // `wait_queue_name` of WaitSpec. A request is not listed while its command is running.
   using WaitingRequestQueues = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
@@ -250,20 +250,20 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& request_s
   if (request_state.has_attempt_in_flight == has_attempt_in_flight) return;
   request_state.has_attempt_in_flight = has_attempt_in_flight;
   const WaitSpec& wait_spec = request_state.wait_spec;
-  const std::pair queue_key(wait_spec.takes_elements, wait_spec.wait_queue_name);
+  const std::pair wait_queue_id(wait_spec.consumes_elements, wait_spec.wait_queue_name);
   if (!has_attempt_in_flight) {
     in_flight_request_ids_.erase(id);
     for (const std::string& key : wait_spec.keys)
-      waiting_requests_by_key_[{wait_spec.database, key}][queue_key].insert(id);
+      waiting_requests_by_key_[{wait_spec.database, key}][wait_queue_id].insert(id);
     return;
   }
   in_flight_request_ids_.insert(id);
   for (const std::string& key : wait_spec.keys) {
     const auto found = waiting_requests_by_key_.find({wait_spec.database, key});
     if (found == waiting_requests_by_key_.end()) continue;
-    std::set<Id>& ids = found->second[queue_key];
+    std::set<Id>& ids = found->second[wait_queue_id];
     ids.erase(id);
-    if (ids.empty()) found->second.erase(queue_key);
+    if (ids.empty()) found->second.erase(wait_queue_id);
     if (found->second.empty()) waiting_requests_by_key_.erase(found);
   }
 }
@@ -275,7 +275,8 @@ inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed
     request_state.unblock_reason = UnblockReason::kNodeStopping;
   if (request_state.unblock_reason)
     return request_state.request->end_wait(*request_state.unblock_reason);
-  if (std::exchange(request_state.has_key_changed_in_flight, false) && may_have_missed_key_change) {
+  if (std::exchange(request_state.key_changed_during_attempt, false) &&
+      may_have_missed_key_change) {
     request_ids_to_retry_.push_back(id);
   } else {
     request_state.wake_key.reset();
@@ -299,10 +300,11 @@ inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_
   set_timer(id, request_state, 0);
   set_attempt_in_flight(id, request_state, true);
   in_flight_request_ids_.erase(id);
-  if (!request_state.wake_key || !request_state.wait_spec.takes_elements) return;
+  if (!request_state.wake_key || !request_state.wait_spec.consumes_elements) return;
   const bool has_taken_element =
       blocked_clients_detail::reply_has_element_from_key(reply, request_state.wake_key->second);
-  if (has_taken_element && !(may_have_missed_key_change && request_state.has_key_changed_in_flight))
+  if (has_taken_element &&
+      !(may_have_missed_key_change && request_state.key_changed_during_attempt))
     return;
   keys_with_pending_wakeup_.push_back(*std::move(request_state.wake_key));
 }
@@ -324,7 +326,7 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<DatabaseAnd
   if (previous_wake_key && previous_wake_key != wake_key)
     keys_with_pending_wakeup_.push_back(*previous_wake_key);
   previous_wake_key = wake_key;
-  found->second.has_key_changed_in_flight = false;
+  found->second.key_changed_during_attempt = false;
   has_woken_any_request_ = true;
   found->second.request->wake();
   const auto found_after_wake = requests_.find(id);
@@ -344,18 +346,20 @@ inline void BlockedClients::wake_waiters(const DatabaseAndKey& key, std::uint64_
     const WaitSpec& wait_spec = request_state.wait_spec;
     const bool awaits_key = wait_spec.database == key.first &&
                             std::ranges::find(wait_spec.keys, key.second) != wait_spec.keys.end();
-    request_state.has_key_changed_in_flight = request_state.has_key_changed_in_flight || awaits_key;
+    request_state.key_changed_during_attempt =
+        request_state.key_changed_during_attempt || awaits_key;
     if (request_state.wake_key == key) ++woken_count_by_queue[wait_spec.wait_queue_name];
   }
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
   std::vector<Id> ids_to_wake;
-  for (const auto& [queue_key, ids] : found->second) {
-    const auto& [takes_elements, wait_queue_name] = queue_key;
+  for (const auto& [wait_queue_id, ids] : found->second) {
+    const auto& [consumes_elements, wait_queue_name] = wait_queue_id;
     const std::uint64_t unclaimed_element_count =
         element_count - std::min(element_count, woken_count_by_queue[wait_queue_name]);
     const auto wake_count = static_cast<std::size_t>(
-        takes_elements ? std::min<std::uint64_t>(unclaimed_element_count, ids.size()) : ids.size());
+        consumes_elements ? std::min<std::uint64_t>(unclaimed_element_count, ids.size())
+                          : ids.size());
     std::copy_n(ids.begin(), wake_count, std::back_inserter(ids_to_wake));
   }
   for (const Id id : ids_to_wake) start_attempt(id, key);
@@ -367,8 +371,8 @@ inline void BlockedClients::wake_oldest_waiter(const DatabaseAndKey& key) {
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
   std::vector<Id> ids_to_wake;
-  for (const auto& [queue_key, ids] : found->second) {
-    if (queue_key.first) ids_to_wake.push_back(*ids.begin());
+  for (const auto& [wait_queue_id, ids] : found->second) {
+    if (wait_queue_id.first) ids_to_wake.push_back(*ids.begin());
   }
   for (const Id id : ids_to_wake) start_attempt(id, key);
 }
@@ -377,7 +381,7 @@ inline void BlockedClients::wake_all_in_raft_group(GroupId group) {
   std::vector<Id> ids;
   for (auto& [id, request_state] : requests_) {
     if (request_state.wait_spec.group != group) continue;
-    request_state.has_key_changed_in_flight = request_state.has_attempt_in_flight;
+    request_state.key_changed_during_attempt = request_state.has_attempt_in_flight;
     ids.push_back(id);
   }
   for (const Id id : ids) start_attempt(id, std::nullopt);

@@ -111,8 +111,8 @@ struct Client final : ClientSocket {
   // input buffer, which that thread may reallocate at any time.
   [[nodiscard]] bool should_wait_for_output_drain() const {
     constexpr std::size_t kOutputHighWatermarkBytes = 4 << 20;
-    const bool may_reallocate_input = tls && io_thread != nullptr;
-    return is_writing && !may_reallocate_input &&
+    const bool io_thread_may_reallocate_input = tls && io_thread != nullptr;
+    return is_writing && !io_thread_may_reallocate_input &&
            connection.output_bytes() >= kOutputHighWatermarkBytes &&
            unconsumed_input().size() < kMaxDelayedInputBytes;
   }
@@ -123,9 +123,9 @@ struct Client final : ClientSocket {
   // read could reallocate the buffer while the event loop uses it. The node then notices a
   // disconnect only after the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
-    const bool may_reallocate_input = tls && io_thread != nullptr;
+    const bool io_thread_may_reallocate_input = tls && io_thread != nullptr;
     return connection.is_blocked() &&
-           unconsumed_input().size() < (may_reallocate_input ? 1 : kMaxDelayedInputBytes);
+           unconsumed_input().size() < (io_thread_may_reallocate_input ? 1 : kMaxDelayedInputBytes);
   }
 
   // Prepares the input buffer for a read, and returns whether to start the read. Returns false
@@ -170,7 +170,8 @@ struct Client final : ClientSocket {
   // Returns how long the client has been idle. A client that waits for a reply or for Pub/Sub
   // messages is not idle. A client that has stopped reading its replies counts as idle.
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
-    if (connection.has_unanswered_request() || connection.session().subscriber.has_subscriptions())
+    if (connection.is_client_awaiting_reply() ||
+        connection.session().subscriber.has_subscriptions())
       return 0;
     const std::uint64_t sent_bytes_now = total_sent_bytes.load(std::memory_order_relaxed);
     if (std::exchange(sent_bytes_at_idle_check, sent_bytes_now) != sent_bytes_now)

@@ -56,7 +56,7 @@ struct ClientListener {
     if (!acceptor.is_open()) return {};
     reserve_file_descriptor();
     acceptor.listen(asio::socket_base::max_listen_connections, error);
-    return to_listen_result(error);
+    return explain_listen_error(error);
   }
 
   // Accepts the next client without waiting, and creates its socket in `context`.
@@ -94,7 +94,7 @@ struct ClientListener {
 
  private:
   // Converts the error code of a listening operation to a Result with advice for the operator.
-  [[nodiscard]] Result<void> to_listen_result(const asio::error_code& error) const {
+  [[nodiscard]] Result<void> explain_listen_error(const asio::error_code& error) const {
     if (!error) return {};
     return Error{"can't listen on " + address_description + ": " + error.message() +
                  "; choose another address, or stop the program that uses it"};
@@ -243,13 +243,13 @@ inline constexpr std::size_t kMaxRetainedBufferBytes = 64 * 1024;
 inline void reserve_input_space(ClientSocket& client) {
   namespace detail = client_sockets_detail;
   const std::size_t old_buffer_bytes = client.input.size();
-  const bool was_filled = old_buffer_bytes > 0 && client.input_end == old_buffer_bytes;
+  const bool was_buffer_full = old_buffer_bytes > 0 && client.input_end == old_buffer_bytes;
   if (client.input_begin == client.input_end) {
     client.input_begin = client.input_end = 0;
     if (client.input.size() > detail::kMaxRetainedBufferBytes) client.input.resize(0);
   }
   if (client.input.empty()) client.input.resize(detail::kInitialInputBufferBytes);
-  if (was_filled && client.input.size() < detail::kNormalInputBufferBytes) {
+  if (was_buffer_full && client.input.size() < detail::kNormalInputBufferBytes) {
     client.input.resize(detail::kNormalInputBufferBytes);
   }
   if (client.input_end < client.input.size()) return;
@@ -453,7 +453,7 @@ inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t 
   // accept() must never wait, not even if the client has just disconnected.
   if (!error) acceptor.non_blocking(true, error);
   if (!error) acceptor.set_option(asio::socket_base::enable_connection_aborted(true), error);
-  return to_listen_result(error);
+  return explain_listen_error(error);
 }
 
 struct ConnectionAddresses {

@@ -107,7 +107,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(on_replies));
   }
   [[nodiscard]] RemoteReadHandler& remote_read_handler() { return remote_read_executor_; }
-  void process_socket_events() { io_threads_.serve_loop_sockets(); }
+  void process_socket_events() { io_threads_.serve_event_loop_sockets(); }
   // Executes the buffered requests of the queued clients, and sends their replies.
   void serve();
   // Retries blocked requests and sends cache invalidations. Must be the last call in each loop
@@ -163,7 +163,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Starts the shutdown. Requests are still served, but those that would wait are refused.
   void begin_shutdown() {
     is_stopping_ = true;
-    client_check_timer_.stop();
+    timeout_check_timer_.stop();
     blocked_clients_.stop();
     resume_paused_clients();
   }
@@ -211,7 +211,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     if (found != clients_.end()) add_to_serve_queue(found->second);
   }
   [[nodiscard]] bool is_under_client_memory_limit() const override {
-    return max_total_memory_bytes_ == 0 || memory_bytes() <= max_total_memory_bytes_;
+    return client_memory_limit_bytes_ == 0 || memory_bytes() <= client_memory_limit_bytes_;
   }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
   // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
@@ -262,8 +262,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void handle_socket_event(SocketEvent& event);
   void start_next_read(const ClientPtr& client) {
     // If memory is scarce, shrink an empty input buffer to leave room for other clients' requests.
-    if (client->try_begin_read(max_total_memory_bytes_ != 0 &&
-                               memory_bytes() > max_total_memory_bytes_ / 4))
+    if (client->try_begin_read(client_memory_limit_bytes_ != 0 &&
+                               memory_bytes() > client_memory_limit_bytes_ / 4))
       io_threads_.read(client);
   }
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t bytes_read);
@@ -330,7 +330,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
                                                  client->memory_counter.size_bytes(), limit_name);
     close(client);
   }
-  void schedule_client_check();
+  void schedule_client_timeout_check();
   [[nodiscard]] bool retry_blocked_requests();
 
   [[nodiscard]] std::uint64_t now_ms() const { return dependencies_.loop.now_ms(); }
@@ -356,7 +356,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
-  std::uint64_t max_total_memory_bytes_ = 0;  // 0: no limit
+  std::uint64_t client_memory_limit_bytes_ = 0;  // 0: no limit
   std::size_t max_reply_bytes_ = 0;
   std::uint64_t idle_timeout_ms_ = 0;  // 0: no timeout
   OutputBufferLimits output_limits_;
@@ -376,11 +376,11 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   RemoteReadExecutor remote_read_executor_{*this};
   BlockedClients blocked_clients_;
   InvalidationSender invalidation_sender_{dependencies_.control.tracked_keys, *this};
-  std::optional<std::uint64_t> blocked_request_timer_due_ms_;
+  std::optional<std::uint64_t> next_blocked_request_deadline_ms_;
 
   LoopTimer handshake_timer_;
   LoopTimer unpause_timer_;
-  LoopTimer client_check_timer_;
+  LoopTimer timeout_check_timer_;
   // Wakes the event loop at the next deadline of a blocked request, such as BLPOP.
   LoopTimer blocked_request_timer_;
   bool is_stopping_ = false;
@@ -401,7 +401,7 @@ inline Clients::Clients(Dependencies dependencies, const Config& config)
       io_threads_(dependencies.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
       handshake_timer_(dependencies.loop),
       unpause_timer_(dependencies.loop),
-      client_check_timer_(dependencies.loop),
+      timeout_check_timer_(dependencies.loop),
       blocked_request_timer_(dependencies.loop) {
   disconnects_on_unknown_outcome_ =
       config.client.on_unknown_outcome == Config::UnknownOutcomePolicy::kDisconnect;
@@ -425,19 +425,19 @@ inline void Clients::apply_config(const Config& config) {
   for (const auto& [id, client] : clients_) client->connection.set_parser_limits(resp_limits_);
   kv_limits_ = make_kv_limits(config, store().routing_table());
   max_clients_ = config.limits.max_concurrent_client_connections;
-  max_total_memory_bytes_ = max_total_client_memory_bytes(config);
+  client_memory_limit_bytes_ = max_total_client_memory_bytes(config);
   output_limits_ = output_buffer_limits(config);
   idle_timeout_ms_ = config.client.timeout * 1000;
   // While a reply is being built, its string can allocate twice the reply's size. So limit replies
   // to half of the clients' memory limit, and to half of the output buffer limit.
   max_reply_bytes_ = kMaxReplyBytes;
   for (const std::uint64_t limit_bytes :
-       {max_total_memory_bytes_, output_limits_.normal.hard_bytes}) {
+       {client_memory_limit_bytes_, output_limits_.normal.hard_bytes}) {
     if (limit_bytes != 0)
       max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit_bytes / 2);
   }
   refresh_permissions();
-  schedule_client_check();
+  schedule_client_timeout_check();
 }
 
 inline void Clients::on_acl_users_changed() {
@@ -617,12 +617,12 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 inline bool Clients::retry_blocked_requests() {
   const bool has_retried = blocked_clients_.run_wakeups_and_timeouts(dependencies_.store, now_ms());
   if (const auto deadline_ms = blocked_clients_.next_deadline_ms();
-      deadline_ms != blocked_request_timer_due_ms_) {
-    blocked_request_timer_due_ms_ = deadline_ms;
+      deadline_ms != next_blocked_request_deadline_ms_) {
+    next_blocked_request_deadline_ms_ = deadline_ms;
     blocked_request_timer_.stop();
     if (deadline_ms) {
       blocked_request_timer_.start(dependencies_.loop.time_until(*deadline_ms),
-                                   [this] { blocked_request_timer_due_ms_.reset(); });
+                                   [this] { next_blocked_request_deadline_ms_.reset(); });
     }
   }
   return has_retried;
@@ -631,7 +631,7 @@ inline bool Clients::retry_blocked_requests() {
 inline void Clients::serve() {
   on_acl_users_changed();
   (void)retry_blocked_requests();
-  invalidation_sender_.send_pending(dependencies_.store);
+  invalidation_sender_.send_pending_invalidations(dependencies_.store);
   if (std::exchange(dependencies_.control.tracked_keys.awaits_key_change_reports, false))
     resume_paused_clients();
   in_process_clients_.serve();
@@ -645,7 +645,7 @@ inline void Clients::serve() {
 
 inline void Clients::end_iteration() {
   const bool has_retried = retry_blocked_requests();
-  invalidation_sender_.send_pending(dependencies_.store);
+  invalidation_sender_.send_pending_invalidations(dependencies_.store);
   if (has_retried || !serve_queue_.empty()) dependencies_.loop.schedule_iteration();
 }
 
@@ -785,7 +785,7 @@ inline void Clients::enforce_memory_limits(const ClientPtr& client) {
     evict_client(client, "client-output-buffer-limit");
   } else if (client->over_soft_limit_since_ms != 0 &&
              !std::exchange(is_any_client_over_soft_limit_, true)) {
-    schedule_client_check();
+    schedule_client_timeout_check();
   }
   if (!is_under_client_memory_limit()) evict_largest_clients();
 }
@@ -800,9 +800,10 @@ inline void Clients::evict_largest_clients() {
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
     return client->memory_counter.size_bytes() + client->connection.shared_message_bytes();
   });
-  const std::uint64_t target_bytes = max_total_memory_bytes_ - max_total_memory_bytes_ / 16;
+  const std::uint64_t target_memory_bytes =
+      client_memory_limit_bytes_ - client_memory_limit_bytes_ / 16;
   for (const ClientPtr& client : clients) {
-    if (memory_bytes() <= target_bytes) return;
+    if (memory_bytes() <= target_memory_bytes) return;
     ++dependencies_.control.stats.clients_evicted;
     evict_client(client, "maxmemory-clients");
   }
@@ -810,10 +811,10 @@ inline void Clients::evict_largest_clients() {
 
 // Starts a timer that checks every second for clients that are idle or above their soft output
 // limit. The timer runs only while there is something to check.
-inline void Clients::schedule_client_check() {
-  client_check_timer_.stop();
+inline void Clients::schedule_client_timeout_check() {
+  timeout_check_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !is_any_client_over_soft_limit_) || is_stopping_) return;
-  client_check_timer_.start(std::chrono::seconds(1), [this] {
+  timeout_check_timer_.start(std::chrono::seconds(1), [this] {
     // enforce_memory_limits() may set this again.
     is_any_client_over_soft_limit_ = false;
     for (const ClientPtr& client : connected_clients()) {
@@ -821,7 +822,7 @@ inline void Clients::schedule_client_check() {
       if (!client->is_closed && client->over_soft_limit_since_ms != 0)
         enforce_memory_limits(client);
     }
-    schedule_client_check();
+    schedule_client_timeout_check();
   });
 }
 

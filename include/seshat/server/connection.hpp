@@ -67,11 +67,11 @@ class Connection {
     std::size_t consumed_bytes = 0;
     needs_input_ = false;
     std::uint64_t now_us = server_control_.now_us();
-    const std::uint64_t slice_deadline_us = now_us + kTimeSliceUs;
+    const std::uint64_t time_slice_end_us = now_us + kTimeSliceUs;
     while (can_process_input()) {
       // Stop after a full block of output, or when the time slice is over. The server can then
       // serve other clients and check this client's memory use.
-      if (reply_queue_.seal_output_block_if_full() || now_us > slice_deadline_us) break;
+      if (reply_queue_.seal_output_block_if_full() || now_us > time_slice_end_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(consumed_bytes));
       if (status == resp::Status::kError) close_with_error(explain_parser_error(parser_.error()));
@@ -160,7 +160,7 @@ class Connection {
   // or an election.
   [[nodiscard]] bool is_paused() const { return admission_control_.is_paused(); }
   // Returns whether the client is waiting for a reply from this node.
-  [[nodiscard]] bool has_unanswered_request() const {
+  [[nodiscard]] bool is_client_awaiting_reply() const {
     return is_paused() || (!reply_queue_.empty() && !reply_queue_.front().is_complete);
   }
 
@@ -206,7 +206,7 @@ class Connection {
     resp::Writer writer(encoded_message, session_.protocol);
     writer.push(2);
     writer.bulk("tracking-redir-broken");
-    writer.integer(reported_redirect_id(session_.tracking));
+    writer.integer(redirect_id_for_reply(session_.tracking));
     send_push_message(std::make_shared<const std::string>(std::move(encoded_message)));
   }
   // Replies with `error` and accepts no further requests on this connection.

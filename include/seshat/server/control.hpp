@@ -285,7 +285,7 @@ struct LocalCall {
   // Returns a writer for the reply. It uses the session's current protocol.
   [[nodiscard]] resp::Writer reply() const { return resp::Writer(out, session.protocol); }
   // Replies with the error for a subcommand that has too many arguments.
-  void reply_arity_error() const {
+  void reply_subcommand_arity_error() const {
     reply().error("ERR unknown subcommand or wrong number of arguments for " +
                   quote_for_error(args[1]) + ". Try " + to_upper(args[0]) + " HELP.");
   }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/event_loop.hpp - handles sockets, timers and signals in iterations.
 //
-//   loop's thread    wait ──> [ handlers ──> serve_sockets() ──> flush() ] ──> wait ...
+//   loop's thread    wait ──> [ handlers ──> handle_socket_events() ──> flush() ] ──> wait ...
 //   other threads    bring work ──> [ handle_pending_work() ──> flush() ]
 //                                   └ one iteration; iterations never overlap
 //
@@ -51,12 +51,12 @@ class EventLoop {
   // The callbacks through which the event loop drives the server that owns it.
   class Owner {
    public:
-    [[nodiscard]] virtual std::uint64_t clock_ms() const = 0;
+    [[nodiscard]] virtual std::uint64_t read_clock_ms() const = 0;
     // Handles the work that another thread has announced with wake() or
     // run_or_delegate_iteration().
     virtual void handle_pending_work() = 0;
     // Handles pending socket events. Only the loop's thread calls it.
-    virtual void serve_sockets() = 0;
+    virtual void handle_socket_events() = 0;
     // Sends the pending log writes, messages and replies. Runs at the end of each loop iteration.
     virtual void flush() = 0;
     virtual void on_iteration_end(std::uint64_t duration_us) = 0;
@@ -94,7 +94,7 @@ class EventLoop {
       if (socket_poller_ == nullptr || !socket_poller_->has_ready_sockets())
         run_ready_handlers(io_);
       enter_iteration();
-      owner_.serve_sockets();
+      owner_.handle_socket_events();
       flush();
     }
     is_running_ = false;
@@ -142,10 +142,10 @@ class EventLoop {
     };
   }
   [[nodiscard]] asio::io_context& io_context() { return io_; }
-  // Registers the poller of the sockets that serve_sockets() handles. The poller must live until
+  // Registers the poller whose events go to handle_socket_events(). The poller must live until
   // run() returns.
   void set_socket_poller(const SocketPoller& poller) { socket_poller_ = &poller; }
-  // Returns the value that Owner::clock_ms() had when this iteration began.
+  // Returns the value that Owner::read_clock_ms() had when this iteration began.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
   // Returns the time left until `deadline_ms`, or 0 if it has passed.
   [[nodiscard]] std::chrono::milliseconds time_until(std::uint64_t deadline_ms) const {
@@ -171,7 +171,7 @@ class EventLoop {
   // Records the start time of an iteration. Any thread that holds the lock may call it.
   void record_iteration_start() {
     iteration_began_at_ = Clock::now();
-    now_ms_ = owner_.clock_ms();
+    now_ms_ = owner_.read_clock_ms();
   }
   // Ends a loop iteration: calls Owner::flush(), and adjusts the tick schedule of an idle node.
   void flush() {

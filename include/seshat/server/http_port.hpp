@@ -46,7 +46,7 @@ struct BoundHttpEndpoint {
   if (!address || !kHasHttp) return BoundHttpEndpoint{};
   options.access_rules = {allowed_host_names(config), config.client.requirepass};
   if (!config.admin.page_addr.empty())
-    options.access_rules.member_addresses = {config.admin.page_addr};
+    options.access_rules.member_http_addresses = {config.admin.page_addr};
   options.max_connections = open_file_budget(config).http_files;
   const auto open_endpoint_on_port =
       [&](std::uint16_t port, const std::string& advertised_addr) -> Result<BoundHttpEndpoint> {
@@ -60,10 +60,10 @@ struct BoundHttpEndpoint {
     return BoundHttpEndpoint{*std::move(endpoint), advertised_addr};
   };
 
-  Result<BoundHttpEndpoint> configured_endpoint =
+  Result<BoundHttpEndpoint> configured_port_result =
       open_endpoint_on_port(address->port, config.admin.advertise_http_addr);
-  if (configured_endpoint || config.admin.http_addr != Config().admin.http_addr)
-    return configured_endpoint;
+  if (configured_port_result || config.admin.http_addr != Config().admin.http_addr)
+    return configured_port_result;
   for (int i = 1; i < kPortsToTry && config.admin.can_use_fallback_port(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
     // Skip the ports that this node uses for other services. The OS would not report a conflict,
@@ -76,7 +76,7 @@ struct BoundHttpEndpoint {
             open_endpoint_on_port(port, join_host_port(address->host, port)))
       return fallback_endpoint;
   }
-  logger.warn("no metrics and health probes", {{"reason", configured_endpoint.error().text}});
+  logger.warn("no metrics and health probes", {{"reason", configured_port_result.error().text}});
   return BoundHttpEndpoint{};
 }
 

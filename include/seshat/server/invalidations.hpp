@@ -53,9 +53,9 @@ class InvalidationSender {
   InvalidationSender(TrackedKeys& tracked_keys, Host& host)
       : tracked_keys_(tracked_keys), host_(host) {}
 
-  // Sends invalidation messages for the keys that log entries have changed since the last
-  // send_pending(). Call it after the requests that waited for those entries have been answered.
-  void send_pending(ReplicatedStore& store) {
+  // Sends invalidation messages for the keys that log entries have changed since the last call.
+  // Call it after the requests that waited for those entries have been answered.
+  void send_pending_invalidations(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing_table().shards();
     if (!held_messages_.empty()) send_held_messages();
     if (tracked_keys_.tracking_client_ids().empty()) {
@@ -158,9 +158,9 @@ class InvalidationSender {
       return host_.schedule_connection(client.session().id);
     }
     const bool uses_resp3_push = receiver->session().protocol == resp::Protocol::kResp3;
-    const bool is_subscribed_target =
+    const bool is_subscribed_redirect_target =
         redirect_client_id != 0 && receiver->session().subscriber.has_subscriptions();
-    if (!uses_resp3_push && !is_subscribed_target) return;
+    if (!uses_resp3_push && !is_subscribed_redirect_target) return;
     SharedText& encoded_message = message_by_encoding[uses_resp3_push ? 0 : 1];
     if (!encoded_message) {
       const auto encoding =

@@ -160,7 +160,7 @@ class IoThreads {
   [[nodiscard]] bool close(const ClientPtr& client);
 
   // Handles the events of the sockets that the event loop serves itself, without an I/O thread.
-  void serve_loop_sockets() {
+  void serve_event_loop_sockets() {
     sockets_.poll_events(loop_socket_events_);
     for (SocketEvent& event : loop_socket_events_) handle_event_(event);
     loop_socket_events_.clear();
@@ -178,14 +178,14 @@ class IoThreads {
  private:
   // Handles events from the I/O threads, up to the limit for one iteration. submit_tasks()
   // schedules the remaining events for the next iteration.
-  void handle_thread_events() {
+  void handle_io_thread_events() {
     for (; remaining_event_budget_ > 0; --remaining_event_budget_) {
-      if (next_event_index_ == thread_events_.size()) {
-        event_mailbox_.take_all(thread_events_);
+      if (next_event_index_ == io_thread_events_.size()) {
+        event_mailbox_.take_all(io_thread_events_);
         next_event_index_ = 0;
-        if (thread_events_.empty()) return;
+        if (io_thread_events_.empty()) return;
       }
-      handle_event_(thread_events_[next_event_index_++]);
+      handle_event_(io_thread_events_[next_event_index_++]);
     }
   }
 
@@ -196,8 +196,8 @@ class IoThreads {
   std::vector<SocketEvent> loop_socket_events_;
 
   Mailbox<SocketEvent> event_mailbox_;
-  std::vector<SocketEvent> thread_events_;  // events taken from event_mailbox_
-  std::size_t next_event_index_ = 0;        // first unhandled index in thread_events_
+  std::vector<SocketEvent> io_thread_events_;  // events taken from event_mailbox_
+  std::size_t next_event_index_ = 0;           // first unhandled index in io_thread_events_
   // The number of I/O thread events that the current event loop iteration may still handle.
   int remaining_event_budget_ = kMaxHandlersPerIteration;
 };
@@ -256,7 +256,7 @@ inline void IoThread::perform(Task& task) {
 inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle_event)
     : loop_(loop),
       handle_event_(std::move(handle_event)),
-      event_mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
+      event_mailbox_([this] { loop_.post([this] { handle_io_thread_events(); }); }, 0) {
   loop_.set_socket_poller(sockets_.socket_poller());
 }
 
@@ -287,7 +287,7 @@ inline bool IoThreads::close(const ClientPtr& client) {
 inline void IoThreads::submit_tasks() {
   for (const auto& thread : threads_) thread->submit_tasks();
   if (sockets_.has_pending_work()) loop_.schedule_iteration();
-  if (remaining_event_budget_ == 0) loop_.post([this] { handle_thread_events(); });
+  if (remaining_event_budget_ == 0) loop_.post([this] { handle_io_thread_events(); });
   remaining_event_budget_ = kMaxHandlersPerIteration;
 }
 
@@ -295,7 +295,7 @@ inline void IoThreads::stop() {
   stop_without_handling_events();
   do {
     remaining_event_budget_ = kMaxHandlersPerIteration;
-    handle_thread_events();
+    handle_io_thread_events();
   } while (remaining_event_budget_ == 0);
 }
 

@@ -236,7 +236,7 @@ class LiveEventPublisher final : private EventSink {
     if (!dependencies_.admin_page_addr.empty()) http_addrs.push_back(dependencies_.admin_page_addr);
     if (http_addrs == member_http_addrs_) return;
     member_http_addrs_ = http_addrs;
-    dependencies_.endpoint.set_member_addresses(std::move(http_addrs));
+    dependencies_.endpoint.set_member_http_addresses(std::move(http_addrs));
   }
   // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
   // since the previous overview, or 0 for the first.
@@ -263,9 +263,9 @@ class LiveEventPublisher final : private EventSink {
     line.add_json("nodes", nodes_json + "]");
     if (topology.shards.size() > 1 || topology.move_status.is_active)
       line.add_json("shards", shards_json(topology));
-    if (const MoveStatus& move_status = topology.move_status; move_status.is_active) {
+    if (const KeyMoveStatus& move_status = topology.move_status; move_status.is_active) {
       std::string move_json = "{\"percent\":" + std::to_string(move_status.percent_done);
-      append_json_string(move_json += ",\"goal\":", move_status.goal);
+      append_json_string(move_json += ",\"goal\":", move_status.request_description);
       append_json_string(move_json += ",\"step\":", move_status.current_step);
       append_json_string(move_json += ",\"problem\":", move_status.problem);
       line.add_json("move", move_json + "}");
@@ -348,7 +348,7 @@ class LiveEventPublisher final : private EventSink {
 
   // The number of the current rate limit window: the Unix time divided by kRateLimitWindowUs.
   std::uint64_t rate_limit_window_index_ = 0;
-  std::array<unsigned, kEventNames.size()> event_counts_in_window_{};  // indexed by EventKind
+  std::array<unsigned, kEventKindNames.size()> event_counts_in_window_{};  // indexed by EventKind
   std::uint64_t dropped_event_count_ = 0;
 };
 

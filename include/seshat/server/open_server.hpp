@@ -17,7 +17,7 @@ namespace seshat {
 
 template <class>
 Result<std::unique_ptr<Server>> open_server(const Config& config, const Credentials& credentials,
-                                            const Logger& logger, ReloadSettings reload) {
+                                            const Logger& logger, SettingsLoader reload) {
   auto server = RedisServer::start(config, credentials, logger, std::move(reload));
   if (!server) return server.error();
   return std::unique_ptr<Server>(*std::move(server));

@@ -85,7 +85,7 @@ class RedisServer final : public Server,
   [[nodiscard]] static Result<std::unique_ptr<RedisServer>> start(const Config& config,
                                                                   const Credentials& credentials,
                                                                   const Logger& logger,
-                                                                  ReloadSettings settings_reloader);
+                                                                  SettingsLoader settings_reloader);
   ~RedisServer() override;
   RedisServer(const RedisServer&) = delete;
   RedisServer& operator=(const RedisServer&) = delete;
@@ -106,7 +106,7 @@ class RedisServer final : public Server,
   static constexpr std::uint64_t kNotReadyLogIntervalMs = 1000;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
-              ReloadSettings settings_reloader);
+              SettingsLoader settings_reloader);
   [[nodiscard]] Result<void> bind_client_ports();
   [[nodiscard]] Result<void> open_http();
   // Sets up tracing, client handling and ACL users, then opens the Redis and SQL ports.
@@ -149,10 +149,10 @@ class RedisServer final : public Server,
         std::exchange(access.should_wait_for_leader, node_->update_pending_elections());
     if (was_waiting_for_leader && !access.should_wait_for_leader) clients_->resume_paused_clients();
   }
-  void announce_leaders();
+  void announce_leaders_to_sentinel_clients();
   // Disconnects blocked and subscribed clients during a network partition. They send no requests,
   // so they would not notice the partition otherwise.
-  void disconnect_waiting_clients() {
+  void disconnect_blocked_and_subscribed_clients() {
     Session placeholder_session;
     const std::uint64_t disconnected_count = kill_sessions(
         [](const Session& session) {
@@ -165,16 +165,16 @@ class RedisServer final : public Server,
   }
 
   // ---- EventLoop::Owner
-  [[nodiscard]] std::uint64_t clock_ms() const override {
+  [[nodiscard]] std::uint64_t read_clock_ms() const override {
     return node_->status_view().clock().now_ms();
   }
   void handle_pending_work() override {
     node_->process_events();
     refresh_cluster_state();
     if (node_->pubsub_relay().has_undelivered_messages())
-      loop_.schedule_iteration();  // serve_sockets() delivers the messages
+      loop_.schedule_iteration();  // handle_socket_events() delivers the messages
   }
-  void serve_sockets() override {
+  void handle_socket_events() override {
     clients_->process_socket_events();
     node_->pubsub_relay().deliver_received_messages();
     if (node_->was_removed()) begin_shutdown();
@@ -182,7 +182,7 @@ class RedisServer final : public Server,
   // Ends an iteration of the event loop: submits the node's pending work and serves the clients.
   void flush() override;
   void on_iteration_end(std::uint64_t duration_us) override {
-    stats.longest_iteration_us = std::max(stats.longest_iteration_us, duration_us);
+    stats.longest_loop_iteration_us = std::max(stats.longest_loop_iteration_us, duration_us);
     if (http_endpoint_) http_endpoint_->record_loop_activity(now_ms());
     if (stats.latency_monitor.should_record(duration_us)) {
       stats.latency_monitor.add("event-loop", unix_time_us() / 1'000'000, duration_us);
@@ -195,7 +195,7 @@ class RedisServer final : public Server,
   [[nodiscard]] bool should_exit_loop() const override {
     if (node_->fatal_error()) return true;
     if (!is_shutting_down) return false;
-    return clock_ms() >= shutdown_deadline_ms_ ||
+    return read_clock_ms() >= shutdown_deadline_ms_ ||
            (clients_->are_connections_drained() && node_->is_ready_to_stop());
   }
   [[nodiscard]] bool is_stopping() const override {
@@ -323,7 +323,7 @@ class RedisServer final : public Server,
   Config live_config_;  // configuration in effect, including changes by CONFIG SET and SIGHUP
   IgnoredSettings ignored_settings_;
   Logger logger_;
-  const ReloadSettings settings_reloader_;
+  const SettingsLoader settings_reloader_;
   Credentials credentials_;  // certificates and secrets for new connections
 
   EventLoop loop_{*this, kMinTickIntervalMs};
@@ -359,7 +359,8 @@ class RedisServer final : public Server,
   std::uint64_t shutdown_deadline_ms_ = 0;
   // Whether the shutdown waits for another node to take over as the PostgreSQL primary.
   bool is_sql_handover_pending_ = false;
-  // Limits disconnect_waiting_clients() to one call per second during a network partition.
+  // Limits disconnect_blocked_and_subscribed_clients() to one call per second during a network
+  // partition.
   RateLimiter disconnect_rate_limiter_{1};
   std::optional<CertificateWatcher> certificate_watcher_;  // reloads changed TLS files during run()
 };
@@ -373,7 +374,7 @@ class RedisServer final : public Server,
 inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& config,
                                                                const Credentials& credentials,
                                                                const Logger& logger,
-                                                               ReloadSettings settings_reloader) {
+                                                               SettingsLoader settings_reloader) {
   std::unique_ptr<RedisServer> server(
       new RedisServer(config, credentials, logger, std::move(settings_reloader)));
   if (Result<void> bind_result = server->bind_client_ports(); !bind_result)
@@ -393,7 +394,7 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
 }
 
 inline RedisServer::RedisServer(const Config& config, const Credentials& credentials,
-                                const Logger& logger, ReloadSettings settings_reloader)
+                                const Logger& logger, SettingsLoader settings_reloader)
     : startup_config_(config),
       file_config_(config),
       live_config_(config),
@@ -456,7 +457,7 @@ inline Result<void> RedisServer::open_http() {
 }
 
 inline Result<void> RedisServer::start_services() {
-  started_at_ms_ = clock_ms();
+  started_at_ms_ = read_clock_ms();
   tracer.set_recorder(node_->raft_recorder());
   if (const auto collector_address = split_host_port(startup_config_.trace.otlp_addr)) {
     trace_exporter_.emplace(*collector_address, logger_);
@@ -559,7 +560,7 @@ inline void RedisServer::flush() {
 }
 
 // Announces new leaders to Sentinel clients. Skips a leader until its address is known.
-inline void RedisServer::announce_leaders() {
+inline void RedisServer::announce_leaders_to_sentinel_clients() {
   for (const GroupId shard : routing().shards()) {
     const NodeId leader = node_->status_view().leader(shard);
     if (leader == NodeId{} || leader == switch_master_announcer.last_known_leader(shard)) continue;
@@ -584,30 +585,31 @@ inline void RedisServer::tick() {
       cpu_contention_detector_->detect_contention(CpuContentionDetector::Clock::now()));
   node_->tick();
   refresh_cluster_state();
-  announce_leaders();
+  announce_leaders_to_sentinel_clients();
   if (sql_server_) tick_sql();
   stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();
   clients_->close_expired_lingering_clients();
   if (node_->status_view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
-    disconnect_waiting_clients();
+    disconnect_blocked_and_subscribed_clients();
   if (is_shutting_down) tick_shutdown();
   if (live_event_publisher_) live_event_publisher_->tick(now_ms());
   ensure_accepting_clients();
 }
 
 inline void RedisServer::tick_sql() {
-  using Access = sql::RedisBridge::AccessMode;
+  using AclStatus = sql::RedisBridge::AclStatus;
   const bool requires_client_certificate =
       startup_config_.client.tls_only &&
       static_cast<tls::PeerVerification>(startup_config_.client.tls_auth_clients) ==
           tls::PeerVerification::kRequired;
-  const bool is_restricted = access.requires_authentication() || requires_client_certificate ||
-                             access.users.default_account().permissions != nullptr;
-  const Access mode_if_not_restricted =
-      node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
-  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted
-                                                         : mode_if_not_restricted);
+  const bool is_redis_access_restricted = access.requires_authentication() ||
+                                          requires_client_certificate ||
+                                          access.users.default_account().permissions != nullptr;
+  const AclStatus status_if_not_restricted =
+      node_->store().has_loaded_acl_users() ? AclStatus::kOpen : AclStatus::kUnknown;
+  sql_redis_bridge_->refresh_cluster_state(is_redis_access_restricted ? AclStatus::kRestricted
+                                                                      : status_if_not_restricted);
   if (is_sql_handover_pending_) begin_shutdown();
 }
 
@@ -690,7 +692,7 @@ inline void RedisServer::begin_shutdown() {
   if (settings_reloader_) systemd::notify_stopping();
   is_shutting_down = true;
   if (live_event_publisher_) live_event_publisher_->write_stop_event();
-  shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
+  shutdown_deadline_ms_ = read_clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored_error;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     // Accept the clients in the listen backlog. They are connected and may have sent a request.
@@ -735,7 +737,8 @@ inline void RedisServer::apply_live_settings() {
   stats.slow_log.threshold_us = live_config_.client.slowlog_slower_than_us;
   stats.slow_log.set_max_entries(live_config_.client.slowlog_max_entries);
   stats.latency_monitor.threshold_ms = live_config_.client.latency_monitor_threshold_ms;
-  tracer.set_sampling(live_config_.trace.one_in, live_config_.trace.slower_than_ms);
+  tracer.set_sampling_and_slow_threshold(live_config_.trace.one_in,
+                                         live_config_.trace.slower_than_ms);
   clients_->apply_config(live_config_);
   node_->set_key_event_classes(
       parse_key_event_classes(live_config_.client.notify_keyspace_events).value_or(0));
@@ -795,12 +798,12 @@ inline void RedisServer::reload_config() {
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
   IgnoredSettings new_ignored_settings = ignored_settings_;
-  std::vector<std::string_view> live_names_and_values;
+  std::vector<std::string_view> unignored_names_and_values;
   if (auto problem =
-          new_ignored_settings.handle_config_set(names_and_values, live_names_and_values))
+          new_ignored_settings.handle_config_set(names_and_values, unignored_names_and_values))
     return problem;
   Config new_config = live_config_;
-  if (auto problem = change_live_settings(new_config, live_names_and_values)) return problem;
+  if (auto problem = change_live_settings(new_config, unignored_names_and_values)) return problem;
   const std::size_t client_limit = new_config.limits.max_concurrent_client_connections;
   if (client_limit > clients_->max_clients()) {
     const std::size_t achievable_limit =
@@ -827,18 +830,18 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
     const ClientListener& listener =
         plaintext_listener_.acceptor.is_open() ? plaintext_listener_ : tls_listener_;
     asio::error_code ignored_error;  // local_endpoint() fails once shutdown has begun
-    return info_commands::append_server_section(
+    return info_commands::append_process_info(
         run_id_, listener.acceptor.local_endpoint(ignored_error).port(), clients_->has_io_threads(),
         (now_ms() - started_at_ms_) / 1000, out);
   }
   if (section == "clients") clients_->append_info_section(out);
   if (section == "memory") {
-    process_info::append_memory_section(out,
-                                        {.peak_bytes = stats.used_memory_peak_bytes,
-                                         .startup_bytes = stats.used_memory_startup_bytes,
-                                         .data_bytes = node_->status_view().storage_memory_bytes(),
-                                         .clients_bytes = clients_->memory_bytes(),
-                                         .limit_bytes = startup_config_.storage.memory_mb << 20});
+    process_info::append_memory_section(
+        out, {.peak_bytes = stats.used_memory_peak_bytes,
+              .startup_bytes = stats.used_memory_startup_bytes,
+              .storage_memory_bytes = node_->status_view().storage_memory_bytes(),
+              .client_memory_bytes = clients_->memory_bytes(),
+              .limit_bytes = startup_config_.storage.memory_mb << 20});
     node_info::append_field(out, "mem_clients_normal", clients_->memory_bytes());
   }
   if (section == "stats")

@@ -112,12 +112,12 @@ class ReplyQueue {
   // hold_messages_behind() to prevent that.
   void add_push_message(SharedText message) {
     if (is_discarding_output_) return;
-    if (message_barrier_ == nullptr) return append_message_to_output(std::move(message));
+    if (reply_blocking_messages_ == nullptr) return append_message_to_output(std::move(message));
     shared_message_bytes_ += message->size();
-    message_barrier_->trailing_messages.push_back(std::move(message));
+    reply_blocking_messages_->trailing_messages.push_back(std::move(message));
   }
   // Makes all further Pub/Sub messages wait for `reply`. `reply` must be last in the queue.
-  void hold_messages_behind(Reply& reply) { message_barrier_ = &reply; }
+  void hold_messages_behind(Reply& reply) { reply_blocking_messages_ = &reply; }
 
   // ---- Output
   // Returns the output buffer. While the queue is empty, a reply may be appended to this buffer
@@ -218,7 +218,7 @@ class ReplyQueue {
       if (!should_move_reply && !is_discarding_output_) output_buffer_ += oldest_reply.reply;
       reserved_bytes_ -= oldest_reply.reserved_bytes;
       set_memory_usage(oldest_reply, 0);
-      if (message_barrier_ == &oldest_reply) message_barrier_ = nullptr;
+      if (reply_blocking_messages_ == &oldest_reply) reply_blocking_messages_ = nullptr;
       const std::vector<SharedText> messages = std::move(oldest_reply.trailing_messages);
       replies_.pop_front();
       ++answered_count_;
@@ -258,7 +258,7 @@ class ReplyQueue {
   // The total size of the queued Pub/Sub messages whose memory is shared with other clients.
   std::size_t shared_message_bytes_ = 0;
   std::string output_buffer_;
-  Reply* message_barrier_ = nullptr;  // the reply that new messages must wait for, if any
+  Reply* reply_blocking_messages_ = nullptr;  // the reply that new messages must wait for, if any
   // Whether further replies and messages are dropped instead of sent.
   bool is_discarding_output_ = false;
 };

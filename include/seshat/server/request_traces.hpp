@@ -68,13 +68,14 @@ class RequestTracer {
   void set_recorder(RaftRecorder& recorder) { recorder_ = &recorder; }
   // Configures tracing: samples one in `requests_per_sample` requests, and traces every request
   // slower than `slower_than_ms`. Passing 0 for a parameter disables its rule.
-  void set_sampling(std::uint64_t requests_per_sample, std::uint64_t slower_than_ms) {
-    const bool was_recording_all = slow_threshold_us_ != 0;
+  void set_sampling_and_slow_threshold(std::uint64_t requests_per_sample,
+                                       std::uint64_t slower_than_ms) {
+    const bool was_tracing_slow_requests = slow_threshold_us_ != 0;
     requests_per_sample_ = requests_per_sample;
     slow_threshold_us_ = slower_than_ms * 1000;
     // To catch slow requests, record all the time. Any request may turn out to be slow.
-    if (!was_recording_all && slow_threshold_us_ != 0) recorder_->start_recording();
-    if (was_recording_all && slow_threshold_us_ == 0) recorder_->stop_recording();
+    if (!was_tracing_slow_requests && slow_threshold_us_ != 0) recorder_->start_recording();
+    if (was_tracing_slow_requests && slow_threshold_us_ == 0) recorder_->stop_recording();
   }
 
   // Returns whether tracing is enabled, for sampled requests or for slow ones.
@@ -95,8 +96,8 @@ class RequestTracer {
               static_cast<std::uint32_t>(std::min<std::uint64_t>(slow_threshold_us_, UINT32_MAX))};
     }
     recorder_->start_recording();
-    if (requested_trace_id != 0) return {requested_trace_id, kNoMinimumDuration, true};
-    return {new_trace_id(), kNoMinimumDuration};
+    if (requested_trace_id != 0) return {requested_trace_id, kKeepEvenIfFast, true};
+    return {new_trace_id(), kKeepEvenIfFast};
   }
   // Records that the traced request has reached the processing phase `kind`.
   void record_event(const TraceHandle& handle, RequestEvent::Kind kind) {
@@ -107,7 +108,7 @@ class RequestTracer {
   void on_request_answered(const TraceHandle& handle, const AnsweredRequest& request,
                            std::uint64_t unix_time_us) {
     const std::uint64_t duration_us = request.ended_at_us - request.began_at_us;
-    if (handle.min_duration_us != kNoMinimumDuration) {
+    if (handle.min_duration_us != kKeepEvenIfFast) {
       if (slow_threshold_us_ == 0 || duration_us < slow_threshold_us_)
         return recorder_->discard_trace(handle.id);
       recorder_->start_recording();
@@ -170,7 +171,7 @@ class RequestTracer {
 
   // The value of TraceHandle::min_duration_us that means "keep the trace even if the request was
   // fast". Sampled traces and traces requested by a client use it.
-  static constexpr std::uint32_t kNoMinimumDuration = 1;
+  static constexpr std::uint32_t kKeepEvenIfFast = 1;
 
   RaftRecorder* recorder_ = nullptr;
   // One in this many requests is traced. 0 turns sampling off.

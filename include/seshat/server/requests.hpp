@@ -345,13 +345,13 @@ class SlowWriteLimiter {
     was_last_write_slow_ = was_slow;
     if (was_slow) possibly_slow_write_limit_ = 1;
     if (!was_slow && may_be_slow)
-      possibly_slow_write_limit_ = std::min(possibly_slow_write_limit_ + 1, kMaxSlowWritesInFlight);
+      possibly_slow_write_limit_ = std::min(possibly_slow_write_limit_ + 1, kMaxPossiblySlowWrites);
   }
 
  private:
   // The cap on possibly_slow_write_limit_. It is high enough for one client to saturate a node with
   // short scripts.
-  static constexpr std::size_t kMaxSlowWritesInFlight = 32;
+  static constexpr std::size_t kMaxPossiblySlowWrites = 32;
   std::size_t in_flight_write_count_ = 0;      // all writes in flight
   std::size_t possibly_slow_write_count_ = 0;  // writes in flight that may be slow
   // The current limit for `possibly_slow_write_count_`.
@@ -490,7 +490,7 @@ class InFlightRequests {
   }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
   // when a key is locked or has moved (kv/shards/access_state.hpp).
-  std::map<GroupId, Index> last_refused_index_by_shard;
+  std::map<GroupId, Index> last_refused_write_by_shard;
   // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
   std::function<void(Request&, Args)> rerun_as_multi_shard;
 
@@ -807,14 +807,14 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
       previous_wait ? previous_wait->first_queued_at_ms : now_ms;
   std::uint64_t deadline_ms = first_queued_at_ms + host.limits().retry_timeout_ms;
   if (reason == RetryWaitReason::kLeader) {
-    const bool has_same_reason = previous_wait && previous_wait->reason == reason;
-    deadline_ms = std::min(deadline_ms, has_same_reason ? previous_wait->deadline_ms +
-                                                              (now_ms - last_retry_at_ms_) -
-                                                              kWaitChargedPerRetryMs
-                                                        : now_ms + kMaxLeaderWaitMs);
+    const bool was_waiting_for_leader = previous_wait && previous_wait->reason == reason;
+    deadline_ms = std::min(deadline_ms, was_waiting_for_leader ? previous_wait->deadline_ms +
+                                                                     (now_ms - last_retry_at_ms_) -
+                                                                     kWaitChargedPerRetryMs
+                                                               : now_ms + kMaxLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
-  const bool would_fail_again =
+  const bool would_immediate_retry_fail =
       request.is_retried_alone() && request.route.routing_epoch == routing.routing_epoch();
   request.retry_wait_ = {reason, first_queued_at_ms, deadline_ms};
   request.set_state(Request::State::kQueued);
@@ -822,7 +822,7 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   has_newly_queued_request_ = true;
   delay_later_requests(request);
   schedule_waiting_reads();
-  schedule_retry(would_fail_again ? std::optional(request.route.group) : std::nullopt);
+  schedule_retry(would_immediate_retry_fail ? std::optional(request.route.group) : std::nullopt);
   return true;
 }
 
@@ -902,8 +902,8 @@ inline bool InFlightRequests::defer_retry_if_electing() {
 }
 
 inline void InFlightRequests::track_read_keys(const Command& command, Args args) {
-  const bool is_plain_read = command.has_flag(kReadOnly) && !command.has_flag(kScripting);
-  if (!is_plain_read || !session.tracking.should_track_read_keys()) return;
+  const bool is_non_script_read = command.has_flag(kReadOnly) && !command.has_flag(kScripting);
+  if (!is_non_script_read || !session.tracking.should_track_read_keys()) return;
   for_each_key(command, args, [&](std::string_view key) {
     host.control().tracked_keys.track_key(session.id, key);
   });

@@ -109,7 +109,7 @@ class LatencyMonitor {
   // The latency history of one kind of event.
   struct EventHistory {
     std::deque<Sample> samples;  // the highest latency of each second, oldest first
-    std::uint64_t max_ms = 0;
+    std::uint64_t max_latency_ms = 0;
   };
   static constexpr std::size_t kMaxSamples = 160;
 
@@ -122,7 +122,7 @@ class LatencyMonitor {
   void add(std::string_view event, std::uint64_t at_secs, std::uint64_t took_us) {
     const std::uint64_t took_ms = took_us / 1000;
     EventHistory& history = history_by_event_[std::string(event)];
-    history.max_ms = std::max(history.max_ms, took_ms);
+    history.max_latency_ms = std::max(history.max_latency_ms, took_ms);
     if (!history.samples.empty() && history.samples.back().at_secs == at_secs) {
       history.samples.back().took_ms = std::max(history.samples.back().took_ms, took_ms);
       return;
@@ -216,8 +216,8 @@ class MonitorFeed {
 
 namespace slow_log_detail {
 
-inline constexpr std::size_t kMaxArguments = 32;
-inline constexpr std::size_t kMaxArgumentSizeBytes = 128;
+inline constexpr std::size_t kMaxLoggedArguments = 32;
+inline constexpr std::size_t kMaxLoggedArgumentBytes = 128;
 inline constexpr std::string_view kRedacted = "(redacted)";
 
 inline bool argument_equals(std::span<const std::string_view> args, std::size_t index,
@@ -237,27 +237,28 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
   if (!argument_equals(args, 0, "config") || !argument_equals(args, 1, "set") || index < 3)
     return false;
   // Unless an argument is missing, only every second one is a value.
-  const bool may_be_value = index % 2 == 1 || args.size() % 2 == 1;
-  return may_be_value && may_be_secret_setting(args[index - 1]);
+  const bool may_be_setting_value = index % 2 == 1 || args.size() % 2 == 1;
+  return may_be_setting_value && may_be_secret_setting(args[index - 1]);
 }
 
 // Truncates the arguments of a request, and redacts secrets. `argument_count` is the original
 // number of arguments, and `original_size_of(i)` the original size of argument i. `args` may
-// already be truncated to the first kMaxArguments.
+// already be truncated to the first kMaxLoggedArguments.
 template <class OriginalSizeOf>
 std::vector<std::string> truncate_and_redact(std::span<const std::string_view> args,
                                              std::size_t argument_count,
                                              OriginalSizeOf original_size_of) {
   // If there are too many arguments, the last element says how many were omitted.
   const std::size_t shown_count =
-      argument_count > kMaxArguments ? kMaxArguments - 1 : argument_count;
+      argument_count > kMaxLoggedArguments ? kMaxLoggedArguments - 1 : argument_count;
   std::vector<std::string> shown_arguments;
   for (std::size_t i = 0; i < shown_count; ++i) {
     const bool is_hidden = is_secret_argument(args, i);
-    shown_arguments.emplace_back(is_hidden ? kRedacted : args[i].substr(0, kMaxArgumentSizeBytes));
-    if (is_hidden || original_size_of(i) <= kMaxArgumentSizeBytes) continue;
+    shown_arguments.emplace_back(is_hidden ? kRedacted
+                                           : args[i].substr(0, kMaxLoggedArgumentBytes));
+    if (is_hidden || original_size_of(i) <= kMaxLoggedArgumentBytes) continue;
     shown_arguments.back() +=
-        "... (" + std::to_string(original_size_of(i) - kMaxArgumentSizeBytes) + " more bytes)";
+        "... (" + std::to_string(original_size_of(i) - kMaxLoggedArgumentBytes) + " more bytes)";
   }
   if (argument_count > shown_count)
     shown_arguments.push_back("... (" + std::to_string(argument_count - shown_count) +
@@ -275,30 +276,32 @@ inline std::vector<std::string> format_arguments_for_log(std::span<const std::st
 inline SlowLogArguments::SlowLogArguments(std::span<const std::string_view> args)
     : argument_count_(args.size()) {
   namespace detail = slow_log_detail;
-  args = args.first(std::min(argument_count_, detail::kMaxArguments));
-  std::size_t kept_bytes = 0;
+  args = args.first(std::min(argument_count_, detail::kMaxLoggedArguments));
+  std::size_t buffer_size_bytes = 0;
   for (const std::string_view arg : args) {
-    kept_bytes += sizeof(std::size_t) + std::min(arg.size(), detail::kMaxArgumentSizeBytes);
+    buffer_size_bytes +=
+        sizeof(std::size_t) + std::min(arg.size(), detail::kMaxLoggedArgumentBytes);
   }
-  if (kept_bytes > inline_buffer_.size()) heap_buffer_.resize(kept_bytes);
+  if (buffer_size_bytes > inline_buffer_.size()) heap_buffer_.resize(buffer_size_bytes);
   char* cursor = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
   for (const std::string_view arg : args) {
     const std::size_t size_bytes = arg.size();
     std::memcpy(cursor, &size_bytes, sizeof(size_bytes));
     cursor += sizeof(size_bytes);
-    cursor += arg.copy(cursor, detail::kMaxArgumentSizeBytes);
+    cursor += arg.copy(cursor, detail::kMaxLoggedArgumentBytes);
   }
 }
 
 inline std::vector<std::string> SlowLogArguments::format_for_log() const {
   namespace detail = slow_log_detail;
-  std::vector<std::size_t> original_sizes(std::min(argument_count_, detail::kMaxArguments));
+  std::vector<std::size_t> original_sizes(std::min(argument_count_, detail::kMaxLoggedArguments));
   std::vector<std::string_view> args;
   const char* cursor = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
   for (std::size_t& size_bytes : original_sizes) {
     std::memcpy(&size_bytes, cursor, sizeof(size_bytes));
     cursor += sizeof(size_bytes);
-    cursor += args.emplace_back(cursor, std::min(size_bytes, detail::kMaxArgumentSizeBytes)).size();
+    cursor +=
+        args.emplace_back(cursor, std::min(size_bytes, detail::kMaxLoggedArgumentBytes)).size();
   }
   return detail::truncate_and_redact(args, argument_count_,
                                      [&](std::size_t i) { return original_sizes[i]; });

@@ -53,19 +53,19 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   // Refreshes this object's copies of the routing table, the access rules and the cluster's version
   // and features.
-  void refresh_cluster_state(AccessMode access) {
+  void refresh_cluster_state(AclStatus access) {
     const std::lock_guard lock(mutex_);
     if (routing_table_.shard_map().epoch != store_.routing_table().shard_map().epoch) {
       routing_table_ = store_.routing_table();
       outbox_routing_table_ = make_outbox_routing_table(routing_table_);
     }
     limits_.database_count = std::min(configured_database_count_, routing_table_.database_count());
-    access_mode_ = access;
+    acl_status_ = access;
     cluster_version_ = store_.cluster_version();
     all_nodes_have_lua_ = store_.all_nodes_have_lua();
   }
   // Returns whether Redis clients are subject to access control.
-  [[nodiscard]] AccessMode access_mode() const override { return access_mode_; }
+  [[nodiscard]] AclStatus acl_status() const override { return acl_status_; }
   [[nodiscard]] bool needs_unavailable_lua(const sql::RedisCommand& redis_command) const override {
     return !all_nodes_have_lua_ && is_script(redis_command);
   }
@@ -141,7 +141,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) override {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
-      refresh_cluster_state(access_mode_);
+      refresh_cluster_state(acl_status_);
       if (std::ranges::any_of(batch.rows, [this](const OutboxRow& row) {
             return needs_newer_cluster_version(row);
           }))
@@ -202,7 +202,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
     }
     operation.max_value_size_bytes = limits_.max_value_size_bytes;
     operation.routing_epoch = routing_table_.routing_epoch();
-    operation.awaits_locks = !routing_table_.is_unsharded_cluster();
+    operation.may_wait_for_locks = !routing_table_.is_unsharded_cluster();
     operation.arguments.assign(arguments.begin(), arguments.end());
     (void)store_.propose(
         batch.shard, std::move(operation),
@@ -278,7 +278,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
   kv::Limits limits_;
   CallbackWaiters waiters_;
   // Whether Redis clients are subject to access control.
-  std::atomic<AccessMode> access_mode_{AccessMode::kUnknown};
+  std::atomic<AclStatus> acl_status_{AclStatus::kUnknown};
   std::atomic<bool> all_nodes_have_lua_{false};
   std::atomic<ClusterVersion> cluster_version_{ClusterVersion::k1_0};
 };

@@ -60,9 +60,9 @@ namespace seshat::process_info {
 // The memory figures that the caller supplies to append_memory_section().
 struct MemoryUse {
   std::uint64_t peak_bytes = 0;     // highest memory usage so far
-  std::uint64_t startup_bytes = 0;  // memory usage after startup, excluding data_bytes
-  std::uint64_t data_bytes = 0;     // caches, write buffers and Raft logs
-  std::uint64_t clients_bytes = 0;
+  std::uint64_t startup_bytes = 0;  // memory usage after startup, excluding storage_memory_bytes
+  std::uint64_t storage_memory_bytes = 0;  // caches, write buffers and Raft logs
+  std::uint64_t client_memory_bytes = 0;
   // The memory limit, which INFO shows as maxmemory.
   std::uint64_t limit_bytes = 0;
 };
@@ -72,9 +72,10 @@ struct MemoryUse {
 // to a second.
 inline void append_memory_section(std::string& out, const MemoryUse& memory_use) {
   const ProcessMemoryUsage process_memory = process_memory_usage();
-  const std::uint64_t data_bytes = std::min(memory_use.data_bytes, process_memory.anonymous_bytes);
+  const std::uint64_t storage_memory_bytes =
+      std::min(memory_use.storage_memory_bytes, process_memory.anonymous_bytes);
   const std::uint64_t accounted_bytes =
-      std::min(memory_use.startup_bytes + data_bytes + memory_use.clients_bytes,
+      std::min(memory_use.startup_bytes + storage_memory_bytes + memory_use.client_memory_bytes,
                process_memory.anonymous_bytes);
   const auto append_size = [&](const std::string& name, std::uint64_t size_bytes) {
     node_info::append_field(out, name, size_bytes);
@@ -84,9 +85,10 @@ inline void append_memory_section(std::string& out, const MemoryUse& memory_use)
   append_size("used_memory_rss", process_memory.resident_bytes);
   append_size("used_memory_peak", std::max(memory_use.peak_bytes, process_memory.anonymous_bytes));
   node_info::append_field(out, "used_memory_startup", memory_use.startup_bytes);
-  node_info::append_field(out, "used_memory_dataset", data_bytes);
-  node_info::append_field(out, "used_memory_overhead", process_memory.anonymous_bytes - data_bytes);
-  append_size("total_system_memory", machine_memory_bytes());
+  node_info::append_field(out, "used_memory_dataset", storage_memory_bytes);
+  node_info::append_field(out, "used_memory_overhead",
+                          process_memory.anonymous_bytes - storage_memory_bytes);
+  append_size("total_system_memory", usable_memory_bytes());
   append_size("maxmemory", memory_use.limit_bytes);
   node_info::append_field(out, "maxmemory_policy", "noeviction");
   if (accounted_bytes == 0) return;
@@ -195,7 +197,7 @@ class ServerStats {
   std::uint64_t messages_delivered = 0;         // Pub/Sub messages, counted once per receiver
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
-  std::uint64_t longest_iteration_us = 0;
+  std::uint64_t longest_loop_iteration_us = 0;
   std::uint64_t socket_reads = 0;    // number of reads from client sockets
   std::uint64_t socket_writes = 0;   // number of writes to client sockets
   std::uint64_t threaded_reads = 0;  // reads by I/O threads; included in socket_reads
@@ -260,8 +262,8 @@ class ServerStats {
   // Counts one call of a command. `command` must point into the command table, which is never
   // freed.
   void record_call(std::string_view command, std::uint64_t took_us, bool has_failed) {
-    if (last_command_stats_ == nullptr || last_command_.data() != command.data()) {
-      last_command_ = command;
+    if (last_command_stats_ == nullptr || last_command_name_.data() != command.data()) {
+      last_command_name_ = command;
       last_command_stats_ = &stats_by_command_[command];
     }
     last_command_stats_->latencies.add(took_us);
@@ -346,7 +348,7 @@ class ServerStats {
 
   std::map<std::string_view, CommandStats> stats_by_command_;
   // The name of the command that was counted last. `last_command_stats_` points to its statistics.
-  std::string_view last_command_;
+  std::string_view last_command_name_;
   CommandStats* last_command_stats_ = nullptr;
   std::map<std::string, std::uint64_t, std::less<>> error_counts_by_prefix_;
   std::uint64_t error_count_ = 0;

@@ -264,16 +264,16 @@ inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 // example is "orders 10.0.0.1 6379 10.0.0.2 6379". Each master name gets its own message, because a
 // client listens for only one name. The names come from the configuration and from client requests.
 //
-// Bounds: remembers at most kMaxMasterNames names, each at most kMaxNameSizeBytes long.
+// Bounds: remembers at most kMaxMasterNames names, each at most kMaxMasterNameBytes long.
 class SwitchMasterAnnouncer {
  public:
   // The limits for the Sentinel master names that are remembered.
   static constexpr std::size_t kMaxMasterNames = 256;
-  static constexpr std::size_t kMaxNameSizeBytes = 256;
+  static constexpr std::size_t kMaxMasterNameBytes = 256;
 
   // Adds a master name to announce, unless the name is too long or there are too many names.
   void add_master_name(std::string_view name) {
-    if (master_names_.size() < kMaxMasterNames && name.size() <= kMaxNameSizeBytes)
+    if (master_names_.size() < kMaxMasterNames && name.size() <= kMaxMasterNameBytes)
       master_names_.emplace(name);
   }
   // Returns the shard for a Sentinel master name. "db3" means the shard of database 3. A name of

@@ -127,7 +127,7 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
   append_json_string(out, span.name);
   out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // span kinds SERVER and INTERNAL
   out += ",\"startTimeUnixNano\":\"" + std::to_string(begin_us * 1000) + "\"";
-  out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + span.took_us) * 1000) + "\"";
+  out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + span.duration_us) * 1000) + "\"";
   if (is_root) {
     std::string attributes;
     append_attribute(attributes, "db.system.name", "seshat");

@@ -11,8 +11,8 @@
 // the old value arrived after the invalidation, the client would keep that value in its cache.
 // Reads within transactions are covered too, even if another node executes them.
 //
-// Memory:  the tracked keys use at most kDefaultMaxBytes. Beyond that, keys are evicted, and the
-//          clients that cache them get invalidations.
+// Memory:  the tracked keys use at most kDefaultMaxMemoryBytes. Beyond that, keys are evicted, and
+//          the clients that cache them get invalidations.
 // Threads: one at a time (the event loop).
 // Needs:   format/records.hpp, kv/applied_reports.hpp, resp.hpp. No other part of the server.
 #ifndef SESHAT_SERVER_TRACKING_HPP
@@ -80,7 +80,7 @@ struct ClientTracking {
 };
 
 // Returns the redirect id for CLIENT GETREDIR and CLIENT INFO, or -1 if tracking is off.
-[[nodiscard]] inline std::int64_t reported_redirect_id(const ClientTracking& tracking) {
+[[nodiscard]] inline std::int64_t redirect_id_for_reply(const ClientTracking& tracking) {
   return tracking.is_on() ? static_cast<std::int64_t>(tracking.redirect_client_id) : -1;
 }
 
@@ -95,7 +95,7 @@ class TrackedKeys {
  public:
   using ClientIds = std::vector<std::uint64_t>;
 
-  explicit TrackedKeys(std::size_t max_memory_bytes = kDefaultMaxBytes)
+  explicit TrackedKeys(std::size_t max_memory_bytes = kDefaultMaxMemoryBytes)
       : max_memory_bytes_(max_memory_bytes) {}
 
   // ---- Clients
@@ -184,10 +184,10 @@ class TrackedKeys {
  private:
   // Maps each key or prefix to the clients that track it. It is not a hash table, because clients
   // could slow one down with colliding names.
-  using ClientsByName = std::map<std::string, ClientIds, std::less<>>;
+  using ClientsByKeyOrPrefix = std::map<std::string, ClientIds, std::less<>>;
 
   // The default memory limit for the tracked keys.
-  static constexpr std::size_t kDefaultMaxBytes = 32 << 20;
+  static constexpr std::size_t kDefaultMaxMemoryBytes = 32 << 20;
   static constexpr std::size_t kKeyOverheadBytes = 120;  // estimated memory overhead per key
 
   // Returns the change_epoch() at which `key` last changed. The result may be too high, because
@@ -217,17 +217,18 @@ class TrackedKeys {
   // Calls `visit` to invalidate `entry` for its clients, and stops tracking it. Returns an iterator
   // to the next key.
   template <class Visit>
-  ClientsByName::iterator invalidate_key(ClientsByName::iterator entry, Index index, Visit& visit);
+  ClientsByKeyOrPrefix::iterator invalidate_key(ClientsByKeyOrPrefix::iterator entry, Index index,
+                                                Visit& visit);
   template <class Visit>
   void visit_matching_prefixes(const ChangedKeys& changed_keys, Visit& visit) const;
 
   const std::size_t max_memory_bytes_;
   std::set<std::uint64_t> tracking_client_ids_;
-  ClientsByName clients_by_key_;  // for each tracked key, the sorted ids of its clients
+  ClientsByKeyOrPrefix clients_by_key_;  // for each tracked key, the sorted ids of its clients
   std::size_t memory_bytes_ = 0;
   std::size_t key_client_pair_count_ = 0;
   std::string next_key_to_evict_;  // the key at which evict_excess_keys() continues
-  ClientsByName clients_by_prefix_;
+  ClientsByKeyOrPrefix clients_by_prefix_;
   std::map<std::size_t, std::size_t> prefix_count_by_length_;
   // The id of the client that wrote each log entry, for the NOLOOP option of CLIENT TRACKING.
   std::map<std::pair<GroupId, Index>, std::uint64_t> writer_by_log_entry_;
@@ -309,8 +310,8 @@ inline void TrackedKeys::track_key(std::uint64_t client_id, std::string_view key
 // ---- Invalidating -------------------------------------------------------------------------------
 
 template <class Visit>
-TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::iterator entry,
-                                                                 Index index, Visit& visit) {
+TrackedKeys::ClientsByKeyOrPrefix::iterator TrackedKeys::invalidate_key(
+    ClientsByKeyOrPrefix::iterator entry, Index index, Visit& visit) {
   const StaleKeys stale_keys{{{entry->first, index}}};
   visit(stale_keys, std::as_const(entry->second));
   memory_bytes_ -=
@@ -347,7 +348,7 @@ void TrackedKeys::visit_matching_prefixes(const ChangedKeys& changed_keys, Visit
     }
     return;
   }
-  std::map<const ClientsByName::value_type*, StaleKeys> stale_keys_by_prefix;
+  std::map<const ClientsByKeyOrPrefix::value_type*, StaleKeys> stale_keys_by_prefix;
   for (const auto& [key, index] : changed_keys.keys()) {
     for (const auto& [prefix_length, count] : prefix_count_by_length_) {
       if (prefix_length > key.size()) break;

@@ -25,7 +25,7 @@ struct LocalCopyMetadata {
   RandomId database_id = 0;         // random id of the database
   RandomId timeline_random_id = 0;  // id of the WAL timeline that a primary has begun or will begin
   std::uint64_t next_piece = 0;  // first WAL piece (chunk in the Raft log) not yet synced to pg_wal
-  std::uint32_t version = kFormatVersion;
+  std::uint32_t version = kSqlRecordVersion;
 
   friend bool operator==(const LocalCopyMetadata&, const LocalCopyMetadata&) = default;
 };
@@ -53,7 +53,7 @@ enum class CopyRole : std::uint8_t {
     // Raft log after `copy` was saved. If WAL was added, another server may already have used the
     // same timeline number, and pg_rewind would confuse the two timelines.
     const bool may_begin_timeline = wal_metadata.next_piece_number == copy.next_piece &&
-                                    (is_same_database || !wal_metadata.is_established);
+                                    (is_same_database || !wal_metadata.is_database_established);
     return may_begin_timeline ? CopyRole::kPrimary : CopyRole::kNone;
   }
   if (is_primary && copy.timeline_random_id != wal_metadata.current_timeline().random_id)

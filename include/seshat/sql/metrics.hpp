@@ -23,16 +23,17 @@ struct Metrics {
   std::uint64_t archive_gap_count = 0;
   bool has_database_copy = false;         // whether this node has a copy of the SQL database
   std::uint64_t database_copy_count = 0;  // nodes known to have a copy of the database
-  std::uint64_t wal_end_bytes = 0;
+  std::uint64_t wal_end_lsn = 0;
   // The size of the WAL that is retained because some node still needs it.
   std::uint64_t retained_wal_bytes = 0;
   std::uint64_t replay_lag_bytes = 0;
   std::uint64_t connection_count = 0;
-  std::uint64_t failure_count = 0;  // PostgreSQL failures and failed attempts to copy the database
+  std::uint64_t postgres_failure_count =
+      0;  // PostgreSQL failures and failed attempts to copy the database
   // The number of SQL transactions whose Redis commands have not run yet.
   std::uint64_t outbox_pending_transaction_count = 0;
-  std::uint64_t outbox_executed_count = 0;
-  std::uint64_t outbox_failed_count = 0;
+  std::uint64_t outbox_executed_command_count = 0;
+  std::uint64_t outbox_failed_command_count = 0;
 };
 
 }  // namespace seshat::sql

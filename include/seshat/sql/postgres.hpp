@@ -38,8 +38,8 @@ class Postgres {
   // How begin_database_copy() obtains a new PostgreSQL data directory.
   struct CopyPlan {
     CopyMethod method = CopyMethod::kCreate;
-    Timeline timeline = {};        // the WAL timeline that the source server must be on
-    bool is_from_replica = false;  // whether the source server is still a standby
+    Timeline timeline = {};          // the WAL timeline that the source server must be on
+    bool is_source_standby = false;  // whether the source server is still a standby
     // Whether the old directory may be deleted to make room for the new one.
     bool may_delete_old_data_dir = false;
   };
@@ -62,8 +62,8 @@ class Postgres {
   // The progress of a standby's WAL replay.
   struct ReplayProgress {
     Lsn replayed_lsn = 0;
-    bool is_waiting_for_wal = false;  // the server is waiting for more WAL
-    bool is_complete = false;         // every complete WAL record in the log has been replayed
+    bool is_waiting_for_wal = false;    // the server is waiting for more WAL
+    bool has_replayed_all_wal = false;  // every complete WAL record in the log has been replayed
   };
   // The timeline and the WAL positions of a primary.
   struct PrimaryWalState {
@@ -97,7 +97,7 @@ class Postgres {
   [[nodiscard]] virtual Result<void> write_wal(const WalPiece& piece) = 0;
   // Returns whether the stopped server is still a standby. A server remains a standby until its
   // promotion to primary takes effect.
-  [[nodiscard]] virtual bool is_still_replica() = 0;
+  [[nodiscard]] virtual bool is_still_standby() = 0;
 
   // ---- while the server is stopped
   // Starts to create, clone or rewind the database in a new data directory next to the old one.

@@ -48,7 +48,7 @@ class RedisBridge {
   };
   // Whether Redis clients are subject to access control. kOpen means that a local client needs no
   // password and no certificate, and may do everything.
-  enum class AccessMode : std::uint8_t { kUnknown, kOpen, kRestricted };
+  enum class AclStatus : std::uint8_t { kUnknown, kOpen, kRestricted };
 
   // Runs a Redis command that accesses keys. `done` gets the reply in RESP2.
   virtual void run_command(RedisCommand command, bool may_write,
@@ -63,7 +63,7 @@ class RedisBridge {
   // Executes the Redis commands in `batch`, skipping those that were already executed.
   virtual void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) = 0;
   // Returns whether Redis clients are subject to access control.
-  [[nodiscard]] virtual AccessMode access_mode() const = 0;
+  [[nodiscard]] virtual AclStatus acl_status() const = 0;
 
  protected:
   ~RedisBridge() = default;

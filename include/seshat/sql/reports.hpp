@@ -116,9 +116,9 @@ class PostgresReportTable {
   // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below
   // `first_kept_piece`. A report of an earlier term is ignored, because that replica may have been
   // promoted since.
-  [[nodiscard]] std::vector<NodeId> caught_up_replicas(const RaftGroupView& group_view,
-                                                       std::uint64_t first_kept_piece,
-                                                       std::uint64_t now_ms) const {
+  [[nodiscard]] std::vector<NodeId> voters_with_usable_replica(const RaftGroupView& group_view,
+                                                               std::uint64_t first_kept_piece,
+                                                               std::uint64_t now_ms) const {
     std::vector<NodeId> replicas = group_view.voters;
     std::erase_if(replicas, [&](NodeId voter) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
@@ -134,7 +134,8 @@ class PostgresReportTable {
   [[nodiscard]] bool majority_has_database_copy(const RaftGroupView& group_view,
                                                 std::size_t extra_copy_count,
                                                 std::uint64_t now_ms) const {
-    return caught_up_replicas(group_view, group_view.wal_metadata.first_piece_number, now_ms)
+    return voters_with_usable_replica(group_view, group_view.wal_metadata.first_piece_number,
+                                      now_ms)
                    .size() +
                extra_copy_count >=
            raft::majority_of(group_view.voters.size());

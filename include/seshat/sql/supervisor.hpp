@@ -94,7 +94,7 @@ class PostgresSupervisor {
   // Stops a PostgreSQL server that does not respond. A later step() starts it again.
   void stop_postgres_for_restart(const Error& error) { stop_and_back_off(error); }
   [[nodiscard]] bool are_commits_blocked() const {
-    return is_serving_as_primary_ && group_view_.wal_metadata.is_established &&
+    return is_serving_as_primary_ && group_view_.wal_metadata.is_database_established &&
            !majority_has_database_copy();
   }
 
@@ -134,7 +134,7 @@ class PostgresSupervisor {
     return postgres_state_ == LifecycleState::kStopped && now_ms_ >= restart_backoff_until_ms_;
   }
   [[nodiscard]] bool may_create_database() const {
-    return group_view_.may_create_database && !group_view_.wal_metadata.is_established;
+    return group_view_.may_create_database && !group_view_.wal_metadata.is_database_established;
   }
   [[nodiscard]] RandomId new_random_id() const { return options_.generate_random() | 1; }
 
@@ -161,7 +161,7 @@ class PostgresSupervisor {
   void start_wal_feed();
   // Does the primary's periodic work. Sets read-only mode if disk space is low, and trims old WAL
   // from the Raft log. Once a majority has a copy of a new database, records that in the Raft log
-  // (WalMetadata::is_established).
+  // (WalMetadata::is_database_established).
   void run_primary_maintenance();
   // Measures the standby's replay lag. If WAL replay has stalled, marks the database files as
   // damaged.
@@ -211,8 +211,9 @@ class PostgresSupervisor {
     ++total_failure_count_;
     restart_backoff_until_ms_ =
         now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(consecutive_failure_count_++, 7));
-    is_data_damaged_ = is_data_damaged_ || (cause == Postgres::FailureCause::kDataCorruption &&
-                                            consecutive_failure_count_ >= kFailuresBeforeReclone);
+    is_data_dir_damaged_ =
+        is_data_dir_damaged_ || (cause == Postgres::FailureCause::kDataCorruption &&
+                                 consecutive_failure_count_ >= kFailuresBeforeReclone);
     if (cause == Postgres::FailureCause::kBackendCrash &&
         consecutive_failure_count_ < kFailuresBeforeFailover)
       return;
@@ -221,7 +222,7 @@ class PostgresSupervisor {
   void clear_failures() {
     last_error_.clear();
     consecutive_failure_count_ = 0;
-    is_data_damaged_ = false;
+    is_data_dir_damaged_ = false;
     leadership_cooldown_until_ms_ = 0;
   }
 
@@ -254,7 +255,7 @@ class PostgresSupervisor {
   Term database_creation_term_;
   // Whether request_clone() has asked for a fresh copy of the database.
   bool is_clone_requested_ = false;
-  bool is_data_damaged_ = false;
+  bool is_data_dir_damaged_ = false;
   // Whether the clone may have deleted the old copy to make room, even if it fails or is cancelled.
   bool may_have_deleted_data_dir_ = false;
 
@@ -272,7 +273,7 @@ class PostgresSupervisor {
   std::shared_ptr<WalFeed> wal_feed_;
   std::uint64_t wal_feed_retry_at_ms_ = 0;
   // The WAL position that the Raft log must reach before a new primary serves clients.
-  Lsn min_lsn_to_serve_ = 0;
+  Lsn min_lsn_before_serving_ = 0;
   bool is_serving_as_primary_ = false;
   bool is_read_only_ = false;
   std::uint64_t next_log_maintenance_at_ms_ = 0;
@@ -326,7 +327,7 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
     local_copy_role_ = eligible_role(local_copy_metadata_, group_view_.wal_metadata);
   }
   has_replica_caught_up_ = has_replica_caught_up_ && postgres_state_ == LifecycleState::kReplica;
-  group_.set_has_database_copy(has_database_copy() && !is_data_damaged_);
+  group_.set_has_database_copy(has_database_copy() && !is_data_dir_damaged_);
   node_reports_.record_report(group_view_.self, own_report(), now_ms_);
 }
 
@@ -347,7 +348,7 @@ inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& s
   if (status.copy_end_lsn) install_database_copy(*status.copy_end_lsn);
   if (postgres_state_ == LifecycleState::kStopped &&
       local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
-      postgres_.is_still_replica()) {
+      postgres_.is_still_standby()) {
     (void)save_copy_metadata({LocalCopyMetadata::Kind::kReplica, local_copy_metadata_.database_id,
                               0, local_copy_metadata_.next_piece});
   }
@@ -370,7 +371,7 @@ inline PostgresReport PostgresSupervisor::own_report() const {
     report.state = PostgresState::kStarting;
   }
   report.problem = describe_problem();
-  const bool has_usable_copy = has_database_copy() && !is_data_damaged_;
+  const bool has_usable_copy = has_database_copy() && !is_data_dir_damaged_;
   if (has_usable_copy) report.database_id = local_copy_metadata_.database_id;
   if (has_usable_copy && local_copy_role_ == CopyRole::kReplica)
     report.replica_term = group_view_.term;
@@ -382,9 +383,9 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   report.first_needed_piece = PostgresReport::kNoWalNeeded;
   if (postgres_state_ == LifecycleState::kCopying)
     report.first_needed_piece = pending_copy_metadata_.next_piece;
-  const bool may_have_copy = local_copy_role_ == CopyRole::kUnknown &&
-                             local_copy_metadata_.kind != LocalCopyMetadata::Kind::kNone;
-  if (has_database_copy() || may_have_copy)
+  const bool has_unverified_copy = local_copy_role_ == CopyRole::kUnknown &&
+                                   local_copy_metadata_.kind != LocalCopyMetadata::Kind::kNone;
+  if (has_database_copy() || has_unverified_copy)
     report.first_needed_piece = local_copy_metadata_.next_piece;
   report.can_lead = compatible_postgres_build_ && (has_database_copy() || may_create_database()) &&
                     !group_view_.is_stopping && now_ms_ >= leadership_cooldown_until_ms_;
@@ -394,7 +395,7 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   report.timeline_random_id = group_view_.wal_metadata.current_timeline().random_id;
   if (!is_serving_as_primary_) return report;
   report.primary_term = term_as_primary_;
-  report.admits_clients = group_view_.wal_metadata.is_established;
+  report.admits_clients = group_view_.wal_metadata.is_database_established;
   return report;
 }
 
@@ -533,8 +534,8 @@ inline void PostgresSupervisor::promote_if_ready() {
   const Result<Postgres::ReplayProgress> replay_progress =
       postgres_.replay_progress(group_view_.wal_metadata);
   if (!replay_progress) return stop_and_back_off(replay_progress.error());
-  if (!replay_progress->is_complete) return postgres_.terminate_sessions();
-  if (group_view_.wal_metadata.is_established && !majority_has_database_copy())
+  if (!replay_progress->has_replayed_all_wal) return postgres_.terminate_sessions();
+  if (group_view_.wal_metadata.is_database_established && !majority_has_database_copy())
     return handle_too_few_replicas();
   if (!save_copy_metadata({LocalCopyMetadata::Kind::kPrimary, local_copy_metadata_.database_id,
                            new_random_id(), next_wal_piece_to_write_}))
@@ -558,7 +559,7 @@ inline void PostgresSupervisor::run_primary() {
   if (postgres_state_ != LifecycleState::kPrimary) return;
   if ((!wal_feed_ || wal_feed_->is_broken()) && now_ms_ >= wal_feed_retry_at_ms_) start_wal_feed();
   if (!wal_feed_ || !wal_metadata.has_timeline(local_copy_metadata_.timeline_random_id) ||
-      (!is_serving_as_primary_ && wal_metadata.end_lsn < min_lsn_to_serve_))
+      (!is_serving_as_primary_ && wal_metadata.end_lsn < min_lsn_before_serving_))
     return;
   if (!std::exchange(is_serving_as_primary_, true)) clear_failures();
   next_wal_piece_to_write_ = wal_metadata.next_piece_number;
@@ -593,13 +594,13 @@ inline void PostgresSupervisor::start_wal_feed() {
           : primary_wal_state->timeline == wal_metadata.current_timeline().number;
   if (!continues_timeline || !wal_metadata.can_append(first_piece) ||
       primary_wal_state->flushed_lsn < first_piece.start_lsn) {
-    is_data_damaged_ = true;
+    is_data_dir_damaged_ = true;
     return stop_and_back_off(
         {"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
   wal_feed_ = std::make_shared<WalFeed>(group_, term_as_primary_, std::move(first_piece));
   wal_feed_retry_at_ms_ = now_ms_ + kWalFeedRetryIntervalMs;
-  min_lsn_to_serve_ = primary_wal_state->flushed_lsn;
+  min_lsn_before_serving_ = primary_wal_state->flushed_lsn;
   postgres_.stream_wal(wal_feed_);
 }
 
@@ -612,33 +613,33 @@ inline void PostgresSupervisor::run_primary_maintenance() {
   const WalMetadata& wal_metadata = group_view_.wal_metadata;
   is_read_only_ = group_view_.is_disk_low || !node_reports_.majority_has_disk_space(group_view_);
   postgres_.set_read_only(is_read_only_);
-  const auto publish_replicas = [&] {
+  const auto update_group_replica_list = [&] {
     group_.set_replicas(
         term_as_primary_,
-        node_reports_.caught_up_replicas(
+        node_reports_.voters_with_usable_replica(
             group_view_, std::max(wal_metadata.first_piece_number, proposed_first_piece_to_keep_),
             now_ms_));
   };
-  publish_replicas();
+  update_group_replica_list();
   if (now_ms_ < next_log_maintenance_at_ms_) return;
-  SqlLogEntry entry;
-  if (wal_metadata.is_established) {
+  SqlLogEntry maintenance_entry;
+  if (wal_metadata.is_database_established) {
     // Limit how many WAL pieces one log entry deletes, so that the entry is applied quickly.
     constexpr std::uint64_t kMaxPiecesPerTrim = 20'000;
-    entry.first_piece_to_keep = std::min(
+    maintenance_entry.first_piece_to_keep = std::min(
         {node_reports_.first_piece_to_keep(group_view_, options_.max_retained_wal_bytes, now_ms_),
          wal_metadata.first_piece_number + kMaxPiecesPerTrim, local_copy_metadata_.next_piece});
   } else if (node_reports_.piece_count_synced_by_majority(group_view_, now_ms_)) {
-    entry.established_database_id = wal_metadata.database.random_id;
+    maintenance_entry.established_database_id = wal_metadata.database.random_id;
   }
-  if (entry.first_piece_to_keep <= wal_metadata.first_piece_number &&
-      entry.established_database_id == 0)
+  if (maintenance_entry.first_piece_to_keep <= wal_metadata.first_piece_number &&
+      maintenance_entry.established_database_id == 0)
     return;
   next_log_maintenance_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
   proposed_first_piece_to_keep_ =
-      std::max(proposed_first_piece_to_keep_, entry.first_piece_to_keep);
-  publish_replicas();
-  group_.propose(term_as_primary_, encode(entry), [](bool) {});
+      std::max(proposed_first_piece_to_keep_, maintenance_entry.first_piece_to_keep);
+  update_group_replica_list();
+  group_.propose(term_as_primary_, encode(maintenance_entry), [](bool) {});
 }
 
 // ---- The other nodes ----------------------------------------------------------------------------
@@ -652,25 +653,26 @@ inline void PostgresSupervisor::step_as_follower() {
       group_view_.leader == group_view_.self
           ? nullptr
           : node_reports_.fresh_report_of(group_view_.leader, now_ms_);
-  const bool is_source_a_replica =
+  const bool is_leader_offering_replica =
       leader_report != nullptr && leader_report->clone_source_term == group_view_.term;
   const bool can_copy_from_leader =
       leader_report != nullptr &&
-      (is_source_a_replica || leader_report->primary_term == group_view_.term) &&
+      (is_leader_offering_replica || leader_report->primary_term == group_view_.term) &&
       leader_report->timeline_random_id == group_view_.wal_metadata.current_timeline().random_id;
   const bool is_local_database_unusable = local_copy_role_ == CopyRole::kNone ||
                                           local_copy_role_ == CopyRole::kFormerPrimary ||
-                                          (has_database_copy() && is_data_damaged_);
+                                          (has_database_copy() && is_data_dir_damaged_);
   if (can_copy_from_leader && (is_local_database_unusable ||
                                (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
     stop_postgres();
     if (!can_start_postgres()) return;
     const bool should_rewind = local_copy_role_ == CopyRole::kFormerPrimary &&
-                               !is_clone_requested_ && !is_data_damaged_ && !is_source_a_replica;
+                               !is_clone_requested_ && !is_data_dir_damaged_ &&
+                               !is_leader_offering_replica;
     return begin_database_copy(
         {should_rewind ? CopyMethod::kRewind : CopyMethod::kClone,
-         group_view_.wal_metadata.current_timeline(), is_source_a_replica,
-         is_local_database_unusable && !is_source_a_replica &&
+         group_view_.wal_metadata.current_timeline(), is_leader_offering_replica,
+         is_local_database_unusable && !is_leader_offering_replica &&
              node_reports_.majority_has_database_copy(group_view_, 1, now_ms_)});
   }
   local_copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
@@ -700,17 +702,17 @@ inline void PostgresSupervisor::check_wal_replay_progress() {
   const bool has_replay_advanced =
       std::exchange(replayed_lsn_, replay_progress->replayed_lsn) != replay_progress->replayed_lsn;
   replay_lag_bytes_ =
-      replay_progress->is_complete ? 0 : group_view_.wal_metadata.end_lsn - replayed_lsn_;
+      replay_progress->has_replayed_all_wal ? 0 : group_view_.wal_metadata.end_lsn - replayed_lsn_;
   const PostgresReport* primary_report = node_reports_.primary_report(group_view_, now_ms_);
   has_replica_caught_up_ =
       has_replica_caught_up_ ||
       (primary_report != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary_report->wal_lsn);
-  if (has_replay_advanced || replay_progress->is_complete) clear_failures();
-  if (has_replay_advanced || replay_progress->is_complete || !replay_progress->is_waiting_for_wal ||
-      has_wal_to_write_)
+  if (has_replay_advanced || replay_progress->has_replayed_all_wal) clear_failures();
+  if (has_replay_advanced || replay_progress->has_replayed_all_wal ||
+      !replay_progress->is_waiting_for_wal || has_wal_to_write_)
     last_replay_progress_at_ms_ = now_ms_;
   if (now_ms_ - last_replay_progress_at_ms_ < kStallTimeoutMs) return;
-  is_data_damaged_ = true;
+  is_data_dir_damaged_ = true;
   stop_and_back_off({"this node's server does not replay its WAL files, so it needs a clone"});
 }
 

@@ -39,7 +39,7 @@ using Lsn = std::uint64_t;
 // A random number other than 0 that identifies a database or a timeline.
 using RandomId = std::uint64_t;
 
-inline constexpr std::uint32_t kFormatVersion = 1;
+inline constexpr std::uint32_t kSqlRecordVersion = 1;
 inline constexpr Lsn kWalSegmentBytes = 16 << 20;  // size of one WAL file
 
 // The identity of a PostgreSQL database cluster, as initdb or a restore has created it.
@@ -89,7 +89,7 @@ struct SqlLogEntry {
   std::uint64_t first_piece_to_keep = 0;  // deletes the WAL pieces with a lower number than this
   // If not 0, announces that a majority of the nodes now has a copy of the database with this id.
   RandomId established_database_id = 0;
-  std::uint32_t version = kFormatVersion;
+  std::uint32_t version = kSqlRecordVersion;
 };
 
 // The metadata of the replicated WAL. The WAL bytes are stored separately, as WalPiece records.
@@ -101,13 +101,13 @@ struct WalMetadata {
   DatabaseIdentity database;
   // Whether a majority of the nodes has ever had a copy of the database. While this is false, no
   // client has used the database yet, so a leader that lacks it may safely create a new one.
-  bool is_established = false;
+  bool is_database_established = false;
   std::vector<Timeline> timelines;       // the most recent timelines; the current one is last
   std::uint64_t first_piece_number = 0;  // sequence number of the oldest WAL piece that is kept
   std::uint64_t next_piece_number = 0;   // sequence number that the next WAL piece must have
   Lsn start_lsn = 0;                     // WAL position of the oldest kept piece
   Lsn end_lsn = 0;                       // the WAL position just after the newest piece
-  std::uint32_t version = kFormatVersion;
+  std::uint32_t version = kSqlRecordVersion;
 
   // Returns the current WAL timeline, or an empty Timeline if there is none yet.
   [[nodiscard]] Timeline current_timeline() const {
@@ -127,7 +127,7 @@ struct WalMetadata {
     if (piece.number != next_piece_number) return false;
     if (!piece.timeline_start)
       return piece.timeline_random_id == current_timeline().random_id && piece.start_lsn == end_lsn;
-    if (piece.timeline_start->parent_timeline == 0) return !is_established;
+    if (piece.timeline_start->parent_timeline == 0) return !is_database_established;
     // Allow a new timeline to begin after `end_lsn`, up to the end of the current WAL file. Such a
     // gap is valid, because PostgreSQL can skip the rest of a file (a segment switch).
     const Lsn segment_end_lsn =
@@ -163,7 +163,7 @@ template <class Record>
 [[nodiscard]] Result<Record> decode(std::string_view bytes) {
   Record record;
   const bool ok = protobuf::decode<typename Record::Message>(bytes, record);
-  if (std::exchange(record.version, kFormatVersion) > kFormatVersion) {
+  if (std::exchange(record.version, kSqlRecordVersion) > kSqlRecordVersion) {
     return Error{
         "a newer version of seshat has written a record of the SQL group: use that version"};
   }

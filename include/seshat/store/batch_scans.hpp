@@ -27,11 +27,11 @@
 namespace seshat {
 
 // Scans the rows in RocksDB merged with a batch's uncommitted changes.
-class BatchScanner final : private OrderedMap {
+class WriteBatchScanner final : private OrderedMap {
  public:
   // Prepares scans that see `disk_rows` as if a batch's `changes` were applied to it. While this
   // object exists, `disk_rows` must not change, and `changes` must not be cleared.
-  BatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
+  WriteBatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
       : disk_rows_(disk_rows), batch_changes_(changes) {
     for (const RowTable::Row& row : changes) track_written_row(row);
   }
@@ -58,7 +58,7 @@ class BatchScanner final : private OrderedMap {
 
  private:
   using Clock = std::chrono::steady_clock;
-  static constexpr std::chrono::microseconds kSlowSearchThreshold{20};
+  static constexpr std::chrono::microseconds kMinSearchTimeToCache{20};
   static constexpr std::size_t kMaxEmptyRangeCacheBytes = 16 << 20;
 
   // Compares indexes into `rows` by the keys of the rows at those indexes.
@@ -95,12 +95,13 @@ class BatchScanner final : private OrderedMap {
       search_start_time = Clock::now();
       return should_continue;
     };
-    std::string first_key(from);
-    skip_empty_range(from, first_key);
-    const Lookup lookup = disk_rows_.scan_with_skips(first_key, to, visit_unchanged_row);
-    if (lookup == Lookup::kFound && should_continue)
+    std::string disk_scan_start_key(from);
+    skip_empty_range(from, disk_scan_start_key);
+    const Lookup scan_result =
+        disk_rows_.scan_with_skips(disk_scan_start_key, to, visit_unchanged_row);
+    if (scan_result == Lookup::kFound && should_continue)
       cache_empty_range_if_slow(search_start_key, to, search_start_time);
-    return lookup;
+    return scan_result;
   }
 
   // Sets `skip_to` to the end of the known empty range that contains `key`, if there is one.
@@ -112,7 +113,7 @@ class BatchScanner final : private OrderedMap {
   // Remembers that the key range [begin, end) is empty, but only if searching it was slow.
   void cache_empty_range_if_slow(std::string_view begin, std::string_view end,
                                  Clock::time_point search_start_time) const {
-    if (Clock::now() - search_start_time < kSlowSearchThreshold || begin >= end) return;
+    if (Clock::now() - search_start_time < kMinSearchTimeToCache || begin >= end) return;
     empty_range_cache_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
     if (empty_range_cache_bytes_ > kMaxEmptyRangeCacheBytes) {
       empty_range_cache_.clear();

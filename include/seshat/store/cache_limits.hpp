@@ -78,17 +78,17 @@ class CacheResizer {
     if (max_freed_bytes == 0) return 0;
     std::uint64_t used_bytes = 0;
     for (const StoreGroup& group : groups_)
-      used_bytes += group.data.current_generation()->row_cache().size_bytes();
+      used_bytes += group.applied_data.current_generation()->row_cache().size_bytes();
     const std::uint64_t freed_bytes = std::min(used_bytes, max_freed_bytes);
     set_row_cache_limit(std::min(row_cache_limit_bytes_, used_bytes - freed_bytes));
     return freed_bytes;
   }
   std::uint64_t shrink_block_cache(std::uint64_t max_freed_bytes) {
     if (max_freed_bytes == 0) return 0;
-    const std::uint64_t min_bytes = options_.block_cache_size_bytes / 8;
-    const std::uint64_t used_bytes =
-        std::clamp<std::uint64_t>(block_cache_.GetUsage(), min_bytes, block_cache_.GetCapacity());
-    const std::uint64_t freed_bytes = std::min(used_bytes - min_bytes, max_freed_bytes);
+    const std::uint64_t min_capacity_bytes = options_.block_cache_size_bytes / 8;
+    const std::uint64_t used_bytes = std::clamp<std::uint64_t>(
+        block_cache_.GetUsage(), min_capacity_bytes, block_cache_.GetCapacity());
+    const std::uint64_t freed_bytes = std::min(used_bytes - min_capacity_bytes, max_freed_bytes);
     block_cache_.SetCapacity(used_bytes - freed_bytes);
     return freed_bytes;
   }
@@ -96,8 +96,8 @@ class CacheResizer {
     row_cache_limit_bytes_ = limit_bytes;
     for (const StoreGroup& group : groups_) {
       if (group.kind != GroupKind::kData) continue;
-      group.data.current_generation()->row_cache().set_limit_bytes(limit_bytes /
-                                                                   database_.shard_count());
+      group.applied_data.current_generation()->row_cache().set_limit_bytes(limit_bytes /
+                                                                           database_.shard_count());
     }
   }
 

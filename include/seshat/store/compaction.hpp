@@ -82,8 +82,9 @@ namespace store_detail {
 // `make_filter` returns null, the compaction keeps all rows.
 class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
-  using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
-  CallbackFilterFactory(const char* name, bool should_filter_flushes, MakeFilter make_filter)
+  using MakeFilterCallback = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
+  CallbackFilterFactory(const char* name, bool should_filter_flushes,
+                        MakeFilterCallback make_filter)
       : name_(name),
         should_filter_flushes_(should_filter_flushes),
         make_filter_(std::move(make_filter)) {}
@@ -100,7 +101,7 @@ class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
  private:
   const char* const name_;
   const bool should_filter_flushes_;
-  const MakeFilter make_filter_;
+  const MakeFilterCallback make_filter_;
 };
 
 // A compaction filter that drops all log rows whose keys are below `first_kept_key`. It tells
@@ -254,8 +255,8 @@ namespace store_detail {
 // compaction filter keeps such rows.
 [[nodiscard]] inline std::optional<std::uint32_t> storage_number_of_row(std::string_view row_key) {
   // The size of two fields of the row key: the hash slot (2 bytes) and a reserved field (4 bytes).
-  constexpr std::size_t kSlotAndReservedBytes = 6;
-  const auto read_number_at = [&](std::size_t offset) -> std::optional<std::uint32_t> {
+  constexpr std::size_t kSlotAndReservedFieldBytes = 6;
+  const auto read_storage_number_at = [&](std::size_t offset) -> std::optional<std::uint32_t> {
     if (row_key.size() < offset + sizeof(std::uint32_t)) return std::nullopt;
     return static_cast<std::uint32_t>(
         read_big_endian(row_key.substr(offset, sizeof(std::uint32_t))));
@@ -266,12 +267,12 @@ namespace store_detail {
     case kExpiryRowPrefix:
       return 0;
     case kDatabaseValueRowPrefix:
-      return read_number_at(1 + kSlotAndReservedBytes);
+      return read_storage_number_at(1 + kSlotAndReservedFieldBytes);
     case kDatabaseExpiryRowPrefix:
-      return read_number_at(1 + sizeof(std::uint64_t) + kSlotAndReservedBytes);
+      return read_storage_number_at(1 + sizeof(std::uint64_t) + kSlotAndReservedFieldBytes);
     case collections::kPageRowPrefix:
     case collections::kGarbageMarkerPrefix:
-      return read_number_at(1 + sizeof(Slot));
+      return read_storage_number_at(1 + sizeof(Slot));
     default:
       return std::nullopt;
   }

@@ -140,11 +140,11 @@ class CompactionPicker {
     }
     CompactionStep step{.output_level = bottom_level()};
     for (const Table& table : tables_in_level(bottom_level())) {
-      const bool predates_plan = table.file_number <= plan.max_file_number;
+      const bool is_old_table = table.file_number <= plan.max_file_number;
       if (!step.input_table_names.empty() &&
-          (!predates_plan || step.input_bytes + table.size > max_step_input_bytes_))
+          (!is_old_table || step.input_bytes + table.size > max_step_input_bytes_))
         break;
-      if (predates_plan) step.add_input_tables({&table, 1});
+      if (is_old_table) step.add_input_tables({&table, 1});
     }
     return step.input_table_names.empty() ? std::nullopt : std::optional(std::move(step));
   }
@@ -206,12 +206,12 @@ class CompactionPicker {
       return step;
     }
     step.output_level = level;
-    std::uint64_t split_range_bytes = table.size + overlapped_tables.front().size;
+    std::uint64_t merge_bytes_since_split = table.size + overlapped_tables.front().size;
     for (const Table& lower_table : overlapped_tables.subspan(1)) {
-      split_range_bytes += lower_table.size;
-      if (split_range_bytes <= max_step_input_bytes_) continue;
+      merge_bytes_since_split += lower_table.size;
+      if (merge_bytes_since_split <= max_step_input_bytes_) continue;
       step.split_keys.push_back(lower_table.smallestkey);
-      split_range_bytes = table.size + lower_table.size;
+      merge_bytes_since_split = table.size + lower_table.size;
     }
     return step;
   }

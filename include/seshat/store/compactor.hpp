@@ -100,10 +100,10 @@ class StoreCompactor {
     if (!has_compaction_backlog(group)) return {};
     const std::uint64_t table_count =
         std::max<std::uint64_t>(group.level_0_table_count, kLevel0SlowdownTrigger);
-    const std::uint64_t doubling_count =
+    const std::uint64_t delay_doubling_count =
         std::min<std::uint64_t>((table_count - kLevel0SlowdownTrigger) / 4, 6);
     return std::chrono::microseconds(
-        std::min<std::uint64_t>((size_bytes << doubling_count) / 64, 1'000'000));
+        std::min<std::uint64_t>((size_bytes << delay_doubling_count) / 64, 1'000'000));
   }
   [[nodiscard]] static bool has_compaction_backlog(const StoreGroup& group) {
     return group.level_0_table_count >= kLevel0SlowdownTrigger;
@@ -123,7 +123,7 @@ class StoreCompactor {
       are_full_compactions_done =
           are_full_compactions_done && !compaction_state_of(group).full_compaction_plan;
     }
-    if (running_request_count_ != 0 && (are_full_compactions_done || !has_run_step))
+    if (running_compact_all_count_ != 0 && (are_full_compactions_done || !has_run_step))
       complete_running_requests(are_full_compactions_done);
     return has_run_step;
   }
@@ -151,7 +151,7 @@ class StoreCompactor {
     DeadBytesEstimate dead_bytes_estimate;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
-    bool were_memtables_flushed = true;
+    bool has_flushed_before_compaction = true;
     // Earlier values of two RocksDB counters that measure wasted read work: Bloom filter misses,
     // and deleted or overwritten rows that scans have skipped. A large increase over these values
     // triggers a compaction.
@@ -164,8 +164,8 @@ class StoreCompactor {
     return compaction_state_by_group_[group.id.value];
   }
   // Estimates one shard's share of a RocksDB counter. RocksDB keeps only a total for all shards.
-  [[nodiscard]] std::uint64_t ticker_count_per_shard(rocksdb::Tickers counter) const {
-    return database_.ticker_count(counter) / database_.shard_count();
+  [[nodiscard]] std::uint64_t rocksdb_counter_per_shard(rocksdb::Tickers counter) const {
+    return database_.rocksdb_counter(counter) / database_.shard_count();
   }
   [[nodiscard]] CompactionPicker make_compaction_picker(const DataGeneration& generation) const {
     rocksdb::ColumnFamilyMetaData column_family_metadata;
@@ -180,11 +180,12 @@ class StoreCompactor {
   // little data, or the slower lookups have already cost more time than the merge would.
   bool try_leveled_compaction(StoreGroup& group) {
     constexpr std::size_t kMinTablesToMerge = 4;
-    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    const std::shared_ptr<const DataGeneration> generation =
+        group.applied_data.current_generation();
     const CompactionPicker picker = make_compaction_picker(*generation);
     if (const auto step = picker.pick_next_step())
       return try_run_compaction_step(*generation, *step);
-    const std::uint64_t filter_miss_count = ticker_count_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
+    const std::uint64_t filter_miss_count = rocksdb_counter_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
     std::uint64_t& baseline_miss_count = compaction_state_of(group).baseline_filter_miss_count;
     if (picker.level_0_table_count() < kMinTablesToMerge) {
       baseline_miss_count = filter_miss_count;
@@ -193,7 +194,7 @@ class StoreCompactor {
     const CompactionStep step = picker.pick_level_0_merge();
     const bool has_little_data =
         picker.total_table_bytes() <=
-        database_.options().small_data_threshold_bytes / database_.shard_count();
+        database_.options().eager_compaction_max_bytes / database_.shard_count();
     if (!has_little_data &&
         filter_miss_count <= baseline_miss_count + step.input_bytes / kBloomFilterMissCostBytes)
       return false;
@@ -202,8 +203,9 @@ class StoreCompactor {
   }
 
   void begin_full_compaction(StoreGroup& group) {
-    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
-    compaction_state_of(group).were_memtables_flushed =
+    const std::shared_ptr<const DataGeneration> generation =
+        group.applied_data.current_generation();
+    compaction_state_of(group).has_flushed_before_compaction =
         database_.try_flush_memtables({&generation->column_family()});
     compaction_state_of(group).full_compaction_plan =
         make_compaction_picker(*generation).plan_full_compaction();
@@ -214,14 +216,15 @@ class StoreCompactor {
   bool continue_full_compaction(StoreGroup& group) {
     GroupCompactionState& group_state = compaction_state_of(group);
     if (!group_state.full_compaction_plan) return false;
-    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    const std::shared_ptr<const DataGeneration> generation =
+        group.applied_data.current_generation();
     if (const auto step =
             make_compaction_picker(*generation).pick_next_step(*group_state.full_compaction_plan))
       return try_run_compaction_step(*generation, *step);
     group_state.full_compaction_plan.reset();
     group_state.cooldown_ends_at =
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
-    group_state.baseline_skipped_row_count = ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP);
+    group_state.baseline_skipped_row_count = rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
     return false;
   }
@@ -259,7 +262,8 @@ class StoreCompactor {
 
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void update_dead_bytes_estimate(StoreGroup& group) {
-    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    const std::shared_ptr<const DataGeneration> generation =
+        group.applied_data.current_generation();
     const DeadBytesEstimate estimate = estimate_dead_bytes(
         db(), generation->column_family(),
         database_.column_families_of(group.id).emptied_database_tracker->storage_numbers());
@@ -273,8 +277,8 @@ class StoreCompactor {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
     constexpr std::chrono::seconds kIdleThreshold{5};
     const Clock::time_point started_at = Clock::now();
-    const std::uint64_t sequence = db().GetLatestSequenceNumber();
-    if (std::exchange(last_seen_rocksdb_sequence_, sequence) != sequence)
+    const std::uint64_t latest_sequence = db().GetLatestSequenceNumber();
+    if (std::exchange(last_seen_rocksdb_sequence_, latest_sequence) != latest_sequence)
       last_data_change_at_ = started_at;
     for (StoreGroup& group : groups_) {
       if (database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
@@ -302,8 +306,8 @@ class StoreCompactor {
   [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinDeadBytesToCompact = 16 << 20;
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.
-    constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
-    constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
+    constexpr std::uint64_t kToleratedDeadBytesWhenBusy = 128 << 20;
+    constexpr std::uint64_t kMinTombstonesToCompact = 10'000;
     const GroupCompactionState& group_state = compaction_state_of(group);
     if (group_state.full_compaction_plan ||
         database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
@@ -312,23 +316,24 @@ class StoreCompactor {
     const DiskSpace& disk_space = database_.disk_space();
     const std::uint64_t free_bytes_per_shard = disk_space.free_bytes() / database_.shard_count();
     const std::uint64_t tolerated_dead_bytes =
-        std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes_per_shard / 32);
-    const std::uint64_t default_max_dead_bytes =
+        std::min(kToleratedDeadBytesWhenBusy / database_.shard_count(), free_bytes_per_shard / 32);
+    const std::uint64_t unclamped_max_dead_bytes =
         is_idle ? estimate.table_bytes / 10
                 : std::max(estimate.table_bytes / 4, tolerated_dead_bytes);
     const std::uint64_t max_dead_bytes =
         std::max(kMinDeadBytesToCompact / database_.shard_count(),
-                 std::min(default_max_dead_bytes, free_bytes_per_shard / 2));
-    if (estimate.dead_bytes + estimate.unsampled_bytes > max_dead_bytes)
-      return group_state.were_memtables_flushed || Clock::now() >= group_state.cooldown_ends_at;
+                 std::min(unclamped_max_dead_bytes, free_bytes_per_shard / 2));
+    if (estimate.dead_bytes + estimate.unsampled_table_bytes > max_dead_bytes)
+      return group_state.has_flushed_before_compaction ||
+             Clock::now() >= group_state.cooldown_ends_at;
     if (Clock::now() < group_state.cooldown_ends_at) return false;
     if (disk_space.is_below_reserve())
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
-    const std::uint64_t break_even_skipped_rows =
+    const std::uint64_t skipped_rows_worth_compacting =
         4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
-    return estimate.tombstone_count >= kMinTombstonesToRemove &&
-           ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP) >
-               group_state.baseline_skipped_row_count + break_even_skipped_rows;
+    return estimate.tombstone_count >= kMinTombstonesToCompact &&
+           rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP) >
+               group_state.baseline_skipped_row_count + skipped_rows_worth_compacting;
   }
 
   // ---- Requests
@@ -336,8 +341,8 @@ class StoreCompactor {
   void begin_requested_compactions() {
     {
       const std::lock_guard lock(requests_mutex_);
-      if (running_request_count_ != 0 || compact_all_callbacks_.empty()) return;
-      running_request_count_ = compact_all_callbacks_.size();
+      if (running_compact_all_count_ != 0 || compact_all_callbacks_.empty()) return;
+      running_compact_all_count_ = compact_all_callbacks_.size();
     }
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup) begin_full_compaction(group);
@@ -347,7 +352,7 @@ class StoreCompactor {
   // with the last error.
   void complete_running_requests(bool are_full_compactions_done) {
     const std::lock_guard lock(requests_mutex_);
-    complete_oldest_requests(std::exchange(running_request_count_, 0),
+    complete_oldest_requests(std::exchange(running_compact_all_count_, 0),
                              are_full_compactions_done ? Result<void>{} : Error{last_step_error_});
   }
   // Completes the `request_count` oldest compact_all() requests with `result`.
@@ -368,7 +373,7 @@ class StoreCompactor {
   std::string last_step_error_;
   // How many compact_all() requests are being served.
   // These requests are at the front of `compact_all_callbacks_`.
-  std::size_t running_request_count_ = 0;
+  std::size_t running_compact_all_count_ = 0;
   std::uint64_t last_seen_rocksdb_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;
   Clock::time_point last_dead_bytes_estimate_at_;

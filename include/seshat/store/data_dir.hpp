@@ -90,10 +90,10 @@ class DataDir {
   DataDir(DataDir&& other) noexcept
       : env_(other.env_),
         path_(std::move(other.path_)),
-        lock_(std::exchange(other.lock_, nullptr)) {}
+        file_lock_(std::exchange(other.file_lock_, nullptr)) {}
   DataDir& operator=(DataDir&&) = delete;
   ~DataDir() {
-    if (lock_ != nullptr) env_->UnlockFile(lock_).PermitUncheckedError();
+    if (file_lock_ != nullptr) env_->UnlockFile(file_lock_).PermitUncheckedError();
   }
 
   [[nodiscard]] const std::string& path() const { return path_; }
@@ -166,8 +166,8 @@ class DataDir {
     if (env_->IsDirectory(path_, &is_directory).ok() && !is_directory) {
       return Error{"the data directory " + path_ + " is not a directory"};
     }
-    std::vector<std::string> entry_names;
-    const rocksdb::Status status = env_->GetChildren(path_, &entry_names);
+    std::vector<std::string> file_names;
+    const rocksdb::Status status = env_->GetChildren(path_, &file_names);
     // RocksDB also returns NotFound if permission is denied.
     if (status.IsNotFound() && ::access(path_.c_str(), R_OK | X_OK) != 0 && errno == EACCES) {
       return Error{
@@ -177,12 +177,12 @@ class DataDir {
     if (!status.ok()) {
       return Error{"the data directory " + path_ + " can't be read: " + status.ToString()};
     }
-    const auto has_entry = [&entry_names](std::string_view name) {
-      return std::find(entry_names.begin(), entry_names.end(), name) != entry_names.end();
+    const auto has_file = [&file_names](std::string_view name) {
+      return std::find(file_names.begin(), file_names.end(), name) != file_names.end();
     };
-    if (has_entry("rejected")) return error_from_unusable_marker();
-    if (has_entry("rocksdb") || has_entry("durable-mark")) return {};
-    for (const std::string& name : entry_names) {
+    if (has_file("rejected")) return error_from_unusable_marker();
+    if (has_file("rocksdb") || has_file("durable-mark")) return {};
+    for (const std::string& name : file_names) {
       if (name == "." || name == "..") continue;
       if (std::find(kKnownFileNames.begin(), kKnownFileNames.end(), name) != kKnownFileNames.end())
         continue;
@@ -201,9 +201,9 @@ class DataDir {
   // Locks the data directory, so that no other process can use it.
   [[nodiscard]] Result<void> lock() {
     const std::string lock_path = path_ + "/LOCK";
-    const rocksdb::Status status = env_->LockFile(lock_path, &lock_);
+    const rocksdb::Status status = env_->LockFile(lock_path, &file_lock_);
     if (status.ok()) return {};
-    lock_ = nullptr;
+    file_lock_ = nullptr;
     // RocksDB returns the same status code for every locking failure; only the text differs.
     if (status.ToString().find("lock hold by current process") != std::string::npos) {
       return Error{path_ + " is already open in this program: a data directory can be opened once"};
@@ -224,7 +224,7 @@ class DataDir {
 
   rocksdb::Env* env_;
   std::string path_;
-  rocksdb::FileLock* lock_ = nullptr;
+  rocksdb::FileLock* file_lock_ = nullptr;
 };
 
 }  // namespace seshat

@@ -93,7 +93,7 @@ class StoreDatabase {
   ~StoreDatabase() { close(); }
 
   // Opens the data directory and RocksDB, and loads or creates the node's identity.
-  [[nodiscard]] Result<void> open(BackgroundErrorCallback on_failure);
+  [[nodiscard]] Result<void> open(BackgroundErrorCallback on_background_error);
   // Closes RocksDB and stops its threads. Nothing from this object may be used afterwards.
   void close();
 
@@ -114,7 +114,7 @@ class StoreDatabase {
   [[nodiscard]] SyncedSequenceFile& synced_sequence_file() { return *synced_sequence_file_; }
   [[nodiscard]] DiskSpace& disk_space() const { return *disk_space_; }
   // Returns one of RocksDB's counters.
-  [[nodiscard]] std::uint64_t ticker_count(rocksdb::Tickers counter) const {
+  [[nodiscard]] std::uint64_t rocksdb_counter(rocksdb::Tickers counter) const {
     return db_options_.statistics->getTickerCount(counter);
   }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
@@ -182,8 +182,8 @@ class StoreDatabase {
   // RocksDB does not prevent that, because a memtable accepts a batch of any size.
   [[nodiscard]] bool would_overfill_memtables(std::size_t batch_bytes) const {
     const rocksdb::WriteBufferManager& buffer_manager = *db_options_.write_buffer_manager;
-    const bool is_large = batch_bytes > buffer_manager.buffer_size() / 2;
-    return is_large &&
+    const bool is_large_batch = batch_bytes > buffer_manager.buffer_size() / 2;
+    return is_large_batch &&
            buffer_manager.memory_usage() + batch_bytes > 2 * buffer_manager.buffer_size();
   }
   // Runs one compaction step on the calling thread. Only one thread may call it at a time.
@@ -227,8 +227,9 @@ class StoreDatabase {
   // Marks the data directory as unusable. Returns `why`, followed by advice for the operator.
   [[nodiscard]] std::string mark_data_dir_unusable(const std::string& why) {
     const std::string message = why + ". " + node_rebuild_instructions(path());
-    const Result<void> marked = data_dir().mark_unusable(message);
-    return marked ? message : message + ". Do not start it before: " + marked.error().text;
+    const Result<void> marker_written = data_dir().mark_unusable(message);
+    return marker_written ? message
+                          : message + ". Do not start it before: " + marker_written.error().text;
   }
   // Returns instructions for the operator on how to replace the unusable data directory `path`.
   [[nodiscard]] static std::string node_rebuild_instructions(const std::string& path) {
@@ -242,12 +243,12 @@ class StoreDatabase {
   // Handles RocksDB's background events: reports errors and tracks compactions.
   class BackgroundEventListener final : public rocksdb::EventListener {
    public:
-    BackgroundEventListener(BackgroundErrorCallback on_failure, DiskSpace& disk_space)
-        : on_failure_(std::move(on_failure)), disk_space_(disk_space) {}
+    BackgroundEventListener(BackgroundErrorCallback on_background_error, DiskSpace& disk_space)
+        : on_background_error_(std::move(on_background_error)), disk_space_(disk_space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
       // Ignore follow-up errors: the thread that hit the original error reports it.
       if (error->ToString().find("previous error") != std::string::npos) return;
-      on_failure_("the database could not write: " + error->ToString());
+      on_background_error_("the database could not write: " + error->ToString());
     }
     // Disables RocksDB's automatic error recovery, so that a failed operation is never retried.
     void OnErrorRecoveryBegin(rocksdb::BackgroundErrorReason, rocksdb::Status,
@@ -268,7 +269,7 @@ class StoreDatabase {
     [[nodiscard]] std::uint64_t compaction_count() const { return compaction_count_; }
 
    private:
-    BackgroundErrorCallback on_failure_;
+    BackgroundErrorCallback on_background_error_;
     DiskSpace& disk_space_;
     std::atomic<std::uint64_t> compaction_count_{0};
   };
@@ -293,10 +294,10 @@ class StoreDatabase {
       return {};  // nothing was ever synced: a new or incomplete directory
     if (!data_dir_->has_database())
       return synced_data_lost_error(0, data_dir_->rocksdb_path() + "/CURRENT");
-    const auto column_families = list_column_family_descriptors();
-    if (!column_families) return column_families.error();
+    const auto descriptors = list_column_family_descriptors();
+    if (!descriptors) return descriptors.error();
     const Result<WalCheckResult> wal_check =
-        check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *column_families);
+        check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *descriptors);
     if (!wal_check) return unusable_data_dir_error(wal_check.error().text);
     if (wal_check->last_intact_sequence < synced_sequence_file_->synced_sequence())
       return synced_data_lost_error(wal_check->last_intact_sequence,
@@ -351,10 +352,10 @@ class StoreDatabase {
   }
   // Stores identity_ durably. No other thread writes yet, so the synced write blocks nobody.
   [[nodiscard]] Result<void> write_identity() {
-    rocksdb::WriteOptions sync_options;
-    sync_options.sync = true;
+    rocksdb::WriteOptions synced_write_options;
+    synced_write_options.sync = true;
     const rocksdb::Status status =
-        db_->Put(sync_options, kNodeIdentityKey, codec::encode(identity_));
+        db_->Put(synced_write_options, kNodeIdentityKey, codec::encode(identity_));
     if (status.ok()) return {};
     return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
@@ -410,7 +411,7 @@ class StoreDatabase {
 // Bodies
 // =================================================================================================
 
-inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
+inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_background_error) {
   if (Result<void> result = open_data_dir(); !result) return result;
   db_options_ = store_detail::make_db_options(options_);
   wal_zero_fill_env_ = env_with_wal_zero_fill(*options_.env);
@@ -418,7 +419,7 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   env_without_options_file_ = store_detail::install_options_file_blocker(db_options_);
   disk_space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
   background_event_listener_ =
-      std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
+      std::make_shared<BackgroundEventListener>(std::move(on_background_error), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
   if (options_.is_read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
   if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
@@ -492,18 +493,18 @@ StoreDatabase::list_column_family_descriptors() {
         store_detail::make_column_family_options(column_family, options_, block_cache_));
   }
   for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
-    const std::string log_name = store_detail::log_column_family_name(id);
+    const std::string log_column_family_name = store_detail::log_column_family_name(id);
     const auto is_data_column_family = [&](const std::string& name) {
       return store_detail::parse_generation_number(name, id).has_value();
     };
     const bool has_data_column_family =
         std::ranges::any_of(existing_column_family_names, is_data_column_family);
     if (!store_detail::uses_builtin_column_families(id) && !has_data_column_family &&
-        std::ranges::count(existing_column_family_names, log_name) == 0)
+        std::ranges::count(existing_column_family_names, log_column_family_name) == 0)
       continue;
     const GroupColumnFamilies& group_column_families = find_or_add_column_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
-    descriptors.emplace_back(log_name, group_column_families.log_options);
+    descriptors.emplace_back(log_column_family_name, group_column_families.log_options);
     if (!has_data_column_family)
       descriptors.emplace_back(store_detail::data_column_family_name(id, 0),
                                group_column_families.data_options);
@@ -560,7 +561,7 @@ inline Result<void> StoreDatabase::create_column_families(
   // This batch records the name of each new group's data column family.
   rocksdb::WriteBatch batch;
   for (const GroupId id : missing_groups) {
-    const std::string generation_key = store_detail::current_generation_key(id);
+    const std::string generation_key = store_detail::current_generation_row_key(id);
     if (std::string column_family_name;
         db_->Get(rocksdb::ReadOptions(), generation_key, &column_family_name).ok()) {
       return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
@@ -624,7 +625,7 @@ inline Result<void> StoreDatabase::assign_column_families() {
         take_unassigned_column_family(store_detail::log_column_family_name(id));
     std::string column_family_name;
     const rocksdb::Status status = db_->Get(
-        rocksdb::ReadOptions(), store_detail::current_generation_key(id), &column_family_name);
+        rocksdb::ReadOptions(), store_detail::current_generation_row_key(id), &column_family_name);
     if (!status.ok() && !status.IsNotFound()) return unusable_data_dir_error(status.ToString());
     if (status.IsNotFound()) column_family_name = store_detail::data_column_family_name(id, 0);
     group_column_families.data_column_family = take_unassigned_column_family(column_family_name);
@@ -649,25 +650,27 @@ inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_column_fa
 }
 
 inline Result<void> StoreDatabase::load_or_create_identity() {
-  std::string bytes;
-  const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kNodeIdentityKey, &bytes);
+  std::string encoded_identity;
+  const rocksdb::Status status =
+      db_->Get(rocksdb::ReadOptions(), kNodeIdentityKey, &encoded_identity);
   if (status.IsNotFound() && options_.is_read_only)
     return unusable_data_dir_error("it contains no node id");
   if (status.IsNotFound()) return create_identity();
   if (!status.ok())
     return unusable_data_dir_error("its identity can't be read: " + status.ToString());
-  Result<NodeIdentity> stored_identity = codec::decode_node_identity(bytes);
+  Result<NodeIdentity> stored_identity = codec::decode_node_identity(encoded_identity);
   if (!stored_identity) return unusable_data_dir_error(stored_identity.error().text);
   if (stored_identity->id != options_.node_id && !options_.is_read_only) {
-    const std::string stored_id = std::to_string(stored_identity->id.value);
+    const std::string stored_node_id = std::to_string(stored_identity->id.value);
     const bool has_never_joined = stored_identity->origin.has_join_address() &&
                                   stored_identity->cluster_id.empty() && has_no_group_data();
     return Error{
-        path() + " belongs to node " + stored_id + ", but this node is " +
+        path() + " belongs to node " + stored_node_id + ", but this node is " +
         std::to_string(options_.node_id.value) +
         (has_never_joined
              ? ": delete this directory, which holds no data because its join never succeeded"
-             : ": give each node its own data directory, or start this one as node " + stored_id)};
+             : ": give each node its own data directory, or start this one as node " +
+                   stored_node_id)};
   }
   if (is_older_version(stored_identity->last_writer_version, kReleases.front().version))
     return unusable_data_dir_error(std::string(kDataTooOldError));
@@ -694,17 +697,17 @@ inline std::uint64_t StoreDatabase::column_family_size_bytes(
 inline void StoreDatabase::collect_measurements(
     const std::vector<rocksdb::ColumnFamilyHandle*>& column_families,
     StoreMeasurements& measurements) const {
-  measurements.size_bytes = 0;
+  measurements.rocksdb_size_bytes = 0;
   for (rocksdb::ColumnFamilyHandle* column_family : column_families)
-    measurements.size_bytes += column_family_size_bytes(*column_family);
+    measurements.rocksdb_size_bytes += column_family_size_bytes(*column_family);
   measurements.block_cache_bytes = block_cache_->GetUsage();
   measurements.memtable_bytes = db_options_.write_buffer_manager->memory_usage();
   measurements.compaction_count =
       background_event_listener_->compaction_count() + compaction_step_count_;
-  measurements.write_stall_us = ticker_count(rocksdb::STALL_MICROS);
-  measurements.skipped_row_count = ticker_count(rocksdb::NUMBER_ITER_SKIP);
-  measurements.block_cache_hits = ticker_count(rocksdb::BLOCK_CACHE_HIT);
-  measurements.block_cache_misses = ticker_count(rocksdb::BLOCK_CACHE_MISS);
+  measurements.write_stall_us = rocksdb_counter(rocksdb::STALL_MICROS);
+  measurements.skipped_dead_row_count = rocksdb_counter(rocksdb::NUMBER_ITER_SKIP);
+  measurements.block_cache_hits = rocksdb_counter(rocksdb::BLOCK_CACHE_HIT);
+  measurements.block_cache_misses = rocksdb_counter(rocksdb::BLOCK_CACHE_MISS);
   store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
 }
 

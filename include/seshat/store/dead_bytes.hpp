@@ -66,10 +66,10 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
     const std::uint64_t row_bytes = 1 + key.size() + value.size();
     block_bytes_ += row_bytes;
     if (splitmix64(random_state_) % block_bytes_ >= row_bytes) return {};
-    candidate_row_.clear();
+    current_block_sample_.clear();
     append_snapshot_row(key.ToStringView(),
                         type == rocksdb::kEntryPut ? hash_sampled_value(value) : "",
-                        candidate_row_);
+                        current_block_sample_);
     return {};
   }
   rocksdb::Status Finish(rocksdb::UserCollectedProperties* properties) override {
@@ -84,13 +84,13 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   static constexpr std::size_t kMaxSamples = 64;
 
   // Samples the table block that ends at `block_end_offset`. One sample is due every
-  // sample_distance_bytes_, so a large block may add `candidate_row_` several times. When there are
-  // kMaxSamples, drops half of them and doubles the distance.
+  // sample_distance_bytes_, so a large block may add `current_block_sample_` several times. When
+  // there are kMaxSamples, drops half of them and doubles the distance.
   void sample_finished_block(std::uint64_t block_end_offset) {
     block_offset_ = block_end_offset;
     block_bytes_ = 0;
     while ((samples_.size() + 1) * sample_distance_bytes_ <= block_end_offset) {
-      samples_.push_back(candidate_row_);
+      samples_.push_back(current_block_sample_);
       if (samples_.size() < kMaxSamples) continue;
       for (std::size_t i = 0; i < kMaxSamples / 2; ++i) samples_[i].swap(samples_[2 * i + 1]);
       samples_.resize(kMaxSamples / 2);
@@ -99,8 +99,8 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   }
 
   std::uint64_t block_offset_ = 0;
-  std::uint64_t block_bytes_ = 0;  // total size of the current block's rows so far
-  std::string candidate_row_;      // the row chosen to represent the current block
+  std::uint64_t block_bytes_ = 0;     // total size of the current block's rows so far
+  std::string current_block_sample_;  // the row chosen to represent the current block
   std::uint64_t random_state_ = 0;
   // The number of table file bytes that each sampled row represents.
   std::uint64_t sample_distance_bytes_ = 1024;
@@ -117,19 +117,19 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   }
 };
 
-// Returns whether a sampled row is dead (deleted or overwritten). `relative_position`, in [0, 1),
+// Returns whether a sampled row is dead (deleted or overwritten). `fraction_of_table`, in [0, 1),
 // selects one of the samples in the table property `encoded_samples`.
 // An unreadable row counts as live.
 [[nodiscard]] inline bool is_sampled_row_dead(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family,
     const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers,
-    std::string_view encoded_samples, double relative_position) {
+    std::string_view encoded_samples, double fraction_of_table) {
   std::vector<std::pair<std::string_view, std::string_view>> samples;
   for (std::string_view key, hash; take_snapshot_row(encoded_samples, key, hash);)
     samples.emplace_back(key, hash);
   if (samples.empty()) return false;
   const auto [key, hash] =
-      samples[static_cast<std::size_t>(relative_position * static_cast<double>(samples.size()))];
+      samples[static_cast<std::size_t>(fraction_of_table * static_cast<double>(samples.size()))];
   if (const auto storage_number = storage_number_of_row(key);
       storage_number && storage_numbers.is_dead(*storage_number))
     return true;
@@ -146,7 +146,8 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 struct DeadBytesEstimate {
   std::uint64_t table_bytes = 0;  // total size of all table files, including `dead_bytes`
   std::uint64_t dead_bytes = 0;
-  std::uint64_t unsampled_bytes = 0;  // size of the tables from Seshat 1.0, which have no samples
+  std::uint64_t unsampled_table_bytes =
+      0;                              // size of the tables from Seshat 1.0, which have no samples
   std::uint64_t tombstone_count = 0;  // exact count, over all tables and the active memtable
 };
 
@@ -155,7 +156,7 @@ struct DeadBytesEstimate {
 [[nodiscard]] inline DeadBytesEstimate estimate_dead_bytes(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family,
     const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers) {
-  constexpr std::uint64_t kMaxLookups = 128;
+  constexpr std::uint64_t kMaxSampleLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
   DeadBytesEstimate estimate;
   rocksdb::TablePropertiesCollection unordered_table_properties;
@@ -173,21 +174,21 @@ struct DeadBytesEstimate {
     estimate.tombstone_count += table->num_deletions;
   }
   const std::uint64_t sample_distance_bytes =
-      std::max(estimate.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
+      std::max(estimate.table_bytes / kMaxSampleLookups, kMinSampleDistanceBytes);
   std::uint64_t next_sample_offset = sample_distance_bytes / 2;
   for (const auto& [name, table] : properties_by_table) {
     const std::uint64_t size_bytes = table_size_bytes(*table);
     const auto samples_property =
         table->user_collected_properties.find(store_detail::kRowSamplesProperty);
     if (samples_property == table->user_collected_properties.end()) {
-      estimate.unsampled_bytes += size_bytes;
+      estimate.unsampled_table_bytes += size_bytes;
       continue;
     }
     for (; next_sample_offset < size_bytes; next_sample_offset += sample_distance_bytes) {
-      const double relative_position =
+      const double fraction_of_table =
           static_cast<double>(next_sample_offset) / static_cast<double>(size_bytes);
       if (store_detail::is_sampled_row_dead(db, column_family, storage_numbers,
-                                            samples_property->second, relative_position))
+                                            samples_property->second, fraction_of_table))
         estimate.dead_bytes += sample_distance_bytes;
     }
     next_sample_offset -= size_bytes;

@@ -46,8 +46,8 @@ class DiskSpace {
   // not enough, because a fast disk can use up the reserved free space in that time.
   void record_bytes_written(std::uint64_t size_bytes) {
     constexpr std::uint64_t kBytesBetweenMeasurements = 4 << 20;
-    if ((bytes_since_measurement_ += size_bytes) < kBytesBetweenMeasurements) return;
-    bytes_since_measurement_ = 0;
+    if ((bytes_written_since_measurement_ += size_bytes) < kBytesBetweenMeasurements) return;
+    bytes_written_since_measurement_ = 0;
     measure_free_space();
   }
 
@@ -63,8 +63,8 @@ class DiskSpace {
   // Returns how many bytes the next compaction should write at most.
   [[nodiscard]] std::uint64_t max_compaction_bytes() const {
     const std::uint64_t free_bytes = free_bytes_;
-    const std::uint64_t free_reserve_bytes = std::min(free_bytes, reserve_bytes_);
-    return free_reserve_bytes / 3 + (free_bytes - free_reserve_bytes) / 4;
+    const std::uint64_t free_bytes_within_reserve = std::min(free_bytes, reserve_bytes_);
+    return free_bytes_within_reserve / 3 + (free_bytes - free_bytes_within_reserve) / 4;
   }
   // Records the input size of the compaction that starts now. Pass 0 when the compaction ends.
   void set_compaction_input_bytes(std::uint64_t input_bytes) {
@@ -86,7 +86,7 @@ class DiskSpace {
   const std::string path_;
   const std::uint64_t reserve_bytes_;
   std::atomic<std::uint64_t> free_bytes_{std::uint64_t{1} << 50};  // huge until first measured
-  std::atomic<std::uint64_t> bytes_since_measurement_{0};
+  std::atomic<std::uint64_t> bytes_written_since_measurement_{0};
   std::atomic<bool> is_below_reserve_{false};
 
   std::mutex mutex_;  // guards the sizes of the running compaction

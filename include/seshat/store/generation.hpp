@@ -149,25 +149,27 @@ namespace store_detail {
   return group == kSystemGroup ? kSystemAppliedStateKey : kAppliedStateRowKey;
 }
 // Returns the key of the row that names the group's current data column family.
-[[nodiscard]] inline std::string current_generation_key(GroupId group) {
+[[nodiscard]] inline std::string current_generation_row_key(GroupId group) {
   return "generation:" + std::to_string(group.value);
 }
 
 // Returns the name of the column family that holds one generation of the group's data. Installing a
 // snapshot begins a new generation.
 [[nodiscard]] inline std::string data_column_family_name(GroupId group, std::uint64_t generation) {
-  const std::string initial_name = initial_data_column_family_name(group);
-  return generation == 0 ? initial_name : initial_name + "." + std::to_string(generation);
+  const std::string first_generation_name = initial_data_column_family_name(group);
+  return generation == 0 ? first_generation_name
+                         : first_generation_name + "." + std::to_string(generation);
 }
 
 // Returns the generation number in a column family name: 2 for "data_kv.2", and 0 for "data_kv".
 // Returns nullopt if `name` is not a data column family of `group`.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_generation_number(std::string_view name,
                                                                           GroupId group) {
-  const std::string initial_name = initial_data_column_family_name(group);
-  if (name == initial_name) return 0;
-  if (!name.starts_with(initial_name) || name[initial_name.size()] != '.') return std::nullopt;
-  return parse_number<std::uint64_t>(name.substr(initial_name.size() + 1));
+  const std::string first_generation_name = initial_data_column_family_name(group);
+  if (name == first_generation_name) return 0;
+  if (!name.starts_with(first_generation_name) || name[first_generation_name.size()] != '.')
+    return std::nullopt;
+  return parse_number<std::uint64_t>(name.substr(first_generation_name.size() + 1));
 }
 
 }  // namespace store_detail

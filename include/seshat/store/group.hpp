@@ -2,12 +2,12 @@
 // seshat/store/group.hpp - the log, the state and the progress of one group.
 //
 // Threads: any thread may read the following members, but only these threads change them:
-//            log, data               the storage thread (see also store/log.hpp)
+//            log, applied_data       the storage thread (see also store/log.hpp)
 //            applied_index           the thread that applies entries or installs a snapshot
 //            flushed_applied_index   the writer thread and the storage thread
 //            durable_applied_index   the thread that syncs
-//          Any thread may use is_log_reclaim_queued and apply_thread.post(). Unless a comment says
-//          otherwise, only the store's owner uses the rest, and only before the threads start.
+//          Any thread may use is_log_space_reclaim_queued and apply_thread.post(). Unless a comment
+//          says otherwise, only the store's owner uses the rest, and only before the threads start.
 #ifndef SESHAT_STORE_GROUP_HPP
 #define SESHAT_STORE_GROUP_HPP
 
@@ -54,17 +54,19 @@ class StoreGroup {
   // Restores `state_machine` from disk, and returns the state and log with which Raft starts.
   [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
                                                std::size_t max_preload_bytes) {
-    const Result<AppliedState> state =
-        state_machine.load_state(data.current_generation()->blocking_disk_view());
-    if (!state) return unusable_data_dir_error(state.error().text);
+    const Result<AppliedState> applied_state =
+        state_machine.load_state(applied_data.current_generation()->blocking_disk_view());
+    if (!applied_state) return unusable_data_dir_error(applied_state.error().text);
     machine = &state_machine;
     machine->on_batch_visible();
-    // `state` was read from disk, so its applied index is also flushed and durable.
-    applied_index = flushed_applied_index = durable_applied_index = state->applied_index.value;
-    return load_raft_state(*state, max_preload_bytes);
+    // `applied_state` was read from disk, so its applied index is also flushed and durable.
+    applied_index = flushed_applied_index = durable_applied_index =
+        applied_state->applied_index.value;
+    return load_raft_state(*applied_state, max_preload_bytes);
   }
-  // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
-  [[nodiscard]] Result<raft::Restored> load_raft_state(const AppliedState& state,
+  // Reads the Raft log, term and vote from disk, and checks that they are consistent with
+  // `applied_state`.
+  [[nodiscard]] Result<raft::Restored> load_raft_state(const AppliedState& applied_state,
                                                        std::size_t max_preload_bytes);
   [[nodiscard]] LogStats log_stats() const {
     return {log.first_index(), log.last_index(), Index{durable_applied_index}, log.size_bytes()};
@@ -88,15 +90,14 @@ class StoreGroup {
 
   // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
-    log.reclaim_disk_space(database_.options().write_buffer_size_bytes / 4 /
-                           database_.shard_count());
+    log.reclaim_disk_space(database_.options().memtable_size_bytes / 4 / database_.shard_count());
   }
 
   // Resizes the group's row cache to its share of the memory. Call this function when the set of
   // shards changes.
   void resize_row_cache(const GroupInfo& info) {
     owns_redis_keys_ = info.owns_keys();
-    const std::shared_ptr<const DataGeneration> generation = data.current_generation();
+    const std::shared_ptr<const DataGeneration> generation = applied_data.current_generation();
     generation->row_cache().set_limit_bytes(row_cache_limit_bytes());
   }
 
@@ -107,22 +108,23 @@ class StoreGroup {
     return make_generation(**column_family);
   }
   // Prepares a snapshot installation by adding writes to `batch`. These writes make `generation`
-  // the group's current data, and empty the log so that it continues after `state.applied_index`.
+  // the group's current data, and empty the log so that it continues after
+  // `applied_state.applied_index`.
   [[nodiscard]] rocksdb::Status stage_snapshot_install(const DataGeneration& generation,
-                                                       const AppliedState& state,
+                                                       const AppliedState& applied_state,
                                                        rocksdb::WriteBatch& batch) {
-    rocksdb::Status status =
-        batch.Put(&database_.shared_column_family(store_detail::kDefaultColumnFamily),
-                  store_detail::current_generation_key(id), generation.column_family().GetName());
+    rocksdb::Status status = batch.Put(
+        &database_.shared_column_family(store_detail::kDefaultColumnFamily),
+        store_detail::current_generation_row_key(id), generation.column_family().GetName());
     if (!status.ok()) return status;
-    return log.reset_to_snapshot({state.applied_index, state.applied_term}, batch);
+    return log.reset_to_snapshot({applied_state.applied_index, applied_state.applied_term}, batch);
   }
 
   const GroupId id;
   const GroupKind kind;
   StoreLog log;
   // The state machine's rows: the data that the group's applied entries have written.
-  CurrentGenerationView data;
+  CurrentGenerationView applied_data;
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
   RowTable batch_changes;  // changes of the batch being applied; empty between batches
@@ -133,7 +135,7 @@ class StoreGroup {
   std::atomic<std::uint64_t> flushed_applied_index{0};  // last entry whose changes are in RocksDB
   // The index of the last entry whose changes are in RocksDB and synced to disk.
   std::atomic<std::uint64_t> durable_applied_index{0};
-  std::atomic<bool> is_log_reclaim_queued{false};
+  std::atomic<bool> is_log_space_reclaim_queued{false};
   // The latest measurements of the group's state machine data.
   std::atomic<std::uint64_t> data_size_bytes{0};
   // The estimated size of the deleted or overwritten data that is still on disk.
@@ -169,10 +171,11 @@ class StoreGroup {
   // The SQL group also gets a small cache, because its rows are read only once.
   [[nodiscard]] std::size_t row_cache_limit_bytes() const {
     constexpr std::size_t kSmallRowCacheBytes = 1 << 20;
-    const std::size_t share_bytes =
+    const std::size_t per_shard_cache_bytes =
         database_.options().row_cache_size_bytes / database_.shard_count();
-    return kind == GroupKind::kSql || !owns_redis_keys_ ? std::min(kSmallRowCacheBytes, share_bytes)
-                                                        : share_bytes;
+    return kind == GroupKind::kSql || !owns_redis_keys_
+               ? std::min(kSmallRowCacheBytes, per_shard_cache_bytes)
+               : per_shard_cache_bytes;
   }
   // The state shared by the threads that prefetch rows for a batch of log entries.
   struct RowPrefetchState {
@@ -219,26 +222,28 @@ inline StoreGroup::StoreGroup(const GroupInfo& info, StoreDatabase& database,
           store_detail::uses_builtin_column_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
       on_corruption_(std::move(on_corruption)) {
-  data.switch_to_generation(make_generation(*database.take_data_column_family(id)));
+  applied_data.switch_to_generation(make_generation(*database.take_data_column_family(id)));
 }
 
-inline Result<raft::Restored> StoreGroup::load_raft_state(const AppliedState& state,
+inline Result<raft::Restored> StoreGroup::load_raft_state(const AppliedState& applied_state,
                                                           std::size_t max_preload_bytes) {
   Result<std::optional<raft::HardState>> hard_state = log.hard_state();
   if (!hard_state) return unusable_data_dir_error(hard_state.error().text);
-  Result<raft::Restored> restored = log.load_entries(state.applied_index, max_preload_bytes);
+  Result<raft::Restored> restored =
+      log.load_entries(applied_state.applied_index, max_preload_bytes);
   if (!restored) return inconsistency_error(restored.error().text);
   if (*hard_state) restored->hard_state = **hard_state;
-  restored->configuration = state.configuration;
-  restored->configuration_index = state.configuration_index;
+  restored->configuration = applied_state.configuration;
+  restored->configuration_index = applied_state.configuration_index;
   if (const auto why = raft::check_restored(*restored)) return inconsistency_error(*why);
-  const std::uint64_t applied_entry_count = state.applied_index - restored->base_index;
-  const Term applied_term = applied_entry_count == 0
+  const std::uint64_t preloaded_entry_count = applied_state.applied_index - restored->base_index;
+  const Term applied_term = preloaded_entry_count == 0
                                 ? restored->base_term
-                                : restored->entries[applied_entry_count - 1].term;
-  if (applied_term != state.applied_term) {
+                                : restored->entries[preloaded_entry_count - 1].term;
+  if (applied_term != applied_state.applied_term) {
     return inconsistency_error("the state machine has applied another entry " +
-                               std::to_string(state.applied_index.value) + " than the log holds");
+                               std::to_string(applied_state.applied_index.value) +
+                               " than the log holds");
   }
   return restored;
 }
@@ -249,19 +254,19 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries) {
   constexpr std::size_t kMaxInlineApplyEntries = 512;
   // The limit on the total size of `entries`.
-  constexpr std::size_t kMaxInlineApplyEntryBytes = 256 << 10;
+  constexpr std::size_t kMaxInlineApplyInputBytes = 256 << 10;
   constexpr std::size_t kMaxInlineApplyOutputBytes = 1 << 20;  // total size of replies and rows
   constexpr std::size_t kMaxInlineApplyReadBytes = 4 << 20;    // reading this much takes a few ms
   if (entries.size() > kMaxInlineApplyEntries) return std::nullopt;
   std::size_t size_bytes = 0;
   for (const raft::Entry& entry : entries) size_bytes += entry.size_bytes();
-  if (size_bytes > kMaxInlineApplyEntryBytes) return std::nullopt;
-  const std::shared_ptr<const DataGeneration> generation = data.current_generation();
+  if (size_bytes > kMaxInlineApplyInputBytes) return std::nullopt;
+  const std::shared_ptr<const DataGeneration> generation = applied_data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->memory_only_view(), batch_changes,
                    kMaxInlineApplyReadBytes);
   Result<std::vector<Outcome>> outcomes =
       machine->apply(batch, entries, {awaited_entries, kMaxInlineApplyOutputBytes, true});
-  if (batch.has_unanswered_lookup() || !outcomes) return std::nullopt;
+  if (batch.has_aborted_lookup() || !outcomes) return std::nullopt;
   publish_applied_batch(batch, entries.back().index);
   return std::move(*outcomes);
 }
@@ -269,7 +274,7 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
 inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
     ThreadPool& reader_pool, std::function<bool()> flush_earlier_batches) {
-  const std::shared_ptr<const DataGeneration> generation = data.current_generation();
+  const std::shared_ptr<const DataGeneration> generation = applied_data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->nonblocking_view(),
                    batch_changes);
   std::shared_ptr<RowPrefetchState> prefetch;
@@ -301,7 +306,7 @@ inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
   const std::size_t max_prefetch_threads =
       prefetch->keys.size() - std::min<std::size_t>(prefetch->keys.size(), 1);
   for (std::size_t i = 0; i < std::min(max_prefetch_threads, reader_pool.thread_count() / 2); ++i) {
-    reader_pool.post([prefetch, generation = data.current_generation()] {
+    reader_pool.post([prefetch, generation = applied_data.current_generation()] {
       for (std::size_t key_index = prefetch->next_key_index++; key_index < prefetch->keys.size();
            key_index = prefetch->next_key_index++) {
         std::string value;
@@ -343,14 +348,14 @@ class StoreGroups {
 };
 
 // Returns all column families of the database. Also appends each group's current DataGeneration to
-// `generations`. The returned handles stay valid while the caller keeps that vector.
+// `pinned_generations`. The returned handles stay valid while the caller keeps that vector.
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_column_families(
     const StoreDatabase& database, const StoreGroups& groups,
-    std::vector<std::shared_ptr<const DataGeneration>>& generations) {
+    std::vector<std::shared_ptr<const DataGeneration>>& pinned_generations) {
   std::vector<rocksdb::ColumnFamilyHandle*> column_families = database.non_data_column_families();
   for (const StoreGroup& group : groups) {
-    generations.push_back(group.data.current_generation());
-    column_families.push_back(&generations.back()->column_family());
+    pinned_generations.push_back(group.applied_data.current_generation());
+    column_families.push_back(&pinned_generations.back()->column_family());
   }
   return column_families;
 }

@@ -42,22 +42,25 @@ class StoreHousekeeping {
   void record_emptied_databases() {
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
-      const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+      const std::shared_ptr<const DataGeneration> generation =
+          group.applied_data.current_generation();
       std::string value_buffer;
-      AppliedState state;
+      AppliedState applied_state;
       const ColumnFamilyMap flushed_rows(db(), generation->column_family(), ReadTier::kDisk);
-      if (read_applied_state(flushed_rows, value_buffer, state) != Lookup::kFound) continue;
-      if (state.applied_index > Index{group.durable_applied_index}) continue;  // not durable yet
+      if (read_applied_state(flushed_rows, value_buffer, applied_state) != Lookup::kFound) continue;
+      if (applied_state.applied_index > Index{group.durable_applied_index})
+        continue;  // not durable yet
       database_.column_families_of(group.id).emptied_database_tracker->update_from_durable_state(
-          state);
+          applied_state);
     }
   }
 
   // Flushes all memtables, which frees their memory and the WAL's disk space. Then frees the disk
   // space of deleted log entries. Blocks on the disk. Any thread may call this function.
   void flush_and_reclaim_space() {
-    std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
-    database_.try_flush_memtables(all_column_families(database_, groups_, generations));
+    std::vector<std::shared_ptr<const DataGeneration>>
+        pinned_generations;  // keeps column families alive
+    database_.try_flush_memtables(all_column_families(database_, groups_, pinned_generations));
     for (StoreGroup& group : groups_) group.reclaim_log_space();
     release_free_memory();
   }

@@ -262,7 +262,7 @@ class LogSizeEstimator {
         .last_index;
   }
   // Returns the size of the entries up to and including `last_index`.
-  [[nodiscard]] std::uint64_t bytes_through_index(Index last_index) const {
+  [[nodiscard]] std::uint64_t size_bytes_up_to(Index last_index) const {
     return last_index <= last_compacted_index_
                ? 0
                : estimate_entry_end_offset(last_index) - start_offset_bytes_;
@@ -317,19 +317,20 @@ class LogSizeEstimator {
   }
   // Estimates the byte offset at which entry `index` ends, by interpolating within its segment.
   [[nodiscard]] std::uint64_t estimate_entry_end_offset(Index index) const {
-    const auto found =
+    const auto containing_segment =
         std::partition_point(segments_.begin(), segments_.end(),
                              [=](const Segment& segment) { return segment.last_index < index; });
-    if (found == segments_.end()) return end_offset_bytes();
+    if (containing_segment == segments_.end()) return end_offset_bytes();
     const Segment previous_segment =
-        segment_before(static_cast<std::size_t>(found - segments_.begin()));
+        segment_before(static_cast<std::size_t>(containing_segment - segments_.begin()));
     if (index <= previous_segment.last_index) return previous_segment.end_offset_bytes;
-    const double fraction = static_cast<double>(index - previous_segment.last_index) /
-                            static_cast<double>(found->last_index - previous_segment.last_index);
+    const double fraction_of_segment =
+        static_cast<double>(index - previous_segment.last_index) /
+        static_cast<double>(containing_segment->last_index - previous_segment.last_index);
     return previous_segment.end_offset_bytes +
-           static_cast<std::uint64_t>(
-               fraction *
-               static_cast<double>(found->end_offset_bytes - previous_segment.end_offset_bytes));
+           static_cast<std::uint64_t>(fraction_of_segment *
+                                      static_cast<double>(containing_segment->end_offset_bytes -
+                                                          previous_segment.end_offset_bytes));
   }
 
   // The index before the first entry of the log.
@@ -382,9 +383,9 @@ class StoreLog {
     return size_estimator_.last_index_to_compact(keep_size_bytes);
   }
   // Returns the approximate size of the entries up to and including `through_index`.
-  [[nodiscard]] std::uint64_t bytes_through_index(Index through_index) const {
+  [[nodiscard]] std::uint64_t size_bytes_up_to(Index through_index) const {
     const std::lock_guard lock(mutex_);
-    return size_estimator_.bytes_through_index(through_index);
+    return size_estimator_.size_bytes_up_to(through_index);
   }
 
   // Adds the entries and hard state of `write` to `batch`. Also adds deletions for any conflicting
@@ -431,7 +432,7 @@ class StoreLog {
   }
 
  private:
-  static constexpr std::size_t kInitialSizeEstimateRanges = 64;  // see estimate_initial_size()
+  static constexpr std::size_t kMaxSizeEstimateRanges = 64;  // see estimate_initial_size()
 
   // Returns the index and term of the last entry that log compaction has deleted.
   [[nodiscard]] IndexAndTerm last_compacted_entry() const {
@@ -539,8 +540,7 @@ inline Result<void> StoreLog::load() {
 inline void StoreLog::estimate_initial_size() {
   size_estimator_ = LogSizeEstimator(last_compacted_entry_.index);
   const std::uint64_t entry_count = last_index_ - last_compacted_entry_.index;
-  const std::uint64_t range_count =
-      std::min<std::uint64_t>(entry_count, kInitialSizeEstimateRanges);
+  const std::uint64_t range_count = std::min<std::uint64_t>(entry_count, kMaxSizeEstimateRanges);
   rocksdb::SizeApproximationOptions options;
   options.include_files = options.include_memtables = true;
   Index previous_range_last_index = last_compacted_entry_.index;

@@ -87,10 +87,11 @@ class ColumnFamilyMap final : public OrderedMap {
             [db = db_](const rocksdb::Snapshot* snapshot) { db->ReleaseSnapshot(snapshot); }};
   }
   static constexpr std::size_t kMaxMultiGetKeys = 32;
-  // Reads up to kMaxMultiGetKeys keys from `snapshot`. `lookups` and `values` need one element for
-  // each key. After 4 MB of values, the remaining keys are skipped with Lookup::kNotInMemory.
+  // Reads up to kMaxMultiGetKeys keys from `snapshot`. `lookup_results` and `values` need one
+  // element for each key. After 4 MB of values, the remaining keys are skipped with
+  // Lookup::kNotInMemory.
   void multi_get(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
-                 Lookup* lookups, rocksdb::PinnableSlice* values) const {
+                 Lookup* lookup_results, rocksdb::PinnableSlice* values) const {
     std::array<rocksdb::Slice, kMaxMultiGetKeys> key_slices;
     std::array<rocksdb::Status, kMaxMultiGetKeys> statuses;
     std::transform(keys.begin(), keys.end(), key_slices.begin(), to_slice);
@@ -100,7 +101,8 @@ class ColumnFamilyMap final : public OrderedMap {
     db_->MultiGet(options, column_family_, keys.size(), key_slices.data(), values, statuses.data());
     for (std::size_t i = 0; i < keys.size(); ++i) {
       if (statuses[i].IsCorruption() && on_corruption_) on_corruption_(statuses[i]);
-      lookups[i] = statuses[i].IsAborted() ? Lookup::kNotInMemory : to_lookup_result(statuses[i]);
+      lookup_results[i] =
+          statuses[i].IsAborted() ? Lookup::kNotInMemory : to_lookup_result(statuses[i]);
     }
   }
 
@@ -117,9 +119,9 @@ class ColumnFamilyMap final : public OrderedMap {
   // even if `visit` skips ahead.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
-    return scan_with_tombstone_limit(from, to, visit, nullptr);
+    return scan_with_tombstone_callback(from, to, visit, nullptr);
   }
-  [[nodiscard]] Lookup scan_with_tombstone_limit(
+  [[nodiscard]] Lookup scan_with_tombstone_callback(
       std::string_view from, std::string_view to, const ScanVisitor& visit,
       const TombstoneRunCallback& on_tombstone_run) const override {
     if (is_nonblocking()) return Lookup::kNotInMemory;
@@ -184,11 +186,11 @@ class CachedColumnFamilyMap final : public OrderedMap {
     if (const std::optional<Lookup> buffered_lookup = write_behind_buffer_.get(key, value))
       return *buffered_lookup;
     if (row_cache_.get(key, value)) return Lookup::kFound;
-    const std::uint64_t cache_version = row_cache_.write_version();
+    const std::uint64_t cache_version_before_read = row_cache_.write_version();
     const Lookup lookup = rocksdb_map_.get(key, value, status);
     if (lookup == Lookup::kFound &&
         (!rocksdb_map_.is_nonblocking() || row_cache_.should_cache_nonblocking_read()))
-      row_cache_.put_unless_stale(key, value, cache_version);
+      row_cache_.put_unless_stale(key, value, cache_version_before_read);
     return lookup;
   }
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
@@ -202,10 +204,10 @@ class CachedColumnFamilyMap final : public OrderedMap {
                                        const ScanVisitor& visit) const override {
     return rocksdb_map_.scan_with_skips(from, to, visit);
   }
-  [[nodiscard]] Lookup scan_with_tombstone_limit(
+  [[nodiscard]] Lookup scan_with_tombstone_callback(
       std::string_view from, std::string_view to, const ScanVisitor& visit,
       const TombstoneRunCallback& on_tombstone_run) const override {
-    return rocksdb_map_.scan_with_tombstone_limit(from, to, visit, on_tombstone_run);
+    return rocksdb_map_.scan_with_tombstone_callback(from, to, visit, on_tombstone_run);
   }
 
  private:
@@ -230,7 +232,7 @@ inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::str
                                                         const LookupVisitor& visit) const {
   std::vector<std::pair<Lookup, std::string>> lookup_results(keys.size());
   for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
-    const std::uint64_t batch_count_before = write_behind_buffer_.added_batch_count();
+    const std::uint64_t applied_batch_count_before = write_behind_buffer_.applied_batch_count();
     std::size_t total_value_bytes = 0;
     for (std::size_t i = 0; i < keys.size(); ++i) {
       auto& [lookup, value] = lookup_results[i];
@@ -240,7 +242,7 @@ inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::str
       total_value_bytes += value.size();
       if (total_value_bytes > kMaxInMemoryReadBytes) return Lookup::kNotInMemory;
     }
-    if (write_behind_buffer_.added_batch_count() != batch_count_before) continue;
+    if (write_behind_buffer_.applied_batch_count() != applied_batch_count_before) continue;
     for (const auto& [lookup, value] : lookup_results) {
       if (!visit(lookup, value)) break;
     }
@@ -257,15 +259,15 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
   std::sort(unique_keys.begin(), unique_keys.end());
   unique_keys.erase(std::unique(unique_keys.begin(), unique_keys.end()), unique_keys.end());
   std::vector<WriteBehindBuffer::LookupResult> buffer_results;
-  std::uint64_t cache_version = 0;
+  std::uint64_t cache_version_before_read = 0;
   std::shared_ptr<const rocksdb::Snapshot> snapshot;
   std::uint64_t flush_count_before = 0;
   do {
     flush_count_before = write_behind_buffer_.flushed_batch_count();
-    cache_version = row_cache_.write_version();
+    cache_version_before_read = row_cache_.write_version();
     snapshot = rocksdb_map_.take_rocksdb_snapshot();
   } while (!write_behind_buffer_.try_get_many(unique_keys, flush_count_before, buffer_results));
-  const auto buffer_result_of =
+  const auto find_buffer_result =
       [&](std::string_view key) -> const WriteBehindBuffer::LookupResult& {
     const auto key_it = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
     return buffer_results[static_cast<std::size_t>(key_it - unique_keys.begin())];
@@ -276,23 +278,24 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
     const auto batch_keys =
         keys.subspan(batch_start, std::min(kKeysPerBatch, keys.size() - batch_start));
     std::array<std::string_view, kKeysPerBatch> unbuffered_keys;
-    std::array<Lookup, kKeysPerBatch> lookups{};
+    std::array<Lookup, kKeysPerBatch> lookup_results{};
     std::array<rocksdb::PinnableSlice, kKeysPerBatch> values;
     std::size_t unbuffered_count = 0;
     for (const std::string& key : batch_keys) {
-      if (!buffer_result_of(key).lookup) unbuffered_keys[unbuffered_count++] = key;
+      if (!find_buffer_result(key).lookup) unbuffered_keys[unbuffered_count++] = key;
     }
     if (unbuffered_count > 0)
-      rocksdb_map_.multi_get({unbuffered_keys.data(), unbuffered_count}, *snapshot, lookups.data(),
-                             values.data());
-    std::size_t next_result_index = 0;
+      rocksdb_map_.multi_get({unbuffered_keys.data(), unbuffered_count}, *snapshot,
+                             lookup_results.data(), values.data());
+    std::size_t next_multi_get_index = 0;
     for (const std::string& key : batch_keys) {
-      const WriteBehindBuffer::LookupResult& buffer_result = buffer_result_of(key);
-      const std::size_t result_index =
-          buffer_result.lookup ? next_result_index : next_result_index++;
-      Lookup lookup = buffer_result.lookup ? *buffer_result.lookup : lookups[result_index];
+      const WriteBehindBuffer::LookupResult& buffer_result = find_buffer_result(key);
+      const std::size_t multi_get_index =
+          buffer_result.lookup ? next_multi_get_index : next_multi_get_index++;
+      Lookup lookup =
+          buffer_result.lookup ? *buffer_result.lookup : lookup_results[multi_get_index];
       std::string_view value =
-          buffer_result.lookup ? buffer_result.value : values[result_index].ToStringView();
+          buffer_result.lookup ? buffer_result.value : values[multi_get_index].ToStringView();
       std::string refetched_value;  // used if multi_get() hit its size limit before this key
       if (lookup == Lookup::kNotInMemory) {
         lookup = rocksdb_map_.view_at_snapshot(*snapshot).get(key, refetched_value);
@@ -300,7 +303,7 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
       }
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
       if (!buffer_result.lookup && lookup == Lookup::kFound)
-        row_cache_.put_unless_stale(key, value, cache_version);
+        row_cache_.put_unless_stale(key, value, cache_version_before_read);
       if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) {
         return Lookup::kFound;
       }
@@ -344,23 +347,23 @@ class StoreBatch final : public Batch {
   [[nodiscard]] const rocksdb::Status& last_read_error() const { return last_read_error_; }
   // Returns whether a lookup was not answered because it needed the disk or exceeded the read
   // limit. The caller must then discard the batch.
-  [[nodiscard]] bool has_unanswered_lookup() const { return has_unanswered_lookup_; }
+  [[nodiscard]] bool has_aborted_lookup() const { return has_aborted_lookup_; }
   // Makes the changes visible as the state after entry `last_index`.
   void commit(Index last_index) { write_behind_buffer_.add_batch(changes_, last_index); }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    const Lookup lookup =
-        remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory : get_unmetered(key, value);
-    if (lookup == Lookup::kNotInMemory) has_unanswered_lookup_ = true;
-    const std::size_t found_bytes = lookup == Lookup::kFound ? value.size() : 0;
+    const Lookup lookup = remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory
+                                                            : get_ignoring_read_budget(key, value);
+    if (lookup == Lookup::kNotInMemory) has_aborted_lookup_ = true;
+    const std::size_t found_value_bytes = lookup == Lookup::kFound ? value.size() : 0;
     remaining_read_budget_bytes_ -=
-        std::min<std::uint64_t>(remaining_read_budget_bytes_, kWorkPerLookup + found_bytes);
+        std::min<std::uint64_t>(remaining_read_budget_bytes_, kWorkPerLookup + found_value_bytes);
     return lookup;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
     if (!flush_earlier_batches_ || !flush_earlier_batches_()) return Lookup::kFailed;
-    if (!scanner_) scanner_ = std::make_unique<BatchScanner>(*disk_fallback_map_, changes_);
+    if (!scanner_) scanner_ = std::make_unique<WriteBatchScanner>(*disk_fallback_map_, changes_);
     return scanner_->scan(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
@@ -375,7 +378,7 @@ class StoreBatch final : public Batch {
 
  private:
   // Looks up `key` in this batch's changes, and then in the stored data.
-  [[nodiscard]] Lookup get_unmetered(std::string_view key, std::string& value) const {
+  [[nodiscard]] Lookup get_ignoring_read_budget(std::string_view key, std::string& value) const {
     const std::optional<bool> has_value = changes_.get(RowTable::hash_of(key), key, value);
     if (has_value) return *has_value ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
@@ -394,12 +397,12 @@ class StoreBatch final : public Batch {
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
   std::function<bool()> flush_earlier_batches_;
-  mutable std::unique_ptr<BatchScanner> scanner_;  // created by the first scan
+  mutable std::unique_ptr<WriteBatchScanner> scanner_;  // created by the first scan
   // How many more bytes may be read. At 0, lookups return kNotInMemory.
   mutable std::uint64_t remaining_read_budget_bytes_;
   mutable rocksdb::Status last_read_error_;
   // Whether any read has returned Lookup::kNotInMemory.
-  mutable bool has_unanswered_lookup_ = false;
+  mutable bool has_aborted_lookup_ = false;
 };
 
 }  // namespace seshat

@@ -74,7 +74,7 @@ struct StoreOptions {
   std::uint64_t write_behind_interval_ms = 3000;
 
   // The memtable size of one column family. All of them together may use 1.5 times as much.
-  std::size_t write_buffer_size_bytes = 64u << 20;
+  std::size_t memtable_size_bytes = 64u << 20;
   // Memory for applied changes that are not in RocksDB yet, including the batch being written. This
   // memory is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
@@ -82,10 +82,10 @@ struct StoreOptions {
   // Up to this data size, compactions are cheap, so the store compacts RocksDB's level 0 before
   // that level is full. Above this size, the store compacts level 0 early only if it slows down
   // reads.
-  std::uint64_t small_data_threshold_bytes = 256u << 20;
+  std::uint64_t eager_compaction_max_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
-  std::size_t reader_pool_threads = 2;
+  std::size_t key_lookup_thread_count = 2;
 
   // The RocksDB environment. Tests set it to simulate a disk.
   rocksdb::Env* env = nullptr;  // null: the real disk
@@ -154,9 +154,9 @@ template <class Open>
 // Returns LZ4 if this build of RocksDB supports it, or else no compression. Every build can read
 // uncompressed data.
 [[nodiscard]] inline rocksdb::CompressionType preferred_compression() {
-  const auto supported_types = rocksdb::GetSupportedCompressions();
-  const bool has_lz4 = std::find(supported_types.begin(), supported_types.end(),
-                                 rocksdb::kLZ4Compression) != supported_types.end();
+  const auto supported_compressions = rocksdb::GetSupportedCompressions();
+  const bool has_lz4 = std::find(supported_compressions.begin(), supported_compressions.end(),
+                                 rocksdb::kLZ4Compression) != supported_compressions.end();
   return has_lz4 ? rocksdb::kLZ4Compression : rocksdb::kNoCompression;
 }
 
@@ -185,11 +185,12 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 // space is short or many files wait for deletion. Call this function regularly.
 inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
                                       const DiskSpace& disk_space) {
-  const std::uint64_t max_trash_bytes =
+  const std::uint64_t max_pending_deletion_bytes =
       std::min<std::uint64_t>(1 << 30, disk_space.free_bytes() / 8);
-  const bool is_urgent =
-      disk_space.is_below_twice_reserve() || file_manager.GetTotalTrashSize() > max_trash_bytes;
-  file_manager.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kFileDeletionBytesPerSecond);
+  const bool should_lift_rate_limit = disk_space.is_below_twice_reserve() ||
+                                      file_manager.GetTotalTrashSize() > max_pending_deletion_bytes;
+  file_manager.SetDeleteRateBytesPerSecond(should_lift_rate_limit ? 0
+                                                                  : kFileDeletionBytesPerSecond);
 }
 
 [[nodiscard]] inline rocksdb::DBOptions make_db_options(const StoreOptions& options) {
@@ -207,13 +208,12 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
 
   // Limit the total size of all memtables (96 MB by default).
   db_options.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
-      options.write_buffer_size_bytes + options.write_buffer_size_bytes / 2);
+      options.memtable_size_bytes + options.memtable_size_bytes / 2);
   // Limit the WAL (about 48 MB by default), to bound disk space and recovery time. At the limit,
   // RocksDB flushes the memtables, which slows down syncs. The limit varies with the node id.
   // Otherwise all nodes would flush at the same time, and commits would be delayed.
-  db_options.max_total_wal_size =
-      options.write_buffer_size_bytes / 4 * 3 -
-      options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
+  db_options.max_total_wal_size = options.memtable_size_bytes / 4 * 3 -
+                                  options.node_id.value % 3 * (options.memtable_size_bytes / 16);
   // A flush, a compaction, and one more if compactions fall behind.
   db_options.max_background_jobs = 3;
   // Let Raft log writes proceed while WriteBehindFlusher writes a large batch. The cost is that a
@@ -260,7 +260,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
     ColumnFamilyIndex column_family, const StoreOptions& options,
     const std::shared_ptr<rocksdb::Cache>& block_cache) {
   rocksdb::ColumnFamilyOptions column_family_options;
-  column_family_options.write_buffer_size = options.write_buffer_size_bytes;
+  column_family_options.write_buffer_size = options.memtable_size_bytes;
   column_family_options.max_write_buffer_number = 3;
   column_family_options.target_file_size_base = 64u << 20;
   column_family_options.compaction_style = rocksdb::kCompactionStyleLevel;
@@ -305,7 +305,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions extra_shard_column_family_options(
     ColumnFamilyIndex column_family, StoreOptions options,
     const std::shared_ptr<rocksdb::Cache>& block_cache) {
-  options.write_buffer_size_bytes /= 4;
+  options.memtable_size_bytes /= 4;
   rocksdb::ColumnFamilyOptions column_family_options =
       make_column_family_options(column_family, options, block_cache);
   column_family_options.arena_block_size = 64 << 10;
@@ -324,9 +324,9 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
   const MemoryBudget budget = memory_budget(config.storage.memory_mb);
-  options.write_buffer_size_bytes = (budget.write_buffers_mb << 20) / 3 * 2;
+  options.memtable_size_bytes = (budget.write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = budget.write_behind_mb << 20;
-  options.reader_pool_threads =
+  options.key_lookup_thread_count =
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
   options.max_open_files = open_file_budget(config).store_files;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;

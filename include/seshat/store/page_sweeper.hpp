@@ -66,11 +66,11 @@ class PageSweeper {
     const ColumnFamilyMap map(database.db(), generation.column_family(), ReadTier::kDisk);
     rocksdb::WriteBatch batch;
     bool ok = !last_swept_key_by_marker_.empty() || find_garbage_markers(map);
-    collections::GarbageRows garbage{{}, true};
-    while (ok && garbage.is_complete && !last_swept_key_by_marker_.empty() &&
+    collections::GarbageRows garbage_rows{{}, true};
+    while (ok && garbage_rows.is_complete && !last_swept_key_by_marker_.empty() &&
            batch.Count() < kMaxRowsPerSweep) {
-      ok = find_next_rows_to_delete(map, kMaxRowsPerSweep - batch.Count(), garbage);
-      for (const std::string& row_key : garbage.row_keys)
+      ok = find_next_rows_to_delete(map, kMaxRowsPerSweep - batch.Count(), garbage_rows);
+      for (const std::string& row_key : garbage_rows.row_keys)
         ok = ok && batch.Delete(&generation.column_family(), row_key).ok();
     }
     if (!ok) return rocksdb::Status::Corruption("pages can't be swept");
@@ -100,19 +100,21 @@ class PageSweeper {
            Lookup::kFound;
   }
   // Finds up to `max_rows` rows to delete for the first collection in `last_swept_key_by_marker_`,
-  // and stores them in `garbage`. Returns false on a read error.
+  // and stores them in `garbage_rows`. Returns false on a read error.
   [[nodiscard]] bool find_next_rows_to_delete(const ColumnFamilyMap& map, std::size_t max_rows,
-                                              collections::GarbageRows& garbage) {
+                                              collections::GarbageRows& garbage_rows) {
     auto& [marker_key, last_swept_key] = *last_swept_key_by_marker_.begin();
     std::string unused_value;
-    garbage = {{}, true};
+    garbage_rows = {{}, true};
     // Check that the marker row still exists: moving keys to another shard may have erased the
     // marker.
     Lookup lookup = map.get(marker_key, unused_value);
     if (lookup == Lookup::kFound)
-      lookup = collections::find_garbage_rows(map, marker_key, max_rows, garbage, last_swept_key);
-    if (!garbage.row_keys.empty()) last_swept_key = garbage.row_keys.back();
-    if (garbage.is_complete) last_swept_key_by_marker_.erase(last_swept_key_by_marker_.begin());
+      lookup =
+          collections::find_garbage_rows(map, marker_key, max_rows, garbage_rows, last_swept_key);
+    if (!garbage_rows.row_keys.empty()) last_swept_key = garbage_rows.row_keys.back();
+    if (garbage_rows.is_complete)
+      last_swept_key_by_marker_.erase(last_swept_key_by_marker_.begin());
     return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
   }
 

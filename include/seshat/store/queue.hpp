@@ -67,10 +67,10 @@ class StorageWorkQueue {
     // Returns the id of each group's last write in `log_writes`. Acknowledging that id also
     // acknowledges the group's earlier writes.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_write_ids() const {
-      std::map<GroupId, std::uint64_t> last_id_by_group;
+      std::map<GroupId, std::uint64_t> last_write_id_by_group;
       for (const LogWrite& log_write : log_writes)
-        last_id_by_group[log_write.group->id] = log_write.write.id;
-      return last_id_by_group;
+        last_write_id_by_group[log_write.group->id] = log_write.write.id;
+      return last_write_id_by_group;
     }
   };
 
@@ -104,7 +104,7 @@ class StorageWorkQueue {
     update_and_wake_storage_thread([&] { is_stopping_ = true; });
   }
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
-  void drop_pending_snapshots() { snapshot_installs_.clear(); }
+  void drop_queued_snapshot_installs() { snapshot_installs_.clear(); }
 
   // Waits for work and moves it into `work_batch`. The wait ends at `deadline`, so the batch may
   // be empty. Returns false if the queue is stopped and empty.
@@ -123,10 +123,10 @@ class StorageWorkQueue {
     work_batch.log_compactions.swap(log_compactions_);
     // A snapshot must not overtake earlier log writes. So its installation stays in the queue as
     // long as its Raft group has queued log writes.
-    const auto is_for_snapshot_group = [this](const LogWrite& write) {
+    const auto blocks_snapshot_install = [this](const LogWrite& write) {
       return write.group == snapshot_installs_.front().group;
     };
-    if (!snapshot_installs_.empty() && std::ranges::none_of(log_writes_, is_for_snapshot_group)) {
+    if (!snapshot_installs_.empty() && std::ranges::none_of(log_writes_, blocks_snapshot_install)) {
       work_batch.snapshot_install = std::move(snapshot_installs_.front());
       snapshot_installs_.pop_front();
     }

@@ -94,7 +94,7 @@ class OfflineRecovery {
   [[nodiscard]] Result<void> load_group(GroupId id, std::size_t max_preload_bytes) {
     StoreGroup& group = groups_.emplace_back(GroupInfo{id}, database_, nullptr);
     if (Result<void> loaded = group.load_log_bounds(); !loaded) return loaded;
-    const OrderedMap& rows = group.data.current_generation()->blocking_disk_view();
+    const OrderedMap& rows = group.applied_data.current_generation()->blocking_disk_view();
     const auto state = detail::read_applied_state(rows, store_detail::applied_state_row_key(id));
     if (!state) return database_.unusable_data_dir_error(state.error().text);
     Result<raft::Restored> restored_log = group.load_raft_state(*state, max_preload_bytes);
@@ -177,8 +177,8 @@ inline Result<StoppedNodeSummary> OfflineRecovery::dry_run(StoreOptions options)
   const Result<RecoveryPlan> plan = recovery.make_recovery_plan();
   if (!plan) return plan.error();
   summary.losses = plan->losses;
-  std::ranges::set_intersection(plan->lagging_shards, summary.shards_without_quorum,
-                                std::back_inserter(summary.lagging_shards));
+  std::ranges::set_intersection(plan->shards_behind_shard_map, summary.shards_without_quorum,
+                                std::back_inserter(summary.shards_behind_shard_map));
   return summary;
 }
 
@@ -202,7 +202,7 @@ inline Result<StoppedNodeSummary> OfflineRecovery::recover_as_only_voter(
 
 inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOptions options) {
   Result<StoppedNodeSummary> summary = examine_data_dir(options);
-  if (!summary || !summary->has_replicas_on_lost_nodes) return summary;
+  if (!summary || !summary->has_replicas_on_leaving_nodes) return summary;
   options.node_id = summary->identity.id;
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
@@ -226,7 +226,7 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
   summary.identity = identity_;
   if (membership_) summary.membership = *membership_;
   summary.is_only_voter = is_only_voter();
-  summary.has_replicas_on_lost_nodes = !shard_map_->leaving_nodes.empty();
+  summary.has_replicas_on_leaving_nodes = !shard_map_->leaving_nodes.empty();
   for (const GroupInfo& info : all_groups_of(*shard_map_)) {
     if (info.id == kSystemGroup || !surviving_node_.groups.contains(info.id)) continue;
     const SurvivingNode::Group& group = surviving_node_.groups.at(info.id);
@@ -362,10 +362,10 @@ inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& ba
   if (batch_status.ok()) batch_status = database_.write(sync_options, batch);
   if (!batch_status.ok())
     return database_.unusable_data_dir_error("it can't be written: " + batch_status.ToString());
-  Result<void> sequence_saved =
+  Result<void> save_result =
       database_.synced_sequence_file().advance_to(database_.db().GetLatestSequenceNumber());
-  if (sequence_saved) sequence_saved = database_.synced_sequence_file().sync();
-  return sequence_saved;
+  if (save_result) save_result = database_.synced_sequence_file().sync();
+  return save_result;
 }
 
 inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan& plan,
@@ -383,7 +383,8 @@ inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan
   if (status.ok())
     status = group.log.append({0, raft::HardState{state.applied_term, {}, state.applied_index}, {}},
                               batch);
-  rocksdb::ColumnFamilyHandle* column_family = &group.data.current_generation()->column_family();
+  rocksdb::ColumnFamilyHandle* column_family =
+      &group.applied_data.current_generation()->column_family();
   for (const auto& [key, value] : rows) {
     if (status.ok())
       status = value ? batch.Put(column_family, key, *value) : batch.Delete(column_family, key);

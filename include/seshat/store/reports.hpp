@@ -43,9 +43,9 @@ class StoreEventDispatcher {
     const std::lock_guard lock(mutex_);
     if (!has_failed()) notify(*listener_);
   }
-  // Calls StoreEvents::on_batch_end() after a series of events. The lock is not taken, because the
-  // receiver may process the events during this call.
-  void end_event_batch(bool may_run_long) { listener_->on_batch_end(may_run_long); }
+  // Calls StoreEvents::on_event_batch_end() after a series of events. The lock is not taken,
+  // because the receiver may process the events during this call.
+  void end_event_batch(bool may_run_long) { listener_->on_event_batch_end(may_run_long); }
 
   // Marks the store as failed and reports `message`. Returns false, and does nothing, if the store
   // has already failed.
@@ -94,13 +94,13 @@ class StoreUsageMeter {
  public:
   // Creates a meter for `database`, which must be open.
   StoreUsageMeter(const StoreDatabase& database, const StoreGroups& groups,
-                  SharedStoreStats& counters)
-      : database_(database), groups_(groups), counters_(counters) {}
+                  SharedStoreStats& shared_stats)
+      : database_(database), groups_(groups), shared_stats_(shared_stats) {}
 
   // Measures disk and memory use, and stores the results in the counters. Only one thread may call
   // it.
   void measure() {
-    StoreMeasurements measurements = counters_.current_stats();
+    StoreMeasurements measurements = shared_stats_.current_stats();
     database_.disk_space().measure_free_space();
     measurements.free_disk_bytes = database_.disk_space().free_bytes();
     std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
@@ -113,26 +113,27 @@ class StoreUsageMeter {
     }
     measurements.live_bytes = measurements.dead_bytes = 0;
     for (StoreGroup& group : groups_) measure_group_disk_usage(group, measurements);
-    counters_.update([&](StoreMeasurements& stats) { stats = measurements; });
+    shared_stats_.update([&](StoreMeasurements& stats) { stats = measurements; });
   }
 
  private:
   void measure_group_disk_usage(StoreGroup& group, StoreMeasurements& measurements) const {
-    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    const std::shared_ptr<const DataGeneration> generation =
+        group.applied_data.current_generation();
     group.data_size_bytes = database_.column_family_size_bytes(generation->column_family());
     const std::uint64_t dead_bytes =
         std::min<std::uint64_t>(group.dead_bytes, group.data_size_bytes);
     measurements.dead_bytes += dead_bytes;
     measurements.live_bytes += group.data_size_bytes - dead_bytes;
-    std::string table_count_text;
+    std::string level_0_table_count_text;
     database_.db().GetProperty(&generation->column_family(), "rocksdb.num-files-at-level0",
-                               &table_count_text);
-    group.level_0_table_count = parse_number<std::uint64_t>(table_count_text).value_or(0);
+                               &level_0_table_count_text);
+    group.level_0_table_count = parse_number<std::uint64_t>(level_0_table_count_text).value_or(0);
   }
 
   const StoreDatabase& database_;
   const StoreGroups& groups_;
-  SharedStoreStats& counters_;
+  SharedStoreStats& shared_stats_;
 };
 
 }  // namespace seshat

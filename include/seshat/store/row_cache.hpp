@@ -58,7 +58,7 @@ class CompactRowTable {
   void put(std::uint64_t hash, std::string_view key, std::string_view value) {
     if (4 * (row_count_ + 1) > 3 * buckets_.size()) grow();
     const std::size_t bucket = find_bucket(hash, key);
-    RowBuffer& row = buckets_[bucket];
+    EncodedRow& row = buckets_[bucket];
     const std::size_t row_bytes = row_allocation_bytes(key, value);
     if (row == nullptr || row_allocation_bytes(key, value_of(row.get())) != row_bytes) {
       if (row != nullptr) free_row(row);
@@ -85,7 +85,7 @@ class CompactRowTable {
   }
 
  private:
-  using RowBuffer = std::unique_ptr<char[]>;
+  using EncodedRow = std::unique_ptr<char[]>;
   struct RowHeader {
     std::uint32_t key_size;
     std::uint32_t value_size;
@@ -124,14 +124,14 @@ class CompactRowTable {
     }
     return bucket;
   }
-  void reinsert_row(RowBuffer row) {
+  void reinsert_row(EncodedRow row) {
     const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
     const std::size_t bucket = find_bucket(hash, key_of(row.get()));
     buckets_[bucket] = std::move(row);
     hash_tags_[bucket] = hash_tag_of(hash);
   }
   // Frees `row`, and subtracts it from the row count and the memory use.
-  void free_row(RowBuffer& row) {
+  void free_row(EncodedRow& row) {
     --row_count_;
     size_bytes_ -= kRowOverheadBytes + row_allocation_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
@@ -140,12 +140,13 @@ class CompactRowTable {
   void grow() {
     const std::size_t bucket_count = std::max<std::size_t>(16, 2 * buckets_.size());
     hash_tags_.assign(bucket_count, 0);
-    for (RowBuffer& row : std::exchange(buckets_, std::vector<RowBuffer>(bucket_count))) {
+    for (EncodedRow& row : std::exchange(buckets_, std::vector<EncodedRow>(bucket_count))) {
       if (row != nullptr) reinsert_row(std::move(row));
     }
   }
 
-  std::vector<RowBuffer> buckets_;  // a hash table with open addressing; its size is a power of two
+  std::vector<EncodedRow>
+      buckets_;  // a hash table with open addressing; its size is a power of two
   // One byte of the key's hash for each element of `buckets_`. Comparing this byte first avoids
   // most key comparisons.
   std::vector<std::uint8_t> hash_tags_;
@@ -158,11 +159,11 @@ class RowCache {
  public:
   // Creates a cache of about `limit_bytes`; 0 disables it. The row `pinned_key` is never evicted to
   // make room for another row. A row is never cached if the first byte of its key
-  // is in `uncached_first_bytes`.
+  // is in `uncacheable_key_first_bytes`.
   explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
-                    std::string uncached_first_bytes = {})
+                    std::string uncacheable_key_first_bytes = {})
       : pinned_key_(pinned_key),
-        uncached_first_bytes_(std::move(uncached_first_bytes)),
+        uncacheable_key_first_bytes_(std::move(uncacheable_key_first_bytes)),
         partition_limit_bytes_(limit_bytes / kPartitionCount) {}
 
   // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
@@ -191,15 +192,15 @@ class RowCache {
   // unless a write has happened since `version_before_read`.
   void put_unless_stale(std::string_view key, std::string_view value,
                         std::uint64_t version_before_read) {
-    if (!is_cacheable_size(key.size() + value.size()) || has_uncached_prefix(key)) return;
+    if (!is_cacheable_size(key.size() + value.size()) || is_uncacheable_key(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Partition& partition = partition_of(hash);
     CompactRowTable evicted_rows;
     const std::lock_guard lock(partition.mutex);
     // Check the size again under the lock. The cache may have been disabled since the first check.
     // Writes do not update a disabled cache, so the row would go stale.
-    const bool still_fits = is_cacheable_size(key.size() + value.size());
-    if (still_fits && write_version_ == version_before_read)
+    const bool is_still_cacheable = is_cacheable_size(key.size() + value.size());
+    if (is_still_cacheable && write_version_ == version_before_read)
       put(partition, hash, key, value, evicted_rows);
   }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
@@ -209,7 +210,7 @@ class RowCache {
     ++write_version_;
     if (partition_limit_bytes_ == 0) return;
     for (const RowTable::Row& row : rows) {
-      if (has_uncached_prefix(row.key())) continue;
+      if (is_uncacheable_key(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Partition& partition = partition_of(hash);
       CompactRowTable evicted_rows;
@@ -267,8 +268,8 @@ class RowCache {
   [[nodiscard]] bool is_cacheable_size(std::size_t size_bytes) const {
     return size_bytes <= partition_limit_bytes_ / 8;
   }
-  [[nodiscard]] bool has_uncached_prefix(std::string_view key) const {
-    return !key.empty() && uncached_first_bytes_.find(key.front()) != std::string::npos;
+  [[nodiscard]] bool is_uncacheable_key(std::string_view key) const {
+    return !key.empty() && uncacheable_key_first_bytes_.find(key.front()) != std::string::npos;
   }
   // Adds a row to `partition`. The caller holds its lock. Evicted rows are moved to
   // `evicted_rows`, so that the caller can free them after unlocking.
@@ -278,10 +279,10 @@ class RowCache {
       std::swap(evicted_rows, partition.old_rows);
       if (evicted_rows.size_bytes() != 0) has_evicted_rows_.store(true, std::memory_order_relaxed);
       std::swap(partition.old_rows, partition.young_rows);
-      const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
+      const std::uint64_t pinned_key_hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
-      if (partition.old_rows.get(pinned_hash, pinned_key_, pinned_value))
-        partition.young_rows.put(pinned_hash, pinned_key_, pinned_value);
+      if (partition.old_rows.get(pinned_key_hash, pinned_key_, pinned_value))
+        partition.young_rows.put(pinned_key_hash, pinned_key_, pinned_value);
     }
     partition.young_rows.put(hash, key, value);
   }
@@ -306,7 +307,7 @@ class RowCache {
   }
 
   const std::string pinned_key_;
-  const std::string uncached_first_bytes_;
+  const std::string uncacheable_key_first_bytes_;
   std::mutex resize_mutex_;
   std::atomic<std::size_t> partition_limit_bytes_;
   // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not

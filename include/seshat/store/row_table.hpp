@@ -79,8 +79,8 @@ class RowTable {
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
     if (row_count_ == 0) return nullptr;
-    const std::uint64_t bucket_value = buckets_[find_bucket(hash, key)];
-    return bucket_value == 0 ? nullptr : &rows_[(bucket_value & kRowPositionMask) - 1];
+    const std::uint64_t hash_and_row_number = buckets_[find_bucket(hash, key)];
+    return hash_and_row_number == 0 ? nullptr : &rows_[(hash_and_row_number & kRowNumberMask) - 1];
   }
   // Looks up `key`. Returns true and sets `value` if the key has a value. Returns false if the key
   // is marked as deleted, and nullopt if the key has no row.
@@ -158,45 +158,46 @@ class RowTable {
   // Limits of the memory that clear() keeps: the number of rows, and the bytes of each row.
   static constexpr std::size_t kMaxRowsKeptForReuse = 512;
   static constexpr std::size_t kMaxReusableRowBytes = 1024;
-  static constexpr std::uint64_t kRowPositionMask = 0xffff'ffff;
+  static constexpr std::uint64_t kRowNumberMask = 0xffff'ffff;
 
   // Returns the row for `key`, and adds one if needed. Sets `was_inserted` to true if the row is
   // new. The caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
     if (2 * (row_count_ + 1) > buckets_.size()) grow();
-    std::uint64_t& bucket_value = buckets_[find_bucket(hash, key)];
-    was_inserted = bucket_value == 0;
-    if (!was_inserted) return rows_[(bucket_value & kRowPositionMask) - 1];
+    std::uint64_t& hash_and_row_number = buckets_[find_bucket(hash, key)];
+    was_inserted = hash_and_row_number == 0;
+    if (!was_inserted) return rows_[(hash_and_row_number & kRowNumberMask) - 1];
     if (row_count_ == rows_.size()) rows_.emplace_back();
     ++row_count_;
-    bucket_value = (hash & ~kRowPositionMask) | row_count_;
+    hash_and_row_number = (hash & ~kRowNumberMask) | row_count_;
     return rows_[row_count_ - 1];
   }
   // Returns the bucket that holds `key`, or the empty bucket where `key` belongs. The probing ends
   // because the table is never full.
   [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
-    const std::size_t mask = buckets_.size() - 1;
-    for (std::size_t bucket = hash & mask;; bucket = (bucket + 1) & mask) {
-      const std::uint64_t bucket_value = buckets_[bucket];
-      if (bucket_value == 0) return bucket;
-      if ((bucket_value & ~kRowPositionMask) != (hash & ~kRowPositionMask)) continue;
-      if (rows_[(bucket_value & kRowPositionMask) - 1].key() == key) return bucket;
+    const std::size_t bucket_index_mask = buckets_.size() - 1;
+    for (std::size_t bucket = hash & bucket_index_mask;;
+         bucket = (bucket + 1) & bucket_index_mask) {
+      const std::uint64_t hash_and_row_number = buckets_[bucket];
+      if (hash_and_row_number == 0) return bucket;
+      if ((hash_and_row_number & ~kRowNumberMask) != (hash & ~kRowNumberMask)) continue;
+      if (rows_[(hash_and_row_number & kRowNumberMask) - 1].key() == key) return bucket;
     }
   }
   void grow() {
     buckets_.assign(std::max(kMinBuckets, 2 * buckets_.size()), 0);
-    const std::size_t mask = buckets_.size() - 1;
+    const std::size_t bucket_index_mask = buckets_.size() - 1;
     for (std::size_t row_index = 0; row_index < row_count_; ++row_index) {
       const std::uint64_t hash = hash_of(rows_[row_index].key());
-      std::size_t bucket = hash & mask;
-      while (buckets_[bucket] != 0) bucket = (bucket + 1) & mask;
-      buckets_[bucket] = (hash & ~kRowPositionMask) | (row_index + 1);
+      std::size_t bucket = hash & bucket_index_mask;
+      while (buckets_[bucket] != 0) bucket = (bucket + 1) & bucket_index_mask;
+      buckets_[bucket] = (hash & ~kRowNumberMask) | (row_index + 1);
     }
   }
 
   std::vector<Row> rows_;  // only the first `row_count_` rows are in use
-  // Each bucket holds the upper 32 bits of the hash, then the row's position + 1. An empty bucket
-  // is 0.
+  // Each bucket holds the upper 32 bits of the hash, then the row number (its position + 1). An
+  // empty bucket is 0.
   std::vector<std::uint64_t> buckets_;
   std::size_t row_count_ = 0;
 };

@@ -64,7 +64,7 @@ namespace seshat {
 namespace store_detail {
 
 // Computes row_count, size_bytes and checksum of SnapshotMetadata.
-class SnapshotChecksum {
+class SnapshotTotals {
  public:
   void add(std::string_view key, std::string_view value) {
     encode_buffer_.clear();
@@ -74,7 +74,7 @@ class SnapshotChecksum {
     checksum_ = fnv1a(encode_buffer_, checksum_);
   }
   // Stores the row count, total size and checksum in `metadata`.
-  void copy_totals_to(SnapshotMetadata& metadata) const {
+  void copy_to(SnapshotMetadata& metadata) const {
     metadata.row_count = row_count_;
     metadata.size_bytes = size_bytes_;
     metadata.checksum = checksum_;
@@ -180,10 +180,9 @@ class CheckpointReader final : public SnapshotReader {
   // Adds a row to the checksum, unless the row was already added. After a broken connection, some
   // rows are read again.
   void add_to_checksum(std::string_view key, std::string_view value) {
-    if (!can_verify_checksum_ ||
-        (snapshot_checksum_.row_count() > 0 && key <= last_checksummed_key_))
+    if (!can_verify_checksum_ || (snapshot_totals_.row_count() > 0 && key <= last_checksummed_key_))
       return;
-    snapshot_checksum_.add(key, value);
+    snapshot_totals_.add(key, value);
     last_checksummed_key_ = key;
   }
   [[nodiscard]] Error make_error(const std::string& why) const {
@@ -195,7 +194,7 @@ class CheckpointReader final : public SnapshotReader {
   std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_read_key_
   std::string last_read_key_;
   // The checksum of all rows up to last_checksummed_key_; valid only if no rows were skipped.
-  SnapshotChecksum snapshot_checksum_;
+  SnapshotTotals snapshot_totals_;
   std::string last_checksummed_key_;
   bool can_verify_checksum_ = true;
 };
@@ -241,7 +240,7 @@ class SnapshotDirectory {
       DiskSpace& disk_space);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
   // table files. These links keep the files' disk space from being freed.
-  [[nodiscard]] bool has_snapshot_checkpoint() const {
+  [[nodiscard]] bool has_or_is_building_snapshot() const {
     const std::lock_guard lock(mutex_);
     return is_building_snapshot_ || !snapshots_.empty();
   }
@@ -379,7 +378,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   static constexpr std::uint64_t kTargetTableSizeBytes = 64 << 20;
 
   [[nodiscard]] rocksdb::Status add_row(std::string_view key, std::string_view value) {
-    snapshot_checksum_.add(key, value);
+    snapshot_totals_.add(key, value);
     rocksdb::Status status;
     if (table_writer_ != nullptr && table_writer_->FileSize() >= kTargetTableSizeBytes)
       status = finish_table_file();
@@ -400,7 +399,7 @@ class IncomingSnapshot final : public SnapshotWriter {
     return status;
   }
   [[nodiscard]] Result<void> check_against_metadata() const {
-    if (!snapshot_checksum_.matches(metadata_))
+    if (!snapshot_totals_.matches(metadata_))
       return make_error("does not match its metadata: rows are missing or wrong");
     if (encoded_applied_state_.empty()) return make_error("does not contain its log position");
     const Result<AppliedState> state = codec::decode_applied_state(encoded_applied_state_);
@@ -424,7 +423,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   rocksdb::Options options_;
   std::unique_ptr<rocksdb::SstFileWriter> table_writer_;  // null: no table has been started
   std::vector<std::string> table_paths_;
-  store_detail::SnapshotChecksum snapshot_checksum_;
+  store_detail::SnapshotTotals snapshot_totals_;
   std::string last_key_;
   std::string encoded_applied_state_;  // contains the snapshot's log position
   bool is_finished_ = false;
@@ -504,7 +503,7 @@ inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
   chunk.last_key = last_read_key_;
   chunk.is_last_chunk = !iterator_->Valid();
   if (chunk.is_last_chunk && can_verify_checksum_ &&
-      !snapshot_checksum_.matches(snapshot_->metadata)) {
+      !snapshot_totals_.matches(snapshot_->metadata)) {
     return make_error("its rows have changed since it was built");
   }
   return chunk;
@@ -551,8 +550,9 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   const Result<AppliedState> state = detail::read_applied_state(
       generation.blocking_disk_view(), store_detail::applied_state_row_key(group));
   if (!state) return state.error();
-  std::optional<SnapshotMetadata> newest = newest_snapshot_metadata(group);
-  if (newest && newest->snapshot.last_included_index == state->applied_index) return *newest;
+  std::optional<SnapshotMetadata> newest_metadata = newest_snapshot_metadata(group);
+  if (newest_metadata && newest_metadata->snapshot.last_included_index == state->applied_index)
+    return *newest_metadata;
   const Result<std::string> directory = make_temp_directory("building");
   if (!directory) return directory.error();
   const std::string column_family_name = generation.column_family().GetName();
@@ -596,14 +596,14 @@ inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
   const Result<AppliedState> state =
       detail::read_applied_state(map, store_detail::applied_state_row_key(group));
   if (!state) return state.error();
-  store_detail::SnapshotChecksum checksum;
+  store_detail::SnapshotTotals totals;
   const auto iterator = (*opened_checkpoint)->new_iterator();
   for (iterator->SeekToFirst(); iterator->Valid() && !should_stop; iterator->Next()) {
-    checksum.add(iterator->key().ToStringView(), iterator->value().ToStringView());
+    totals.add(iterator->key().ToStringView(), iterator->value().ToStringView());
   }
   if (should_stop) return Error{"no snapshot was built, because the node is stopping"};
   if (!iterator->status().ok()) return make_io_error("read", iterator->status());
-  checksum.copy_totals_to(metadata);
+  totals.copy_to(metadata);
   metadata.snapshot = store_detail::to_raft_snapshot(*state);
   metadata.created_at_ms = wall_clock_us() / 1000;
   return {};
@@ -670,19 +670,19 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +
       " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
-  std::atomic<std::uint64_t>& disk_bytes_per_kb =
+  std::atomic<std::uint64_t>& disk_bytes_per_snapshot_kb =
       disk_bytes_per_snapshot_kb_.at(metadata.group.value);
-  const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * disk_bytes_per_kb;
+  const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * disk_bytes_per_snapshot_kb;
   if (needed_bytes != 0 && needed_bytes + min_free_bytes > disk_space.free_bytes())
     return disk_full_error;
   const Result<std::string> directory = make_temp_directory("incoming");
   if (!directory) return directory.error();
-  const auto check_disk_space = [&disk_space, &disk_bytes_per_kb, min_free_bytes, disk_full_error](
-                                    std::uint64_t received_row_bytes,
-                                    std::uint64_t used_disk_bytes) -> Result<void> {
+  const auto check_disk_space = [&disk_space, &disk_bytes_per_snapshot_kb, min_free_bytes,
+                                 disk_full_error](std::uint64_t received_row_bytes,
+                                                  std::uint64_t used_disk_bytes) -> Result<void> {
     disk_space.measure_free_space();
     if (received_row_bytes == 0 || disk_space.free_bytes() >= min_free_bytes) return {};
-    disk_bytes_per_kb = used_disk_bytes * 1024 / received_row_bytes + 1;
+    disk_bytes_per_snapshot_kb = used_disk_bytes * 1024 / received_row_bytes + 1;
     return disk_full_error;
   };
   return std::shared_ptr<SnapshotWriter>(std::make_shared<IncomingSnapshot>(
@@ -692,8 +692,7 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
   const std::uint64_t used_disk_bytes =
       finished_table_bytes_ + (table_writer_ != nullptr ? table_writer_->FileSize() : 0);
-  if (Result<void> space_check =
-          check_disk_space_(snapshot_checksum_.size_bytes(), used_disk_bytes);
+  if (Result<void> space_check = check_disk_space_(snapshot_totals_.size_bytes(), used_disk_bytes);
       !space_check)
     return space_check;
   std::string_view key;

@@ -13,8 +13,8 @@ namespace seshat {
 
 // The disk use, memory use and RocksDB counters of a store, measured once a second.
 struct StoreMeasurements {
-  std::uint64_t size_bytes = 0;       // total size of RocksDB's tables and memtables
-  std::uint64_t free_disk_bytes = 0;  // free space of the file system
+  std::uint64_t rocksdb_size_bytes = 0;  // total size of RocksDB's tables and memtables
+  std::uint64_t free_disk_bytes = 0;     // free space of the file system
   // Estimated sizes of the state machines' data on disk. `live_bytes` is current data, and
   // `dead_bytes` is deleted or overwritten data.
   std::uint64_t live_bytes = 0;
@@ -27,8 +27,9 @@ struct StoreMeasurements {
   std::uint64_t write_behind_bytes = 0;
   // Counters of RocksDB
   std::uint64_t compaction_count = 0;
-  std::uint64_t write_stall_us = 0;     // how long writes had to wait for compactions
-  std::uint64_t skipped_row_count = 0;  // deleted or overwritten rows that scans have stepped over
+  std::uint64_t write_stall_us = 0;  // how long writes had to wait for compactions
+  std::uint64_t skipped_dead_row_count =
+      0;  // deleted or overwritten rows that scans have stepped over
   std::uint64_t block_cache_hits = 0;
   std::uint64_t block_cache_misses = 0;
 };
@@ -38,18 +39,18 @@ struct StoreStats : StoreMeasurements {
   std::uint64_t oldest_unsynced_write_age_ms = 0;  // age of the oldest write that is not durable
   std::uint64_t log_write_batch_count = 0;         // number of RocksDB batches with Raft log writes
   std::uint64_t wal_sync_count = 0;
-  std::uint64_t written_row_count = 0;  // number of changed rows written to RocksDB
+  std::uint64_t flushed_row_count = 0;  // number of changed rows written to RocksDB
   // Total pause in applying entries, to let compactions catch up.
   std::uint64_t apply_throttle_delay_us = 0;
   std::uint64_t log_compaction_count = 0;  // number of Raft log compactions
   // How often the disk space of deleted log entries was freed.
-  std::uint64_t log_reclaim_count = 0;
+  std::uint64_t log_space_reclaim_count = 0;
   std::uint64_t built_snapshot_count = 0;
   std::uint64_t received_snapshot_count = 0;  // counts only complete transfers
   std::uint64_t installed_snapshot_count = 0;
   std::uint64_t last_snapshot_build_duration_ms = 0;
   // How long it took to sync the log, to apply a batch of entries, and to build a snapshot.
-  Histogram sync_durations;
+  Histogram wal_sync_durations;
   Histogram apply_durations;
   Histogram snapshot_build_durations;
 };

@@ -42,7 +42,7 @@ struct StoppedNodeSummary {
   // The shards whose other members were all asked to leave the cluster.
   std::vector<GroupId> shards_without_quorum = {};
   // Whether any shard still has a replica on a node that was asked to leave.
-  bool has_replicas_on_lost_nodes = false;
+  bool has_replicas_on_leaving_nodes = false;
 
   // Positions in the Raft log of the node's data shard. With several shards, each index is the sum
   // over all shards, and the term is the highest one.
@@ -65,11 +65,11 @@ struct StoppedNodeSummary {
   std::vector<GroupLogEnd> group_log_ends = {};
 
   // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
-  // `lagging_shards`.
+  // `shards_behind_shard_map`.
   RecoveryLosses losses = {};
   // The shards in `shards_without_quorum` whose local log is provably incomplete: it lacks the last
   // entries of a key migration between shards.
-  std::vector<GroupId> lagging_shards = {};
+  std::vector<GroupId> shards_behind_shard_map = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
   [[nodiscard]] bool has_received_shard_data() const {

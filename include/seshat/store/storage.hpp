@@ -28,8 +28,8 @@
 namespace seshat {
 
 // The events that a Storage reports to its owner. The storage's threads call these functions one at
-// a time, except that on_batch_end() may overlap with other calls. An implementation should do no
-// more than pass each event to another thread.
+// a time, except that on_event_batch_end() may overlap with other calls. An implementation should
+// do no more than pass each event to another thread.
 class StoreEvents {
  public:
   virtual ~StoreEvents() = default;
@@ -53,7 +53,7 @@ class StoreEvents {
   // that made those calls, with no lock held. So the implementation may process those events here
   // and call the store. If `may_run_long` is true, the call may take a few milliseconds. Otherwise
   // it must return at once.
-  virtual void on_batch_end(bool /*may_run_long*/) {}
+  virtual void on_event_batch_end(bool /*may_run_long*/) {}
 };
 
 // The interface to a node's disk. Store implements it with RocksDB.
@@ -79,7 +79,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void set_stops_on_corruption(bool should_stop) = 0;
   // Marks the data directory as unusable, so that the node can't start from it again. The mark is
   // durable on return. Returns the reason `why`, followed by advice for the operator.
-  [[nodiscard]] virtual std::string mark_data_unusable(const std::string& why) = 0;
+  [[nodiscard]] virtual std::string mark_data_dir_unusable(const std::string& why) = 0;
 
   // ---- starting and stopping
   // Opens or creates the `groups` that are not open yet. Blocks on the disk. Any thread may call
@@ -109,9 +109,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
     on_done(nullptr);
   }
 
-  using CompactCallback = std::function<void(Result<void>)>;
+  using ReclaimCallback = std::function<void(Result<void>)>;
   // Frees the disk space of all data deleted so far, and then calls `on_done` on any thread.
-  virtual void compact(const CompactCallback& on_done) { on_done({}); }
+  virtual void reclaim_disk_space(const ReclaimCallback& on_done) { on_done({}); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
   // Returns the approximate size of the group's applied data.

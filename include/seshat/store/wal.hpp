@@ -141,9 +141,9 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   }
   // No WAL record was replayed, so the latest sequence number is the last one in the table files.
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
-  const bool is_contiguous = gap_detector.first_sequence() <= flushed_sequence + 1;
+  const bool wal_follows_tables = gap_detector.first_sequence() <= flushed_sequence + 1;
   WalCheckResult result{flushed_sequence, flushed_sequence, gap_detector.last_intact_wal_path()};
-  if (gap_detector.next_expected_sequence() != 0 && is_contiguous) {
+  if (gap_detector.next_expected_sequence() != 0 && wal_follows_tables) {
     result.last_intact_sequence =
         std::max(flushed_sequence, gap_detector.next_expected_sequence() - 1);
   }
@@ -173,7 +173,7 @@ namespace wal_detail {
 // WAL record that combines hundreds of Raft log writes.
 inline constexpr std::size_t kZeroFillAheadBytes = 256 * 1024;
 // A WAL append larger than this does not write zeros ahead.
-inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
+inline constexpr std::size_t kMaxAppendBytesForZeroFill = 128 * 1024;
 // Zero-filling of the WAL file pauses while recent appends are larger than this on average.
 inline constexpr std::size_t kBulkAppendThresholdBytes = 48 * 1024;
 inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
@@ -225,9 +225,9 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     std::uint64_t fill_offset = std::max(appended_bytes_, zero_fill_end_offset_);
     appended_bytes_ += size_bytes;
     mean_append_bytes_ =
-        (7 * mean_append_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
+        (7 * mean_append_bytes_ + std::min(size_bytes, kMaxAppendBytesForZeroFill)) / 8;
     const bool is_bulk_append =
-        size_bytes > kMaxZeroFilledAppendBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
+        size_bytes > kMaxAppendBytesForZeroFill || mean_append_bytes_ > kBulkAppendThresholdBytes;
     if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk_append || is_disk_full_)
       return Status::OK();
     const std::uint64_t fill_end_offset =
@@ -399,15 +399,15 @@ class SyncedSequenceFile {
   // Creates the file with sequence number 0. It writes a temporary file and renames it, so that
   // `path` is never incomplete.
   [[nodiscard]] static rocksdb::Status create_file(rocksdb::Env& env, const std::string& path) {
-    const std::string new_path = path + ".new";
+    const std::string temp_path = path + ".new";
     std::string content = encode_record(0);
     content.resize(kSlotSpacingBytes);
     content += encode_record(0);
     rocksdb::Status status =
-        rocksdb::WriteStringToFile(&env, content, new_path, /*should_sync=*/true);
-    if (status.ok()) status = env.RenameFile(new_path, path);
-    const std::string parent = std::filesystem::path(path).parent_path().string();
-    return status.ok() ? store_detail::sync_directory(env, parent) : status;
+        rocksdb::WriteStringToFile(&env, content, temp_path, /*should_sync=*/true);
+    if (status.ok()) status = env.RenameFile(temp_path, path);
+    const std::string parent_directory = std::filesystem::path(path).parent_path().string();
+    return status.ok() ? store_detail::sync_directory(env, parent_directory) : status;
   }
   // Reads both slots, and takes the sequence number from the newest valid one.
   [[nodiscard]] Result<void> load_newest_record() {

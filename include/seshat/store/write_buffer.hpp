@@ -62,7 +62,7 @@ class WriteBehindBuffer {
   // Returns how many batches were written from the buffer to RocksDB.
   [[nodiscard]] std::uint64_t flushed_batch_count() const { return flushed_batch_count_; }
   // Returns how many batches of applied changes were added to the buffer.
-  [[nodiscard]] std::uint64_t added_batch_count() const { return added_batch_count_; }
+  [[nodiscard]] std::uint64_t applied_batch_count() const { return applied_batch_count_; }
 
   // The changes that freeze_active_rows() has set aside to be written to RocksDB.
   struct FrozenChanges {
@@ -74,7 +74,7 @@ class WriteBehindBuffer {
   // `changes` is empty afterwards. Only the thread that applies entries may call it.
   void add_batch(RowTable& changes, Index last_index) {
     const std::lock_guard lock(mutex_);
-    ++added_batch_count_;
+    ++applied_batch_count_;
     last_applied_index_ = last_index;
     std::size_t size_bytes = active_rows_bytes_;
     for (RowTable::Row& row : changes) {
@@ -146,7 +146,7 @@ class WriteBehindBuffer {
   // These counters are incremented under the lock, so a reader that sees changed rows also sees the
   // new count.
   std::atomic<std::uint64_t> flushed_batch_count_{0};
-  std::atomic<std::uint64_t> added_batch_count_{0};
+  std::atomic<std::uint64_t> applied_batch_count_{0};
 };
 
 }  // namespace seshat

@@ -92,7 +92,7 @@ class WriteBehindFlusher {
       // Wake the storage thread, so that it computes when these changes must be written.
       callbacks_.wake_storage_thread();
     }
-    if (group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
+    if (group.applied_data.current_generation()->write_behind_buffer().active_rows_bytes() >=
         flush_threshold_bytes_)
       request_flush(group);
   }
@@ -103,7 +103,7 @@ class WriteBehindFlusher {
   // Returns whether `group` has so many unwritten changes that applying must wait. This happens if
   // the disk is slower than the clients.
   [[nodiscard]] bool is_buffer_full(const StoreGroup& group) const {
-    return group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
+    return group.applied_data.current_generation()->write_behind_buffer().active_rows_bytes() >=
            kMaxBufferToThresholdRatio * flush_threshold_bytes_;
   }
   // Waits until the write-behind buffer of `group` has room. Call on_entries_applied() first,
@@ -112,7 +112,7 @@ class WriteBehindFlusher {
   void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_memtables(group.last_batch_changed_bytes) &&
         flush_and_wait(group)) {
-      database.try_flush_memtables({&group.data.current_generation()->column_family()});
+      database.try_flush_memtables({&group.applied_data.current_generation()->column_family()});
     }
     if (!is_buffer_full(group)) return;
     std::unique_lock lock(mutex_);
@@ -252,7 +252,7 @@ inline void WriteBehindFlusher::start_flush_unless_busy(StoreDatabase& database,
   }
   group.oldest_unflushed_change_at_ns = 0;
   group.is_flush_requested = false;
-  const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+  const std::shared_ptr<const DataGeneration> generation = group.applied_data.current_generation();
   const auto frozen_changes = generation->write_behind_buffer().freeze_active_rows();
   {
     const std::lock_guard lock(mutex_);
@@ -295,7 +295,7 @@ inline void WriteBehindFlusher::schedule_page_sweep(StoreDatabase& database, Sto
   if (!group.is_sweeping_pages) return state_changed_.notify_all();
   flush_thread_.post([this, &database, &group] {
     const rocksdb::Status status =
-        group.page_sweeper.sweep_one_batch(database, *group.data.current_generation());
+        group.page_sweeper.sweep_one_batch(database, *group.applied_data.current_generation());
     if (!status.ok()) return callbacks_.on_failed(status);
     schedule_page_sweep(database, group);
   });
@@ -376,7 +376,7 @@ inline void WriteBehindFlusher::set_flushed_applied_index(StoreGroup& group, Ind
 
 inline rocksdb::Status WriteBehindFlusher::flush_on_this_thread(StoreDatabase& database,
                                                                 StoreGroup& group) {
-  const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+  const std::shared_ptr<const DataGeneration> generation = group.applied_data.current_generation();
   const auto frozen_changes = generation->write_behind_buffer().freeze_active_rows();
   if (!frozen_changes) return {};
   rocksdb::Status status = write_frozen_changes(database, *generation, *frozen_changes);

@@ -35,7 +35,7 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
   };
   add(value.data, collections::element_order_of(value.type));
   if (has_field_expiry_times(value))
-    add(field_expiry_times(value).encoded_sorted_set, collections::ElementOrder::kScore);
+    add(field_expiry_times(value).encoded_fields_by_expiry, collections::ElementOrder::kScore);
   return text;
 }
 
@@ -46,7 +46,8 @@ inline std::map<std::string, std::string> contents_of(const KeySet& keys, const 
   for (const auto& [row, bytes] : records) {
     const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
     if (!place || !databases.contains(place->storage_number)) continue;
-    const KeyUnit unit = key_unit_of(databases.at(place->storage_number), slot_of(place->key));
+    const SlotOrDatabase unit =
+        slot_or_database_of(databases.at(place->storage_number), slot_of(place->key));
     if (keys.contains(unit))
       contents[std::to_string(unit) + " " + std::string(place->key)] =
           contents_of(*codec::decode_stored_value(bytes), records);
@@ -58,7 +59,7 @@ inline std::map<std::string, std::string> contents_of(const KeySet& keys, const 
 inline void audit_move(const KeySet& keys, const Records& source, const Records& target,
                        std::uint64_t closed_at_ms) {
   AccessStateWriter guard;
-  must(guard.load_from_rows(RecordMap(source)) && guard->ownership->is_closed, "move",
+  must(guard.load_from_rows(RecordMap(source)) && guard->ownership->are_keys_closed, "move",
        "the source still serves the keys");
   must(!guard->is_locked(read_write_set_of(keys)), "move", "a key is locked");
   must(state_of(kFirstDataGroup, target).time_ms >= closed_at_ms, "move",

@@ -58,7 +58,7 @@ class Mover {
     if (random_.chance(250)) request.action = AdminAction::kReshard;
     if (random_.chance(100)) request.action = AdminAction::kCancelMoves;
     request.shard_count = static_cast<std::uint32_t>(random_.between(1, Scenario::kMostShards));
-    request.keeps_database_0 = random_.chance(150);
+    request.keeps_database_0_unsharded = random_.chance(150);
     if (Process* process = any_process()) process->administer(request, [](const CallReply&) {});
     world_.after(random_.between(50, 400) * kMillisecond, [this] { this->request(); });
   }

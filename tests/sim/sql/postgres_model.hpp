@@ -130,7 +130,7 @@ class PostgresModel final : public sql::Postgres {
     file.replace(piece.start_lsn, piece.bytes.size(), piece.bytes);
     return {};
   }
-  bool is_still_replica() override { return files_.is_replica; }
+  bool is_still_standby() override { return files_.is_replica; }
   void begin_database_copy(const CopyPlan& plan) override {
     plan_ = plan;
     source_ = nullptr;
@@ -290,14 +290,14 @@ inline void PostgresModel::finish_copy() {
   } else if (source_ == nullptr) {
     source_ = find_primary_();
     if (source_ == nullptr || source_->timeline() != plan_.timeline.number ||
-        source_->files_.is_replica != plan_.is_from_replica)
+        source_->files_.is_replica != plan_.is_source_standby)
       return fail("no primary");
     const Lsn kept = plan_.method == CopyMethod::kRewind ? divergence_from(source_->files_) : 0;
     next_ = source_->files_;
     next_.tables.replace(0, kept, files_.tables.substr(0, kept));
     next_.is_replica = true;
     source_runs_ = source_->runs_;
-    source_commit_ = plan_.is_from_replica ? 0 : source_->append('m');
+    source_commit_ = plan_.is_source_standby ? 0 : source_->append('m');
     return;
   } else if (source_->runs_ != source_runs_ || find_primary_() != source_ ||
              log_().current_timeline() != plan_.timeline) {

@@ -393,11 +393,11 @@ class Simulation {
   // ---- A majority has a copy
   void check_copies(Node& stepped) {
     const sql::WalMetadata log = stepped.process->group.view().wal_metadata;
-    if (std::tie(log.next_piece_number, log.first_piece_number, log.is_established) >
-        std::tie(log_.next_piece_number, log_.first_piece_number, log_.is_established))
+    if (std::tie(log.next_piece_number, log.first_piece_number, log.is_database_established) >
+        std::tie(log_.next_piece_number, log_.first_piece_number, log_.is_database_established))
       log_ = log;
     const Lsn end = stepped.postgres.take_acknowledged();
-    if (!log_.is_established) return;
+    if (!log_.is_database_established) return;
     const auto is_majority = [&](const auto& test) {
       const auto count = std::ranges::count_if(nodes_, [&](const Node& each) {
         return each.has_lost_files || (each.postgres.can_rebuild(log_) && test(each));

@@ -314,7 +314,7 @@ TEST_CASE("with a password, a token opens a stream, and nothing else", "[admin]"
 
 TEST_CASE("pages of other members may read events, and those of other sites may not", "[admin]") {
   Endpoint endpoint;
-  endpoint.server().set_member_addresses({"kv-2:9090"});
+  endpoint.server().set_member_http_addresses({"kv-2:9090"});
   const Browser browser = endpoint.connect();
   browser.ask("/events", "Origin: http://kv-2:9090\r\nSec-Fetch-Site: cross-site\r\n");
   CHECK_THAT(browser.receive_until("retry: 1000\n\n"),

@@ -111,15 +111,16 @@ TEST_CASE("with HTTPS, metrics may need a client certificate", "[admin]") {
   const HttpAccessRules access{{"localhost"}, "", true};
   HttpRequest request{.method = "GET", .path = "/metrics", .host = "localhost"};
   CHECK(refusal(request, access) == 403);
-  request.has_valid_certificate = true;
+  request.has_valid_client_certificate = true;
   CHECK(refusal(request, access) == 0);
   CHECK(refusal({.method = "GET", .path = "/live", .host = "localhost"}, access) == 0);
 }
 
 TEST_CASE("/live fails only while the event loop hangs", "[admin]") {
-  CHECK(show("/live", {.loop_inactive_ms = 1000}).status == 200);
-  CHECK(show("/live", {.has_loop_started = false, .loop_inactive_ms = 3'600'000}).status == 200);
-  const PageResponse hangs = show("/live", {.loop_inactive_ms = 12'000});
+  CHECK(show("/live", {.event_loop_inactive_ms = 1000}).status == 200);
+  CHECK(show("/live", {.has_event_loop_started = false, .event_loop_inactive_ms = 3'600'000})
+            .status == 200);
+  const PageResponse hangs = show("/live", {.event_loop_inactive_ms = 12'000});
   CHECK(hangs.status == 503);
   CHECK(hangs.body == "the event loop of this node has not run for 12 s\n");
 }

@@ -82,7 +82,7 @@ TEST_CASE("without control groups, or without a limit, all of the machine is the
   CHECK(limit_of({{"/proc/self/cgroup", "0::/\n"},
                   {"/proc/self/mountinfo", "a line that is too short\n" + kUnified}}) ==
         seshat::kUnlimitedMemory);
-  CHECK(seshat::machine_memory_bytes() > 0);
+  CHECK(seshat::usable_memory_bytes() > 0);
 }
 
 TEST_CASE("the shares of a node's memory are never more than it has", "[memory]") {

@@ -32,7 +32,7 @@ struct Founders {
   CallReply found() {
     for (int round = 0; round < 2; ++round) ask({&second, &third});
     InitialMemberReport report = first.make_report_for({2});
-    report.incarnations = first.node_origin().value().incarnations;
+    report.initial_member_incarnations = first.node_origin().value().initial_member_incarnations;
     return reply_with(report);
   }
 
@@ -51,7 +51,7 @@ TEST_CASE_METHOD(Founders, "founding needs the same answer of every founder twic
   ask({&second, &third});
   CHECK_FALSE(first.node_origin());
   ask({&second, &third});
-  CHECK(first.node_origin().value().incarnations.at({3}) == 23);
+  CHECK(first.node_origin().value().initial_member_incarnations.at({3}) == 23);
 }
 
 TEST_CASE_METHOD(Founders, "one founder can prevent the founding", "[founding]") {

@@ -405,7 +405,7 @@ TEST_CASE("who asks the wrong node to be let in is told whom to ask", "[changes]
   const std::string leader = std::to_string(town->leader());
   CHECK(reply.reason == "node " + leader + " leads");
   CHECK(reply.leader_addr == "node-" + leader + ":7379");
-  CHECK(reply.client_addr == "node-" + leader + ":6379");
+  CHECK(reply.leader_client_addr == "node-" + leader + ":6379");
 }
 
 TEST_CASE("without a leader nobody is let in, and that is not for ever", "[changes]") {

@@ -36,7 +36,7 @@ TEST_CASE("docs/events.md describes every kind of event") {
   for (std::string line; std::getline(lines, line);) {
     if (line.starts_with("| ")) rows += line.substr(0, line.find('|', 1));
   }
-  for (const std::string_view name : kEventNames) {
+  for (const std::string_view name : kEventKindNames) {
     INFO(name);
     CHECK(rows.find("`" + std::string(name) + "`") != std::string::npos);
   }

@@ -59,7 +59,7 @@ struct Reader final : EventSink {
   void write(EventKind kind, std::string_view line) override {
     ++count[kind];
     REQUIRE(line.starts_with("{\"time\":"));
-    REQUIRE(text(line, "kind") == event_name(kind));
+    REQUIRE(text(line, "kind") == event_kind_name(kind));
     term = number(line, "term");
     switch (kind) {
       case EventKind::kStart:
@@ -148,7 +148,7 @@ struct Reader final : EventSink {
 void check_same(const Reader& reader, const raft::Raft& raft) {
   REQUIRE(reader.term == raft.current_term().value);
   REQUIRE(reader.leader == raft.leader().value);
-  REQUIRE(reader.role == event_name(event_detail::event_kind_of(raft.role())));
+  REQUIRE(reader.role == event_kind_name(event_detail::event_kind_for_role(raft.role())));
   REQUIRE(reader.last == raft.log().last_index().value);
   REQUIRE(reader.durable == raft.durable_index().value);
   REQUIRE(reader.committed == raft.commit_index().value);
@@ -179,8 +179,8 @@ struct Watcher final : RaftListener {
             },
             reader) {}
 
-  void on_step(GroupId group, const raft::Raft& raft) override {
-    writer.on_step(group, raft);
+  void on_raft_step(GroupId group, const raft::Raft& raft) override {
+    writer.on_raft_step(group, raft);
     check_same(reader, raft);
     if (++steps % 50 != 0) return;
     writer.start_reporting_group(
@@ -210,7 +210,7 @@ struct WatchedSolo {
   }
   void step() {
     node.drain();
-    writer.on_step(kGroup, node.raft);
+    writer.on_raft_step(kGroup, node.raft);
   }
   void propose() {
     REQUIRE(node.raft.propose(node.now, raft::test::payload("x")).index != Index{});
@@ -256,7 +256,7 @@ TEST_CASE("a reader of the events knows the state of every node after every step
   }
   // Everything that a group can do has happened.
   for (std::size_t i = 0; i <= static_cast<std::size_t>(EventKind::kReceived); ++i) {
-    INFO(kEventNames[i]);
+    INFO(kEventKindNames[i]);
     CHECK(count[static_cast<EventKind>(i)] > 10);
   }
 }

@@ -335,7 +335,7 @@ TEST_CASE("nodes of two clusters do not talk, whatever their lists say", "[membe
         "node 2 belongs to cluster c2, this node to cluster c1: check addresses and data "
         "directories");
   theirs.cluster_id = "c1";
-  theirs.members_hash = 0;  // the lists may have changed since
+  theirs.bootstrap_settings_hash = 0;  // the lists may have changed since
   CHECK_FALSE(ours.why_peer_is_refused(theirs));
 }
 

@@ -41,7 +41,7 @@ TEST_CASE("after any reshard, the shards are even, and each key is in one", "[mo
   for (const std::uint32_t count : {12U, 5U, 32U, 1U, 3U}) {
     leader.run(reshard(count));
     CHECK(RoutingTable(leader.map).shards().size() == count);
-    KeyUnitBitset all;
+    SlotAndDatabaseBitset all;
     for (const GroupInfo& shard : leader.map.shards) {
       CHECK(KeySet{shard.slots}.to_bitset().count() <= kSlotCount / count + 1);
       CHECK((all & shard.owned_keys().to_bitset()).none());

@@ -74,7 +74,7 @@ TEST_CASE("a shard stays away from a node that is behind, stopping, or has forgo
   const int problem = GENERATE(0, 1, 2);
   if (problem == 0) handover.status->groups[0].applied_index = {};
   if (problem == 1) handover.status->is_stopping = true;
-  if (problem == 2) handover.status->groups[0].has_forgotten_entries = true;
+  if (problem == 2) handover.status->groups[0].has_lost_acked_entries = true;
   CHECK_FALSE(handover.begins_within(30'000, true));
 }
 

@@ -251,9 +251,9 @@ TEST_CASE("a question is answered by all connected nodes, or until the time is u
 
   cluster.loses = true;
   query_peers("who?");
-  cluster.run_for(PubSubRelay::kQueryTimeoutMs / 2);
+  cluster.run_for(PubSubRelay::kSubscriberCountTimeoutMs / 2);
   CHECK(answers.size() == 2);
-  cluster.run_for(PubSubRelay::kQueryTimeoutMs);
+  cluster.run_for(PubSubRelay::kSubscriberCountTimeoutMs);
   CHECK(answers.back().empty());
 
   cluster.is_connected = false;

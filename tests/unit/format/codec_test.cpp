@@ -83,7 +83,7 @@ ClusterMembership membership() {
   for (std::uint64_t id = 1; id <= 5; ++id) membership.members[NodeId{id}] = node_info(id);
   membership.membership_version = 7;
   membership.previous_cluster_id = std::string(32, 'b');
-  membership.sql_creator_incarnation = 77;
+  membership.sql_bootstrap_node_incarnation = 77;
   return membership;
 }
 
@@ -98,7 +98,7 @@ ShardMap shard_map() {
 Hello hello() {
   Hello hello;
   hello.cluster_id = std::string(32, 'c');
-  hello.members_hash = 0xfedcba9876543210;
+  hello.bootstrap_settings_hash = 0xfedcba9876543210;
   hello.node_id = NodeId{3};
   hello.incarnation = 42;
   hello.has_no_log_or_vote = true;

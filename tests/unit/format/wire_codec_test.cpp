@@ -145,7 +145,7 @@ class Random {
     if (one_in(4)) frame.body_chunk = text();
     for (std::uint64_t i = one_in(4) ? below(3) : 0; i > 0; --i) {
       const auto kind = static_cast<PubSubMessageKind>(below(7));
-      frame.published.push_back(
+      frame.pubsub_messages.push_back(
           {kind, number(), number(), text(), Index{number()}, GroupId{number()}});
     }
     if (one_in(2))
@@ -180,7 +180,7 @@ class Random {
     hello.min_protocol_version = 1;
     hello.max_protocol_version = 2;
     hello.cluster_id = std::string(below(65), 'c');
-    hello.members_hash = number();
+    hello.bootstrap_settings_hash = number();
     hello.node_id = NodeId{number()};
     hello.addr = "kv-3:7379";
     hello.shard_count = static_cast<std::uint32_t>(below(33));
@@ -213,7 +213,7 @@ auto with_operation(Random& random, Then then) {
   const std::string permissions = random.one_in(3) ? random.text() : "";
   operation.permissions = permissions;
   operation.database = random.number_32();
-  operation.has_waited = random.one_in(3);
+  operation.is_blocking_retry = random.one_in(3);
   for (std::uint64_t* number :
        {&operation.max_value_size_bytes, &operation.max_transaction_size_bytes,
         &operation.max_key_size_bytes, &operation.max_steps,

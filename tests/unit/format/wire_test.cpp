@@ -66,7 +66,7 @@ TEST_CASE("0, no bytes and what is absent are left out, unless asked for", "[wir
   out.flush();
   CHECK(text.empty());
   out.number(4, std::optional<std::uint64_t>(0));
-  out.bytes_element(16, "");
+  out.repeated_bytes_element(16, "");
   out.flush();
   CHECK(text == bytes_of({0x20, 0, 0x82, 1, 0}));
 }
@@ -88,7 +88,7 @@ TEST_CASE("a Size counts what a Writer writes", "[wire]") {
     out.number(1, n);
     out.number(2'000'000, std::optional<std::uint64_t>(n));
     out.bytes(15, std::string(n % 1000, 'x'));
-    out.bytes_element(16, std::string(n % 300, 'x'));
+    out.repeated_bytes_element(16, std::string(n % 300, 'x'));
     out.begin_bytes_field(17, n);
   };
   for (int shift = 0; shift < 64; ++shift) {

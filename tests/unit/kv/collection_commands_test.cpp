@@ -124,7 +124,7 @@ TEST_CASE("a change keeps the time to live, a stored result removes it",
   r.run("EXPIRE s 100");
   r.run("SUNIONSTORE s s");
   CHECK(r.run("TTL s") == ":-1");
-  CHECK(r.state.expiring_count == 1);
+  CHECK(r.state.expiring_key_count == 1);
 }
 
 TEST_CASE("lists count from both ends", "[collections][commands]") {

@@ -145,7 +145,7 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
     std::string index_row;
     build_value_row_key(number, slot_of("foo"), "foo", row);
     build_expiry_row_key(12'345, row, index_row);
-    CHECK(parse_expiry_time_ms(index_row) == 12'345);
+    CHECK(parse_row_key_expiry_ms(index_row) == 12'345);
     CHECK(expiry_to_value_row_key(index_row) == row);
     const auto place = parse_value_row_key(row);
     REQUIRE(place);
@@ -186,7 +186,7 @@ TEST_CASE("each database has its own keys, and counts them", "[databases]") {
   r.run(2, "del a");
   r.run(1, "set a 1 EX 10");
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 1, 1, 0});
-  CHECK(r.state().databases[1].expiring_count == 1);
+  CHECK(r.state().databases[1].expiring_key_count == 1);
   CHECK(r.state().key_count == 3);
 }
 
@@ -234,7 +234,7 @@ TEST_CASE("SWAPDB exchanges two databases, also database 0", "[databases]") {
   CHECK(r.run(0, "get a") == "$1 1");
   CHECK(r.run(1, "mget a b") == "*2 $1 0 $1 0");
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 2, 0, 0});
-  CHECK(database_state_of(r.state(), 0).expiring_count == 1);
+  CHECK(database_state_of(r.state(), 0).expiring_key_count == 1);
   CHECK(r.run(0, "swapdb 1 1") == "+OK");
   CHECK(r.run(0, "swapdb 1 2") == "+OK");
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 0, 2, 0});
@@ -444,7 +444,7 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   r.time_ms += 50;
   const ExpiryScanResult last = find_expired_keys(r.rows, {{}, now + 300});
   CHECK(r.apply(make_removal_operation(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
-  CHECK(r.state().expiring_count == 0);
+  CHECK(r.state().expiring_key_count == 0);
 }
 
 // ---- Readers ------------------------------------------------------------------------------------

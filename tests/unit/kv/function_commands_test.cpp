@@ -195,7 +195,7 @@ TEST_CASE("FUNCTION RESTORE REPLACE may move functions between libraries", "[fun
   Replica r;
   const auto payload_of = [](const Words& codes) {
     std::string payload;
-    for (const std::string& code : codes) backup::append_rdb_library(code, payload);
+    for (const std::string& code : codes) backup::append_rdb_function_library(code, payload);
     dump_payloads::append_footer(payload);
     return payload;
   };

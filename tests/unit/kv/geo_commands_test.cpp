@@ -100,7 +100,7 @@ TEST_CASE("a member without a place is a null array in RESP2, also in a log entr
   const auto shown = [](std::string_view resp3) {
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
-    kv::reply_resp3(resp3, find_command(kv::commands(), "geopos"), reply);
+    kv::reply_in_client_protocol(resp3, find_command(kv::commands(), "geopos"), reply);
     return bytes;
   };
   CHECK(shown("*2\r\n_\r\n*2\r\n,1.5\r\n,2\r\n") == "*2\r\n*-1\r\n*2\r\n$3\r\n1.5\r\n$1\r\n2\r\n");

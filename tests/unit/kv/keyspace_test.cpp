@@ -100,7 +100,7 @@ TEST_CASE("keys and expiring keys are counted exactly", "[keyspace]") {
   Replica1 r;
   const auto check = [&](std::uint64_t keys, std::uint64_t expiring) {
     CHECK(r.state().key_count == keys);
-    CHECK(r.state().expiring_count == expiring);
+    CHECK(r.state().expiring_key_count == expiring);
     CHECK(r.rows(kValueRowPrefix) == keys);
     CHECK(r.rows(kExpiryRowPrefix) == expiring);
   };
@@ -130,7 +130,7 @@ TEST_CASE("keys and expiring keys are counted exactly", "[keyspace]") {
   check(3, 0);
   r.run("flushall");
   CHECK(r.state().key_count == 0);
-  CHECK(r.state().expiring_count == 0);
+  CHECK(r.state().expiring_key_count == 0);
 }
 
 TEST_CASE("a key that has expired by the state's time is absent, and its rows are removed",

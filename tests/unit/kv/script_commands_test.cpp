@@ -293,8 +293,9 @@ TEST_CASE("os.clock() advances in the same way on every replica", "[scripts]") {
   Replica first, second, old;
   const std::string reply = first.run(eval);
   CHECK(reply.starts_with(':'));
-  CHECK(second.try_to_apply(eval, {.awaited = {}, .must_finish_quickly = true})->at(0).reply ==
-        reply);
+  CHECK(second.try_to_apply(eval, {.awaited_entries = {}, .must_finish_quickly = true})
+            ->at(0)
+            .reply == reply);
   old.cluster_version = ClusterVersion::k1_0;
   CHECK(old.run(eval).find("nonexistent global variable 'os'") != std::string::npos);
 }

@@ -12,7 +12,7 @@ using namespace tests;
 struct Cluster {
   void begin(std::vector<std::string_view> words = {"mset", "b", "1", "c", "2", "a", "3"}) {
     Operation operation = command_of(std::move(words));
-    operation.awaits_locks = true;
+    operation.may_wait_for_locks = true;
     coordinator.try_commit(operation, 0, answer);
   }
   void prepare() { REQUIRE(store[2].commit() + store[3].commit() == 2); }

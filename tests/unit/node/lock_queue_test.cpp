@@ -24,7 +24,7 @@ struct Leader {
   }
   void increment(std::string_view key, Answer& answer) {
     Operation operation = command_of({"incr", key});
-    operation.awaits_locks = true;
+    operation.may_wait_for_locks = true;
     queue.append_or_enqueue(operation, answer);
   }
   void update() {

@@ -43,10 +43,10 @@ struct Moving : MoveHost {
   [[nodiscard]] std::uint64_t rate_limit_mb_per_sec() const override { return 0; }
   [[nodiscard]] bool has_system_group_leader() const override { return true; }
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId) const override { return room; }
-  [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId, const KeySet&) const override {
+  [[nodiscard]] std::uint64_t estimate_move_size_bytes(GroupId, const KeySet&) const override {
     return 10'000;
   }
-  [[nodiscard]] MoveChangeRecorder& change_recorder(GroupId shard) override {
+  [[nodiscard]] MoveChangeRecorder& move_change_recorder(GroupId shard) override {
     return store[shard.value].machine.move_change_recorder();
   }
   [[nodiscard]] Index applied_index(GroupId shard) const override {
@@ -74,7 +74,7 @@ TEST_CASE_METHOD(Moving, "MoveSender copies every write, also if answers are los
   store.run(3, MoveStep{.kind = MoveStep::Kind::kFinish,
                         .move_number = 7,
                         .routing_epoch = 8,
-                        .has_moved = true});
+                        .is_move_committed = true});
   CHECK(store.number(2, "b") == -1);
   CHECK(store.number(3, "b", 8) == written);
   for (int i = 0; i < 100; ++i) CHECK(store.number(3, "{b}" + std::to_string(i), 8) == 1);
@@ -145,9 +145,10 @@ TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decis
                              {"incr", "b"})
                    .get());
   int rounds = 0;
-  run_until([&] { return store.guard_of(2).ownership->is_closed && ++rounds == 50; });
+  run_until([&] { return store.guard_of(2).ownership->are_keys_closed && ++rounds == 50; });
   CHECK(state() == State::kCopying);
-  store.run(2, StepOperation({.kind = CommitStep::Kind::kForget, .forgotten_ids = {id}}).get());
+  store.run(
+      2, StepOperation({.kind = CommitStep::Kind::kForget, .transactions_to_forget = {id}}).get());
   run_until([&] { return state() == State::kComplete; });
 }
 

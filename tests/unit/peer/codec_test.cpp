@@ -69,7 +69,7 @@ CallReply call_reply() {
   reply.status = CallStatus::kNotLeader;
   reply.reason = "ask the leader";
   reply.leader_addr = "kv-2:7379";
-  reply.client_addr = "kv-2:6379";
+  reply.leader_client_addr = "kv-2:6379";
   reply.membership = membership();
   return reply;
 }

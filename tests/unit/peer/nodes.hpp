@@ -238,7 +238,7 @@ class Recorder : public seshat::PeerEvents {
     changed_.notify_all();
   }
 
-  void on_call(CallRequest request, std::function<void(CallReply)> answer) override {
+  void on_rpc(CallRequest request, std::function<void(CallReply)> answer) override {
     const std::lock_guard lock(mutex_);
     heard_.calls.push_back(std::move(request));
     heard_.held_calls.push_back(std::move(answer));

@@ -555,7 +555,7 @@ TEST_CASE("a status reaches the peers that are up, and those that come up later"
     return status != heard.statuses.end() && status->second.disk_low;
   };
   Pair pair;
-  pair.a->peers->send_status({true});
+  pair.a->peers->set_node_status({true});
   pair.a->peers->flush();
   REQUIRE(pair.b->events.wait(low));
   const int port = pair.b->peers->port();
@@ -594,7 +594,7 @@ TEST_CASE("a stream on which nothing comes back stays up while the peer's own sa
     to_b.hold_answers();
     for (int i = 0; i < 20; ++i) {
       for (Node* node : {&a, &b}) {
-        node->peers->send_status({});
+        node->peers->set_node_status({});
         node->peers->flush();
       }
       CHECK_FALSE(goes_down(a, 100ms));

@@ -37,7 +37,7 @@ TEST_CASE("a long message is cut into parts, between which other messages go", "
     CHECK(frame->body_chunk.size() <= 8'000 / 4);
     if (frame->body_size_bytes != 0) link.push({GroupId{1}, {{1}, {2}, {1}, raft::RequestVote{}}});
     const std::optional<Frame> whole = *assembly.add_frame(*frame);
-    if (whole) received += whole->messages.empty() ? sent_text(whole->published) : "vote";
+    if (whole) received += whole->messages.empty() ? sent_text(whole->pubsub_messages) : "vote";
   }
   CHECK(received == "votec" + text + "cnext");
 }
@@ -93,34 +93,34 @@ TEST_CASE("the queue of published messages is bounded, and empty after a broken 
   std::size_t size_bytes = 0;
   const std::optional<Frame> frame = link.take_next_frame(size_bytes);
   REQUIRE(frame);
-  CHECK(sent_text(frame->published) == "cacaca");
+  CHECK(sent_text(frame->pubsub_messages) == "cacaca");
   CHECK_FALSE(link.take_next_frame(size_bytes));
 }
 
 TEST_CASE("a frame with published messages is read as it was written", "[published]") {
   Frame frame;
-  frame.published = {{PubSubMessageKind::kMessage, 0, 1, "text"},
-                     {PubSubMessageKind::kShardMessage},
-                     {PubSubMessageKind::kResumed, 77}};
+  frame.pubsub_messages = {{PubSubMessageKind::kMessage, 0, 1, "text"},
+                           {PubSubMessageKind::kShardMessage},
+                           {PubSubMessageKind::kResumed, 77}};
   std::string bytes;
   codec::encode(frame, bytes);
   const Result<Frame> read = codec::decode_frame(bytes);
   REQUIRE(read);
-  CHECK(read->published == frame.published);
+  CHECK(read->pubsub_messages == frame.pubsub_messages);
   for (std::size_t size = 1; size < bytes.size(); ++size) {  // cut off anywhere
     const Result<Frame> cut = codec::decode_frame(std::string_view(bytes).substr(0, size));
-    if (cut) CHECK(cut->published.size() < frame.published.size());
+    if (cut) CHECK(cut->pubsub_messages.size() < frame.pubsub_messages.size());
   }
 }
 
 TEST_CASE("a kind of published message that only newer nodes know is skipped", "[published]") {
   Frame frame;
-  frame.published = {{static_cast<PubSubMessageKind>(200)}, {PubSubMessageKind::kPause}};
+  frame.pubsub_messages = {{static_cast<PubSubMessageKind>(200)}, {PubSubMessageKind::kPause}};
   std::string bytes;
   codec::encode(frame, bytes);
   const Result<Frame> read = codec::decode_frame(bytes);
   REQUIRE(read);
-  CHECK(read->published == std::vector<PubSubMessage>{{PubSubMessageKind::kPause}});
+  CHECK(read->pubsub_messages == std::vector<PubSubMessage>{{PubSubMessageKind::kPause}});
 }
 
 }  // namespace seshat::published_test

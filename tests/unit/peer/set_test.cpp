@@ -46,7 +46,7 @@ bool is_down(const Heard& heard) { return !heard.downs.empty(); }
 TEST_CASE("a node that started alone dials the peers it is given, and tells them its status") {
   UnauthenticatedConnections nodes;
   CHECK(nodes.a->peers->stats().empty());
-  nodes.a->peers->send_status({.version = "0.2.0"});
+  nodes.a->peers->set_node_status({.version = "0.2.0"});
   nodes.meet();
   CHECK(nodes.b->events.wait([](const Heard& heard) { return heard.statuses.count({1}) == 1; }));
   nodes.a->peers->send(GroupId{1}, vote_request(1, 2));

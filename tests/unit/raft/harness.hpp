@@ -509,7 +509,7 @@ class Cluster {
   }
 
   void hand_out(Node& n, Ready ready) {
-    if (n.listener != nullptr) n.listener->on_step(kGroup, *n.raft);
+    if (n.listener != nullptr) n.listener->on_raft_step(kGroup, *n.raft);
     for (Message& message : ready.messages) {
       if (n.listener != nullptr) n.listener->before_message_sent(kGroup, message);
       check_promise(n, message);
@@ -595,7 +595,7 @@ class Cluster {
   // ---- Figure 3
   void check(Node& n) {
     const Raft& raft = *n.raft;
-    if (n.listener != nullptr) n.listener->on_step(kGroup, raft);
+    if (n.listener != nullptr) n.listener->on_raft_step(kGroup, raft);
     if (raft.is_leader() && leader_of_.emplace(raft.current_term(), n.config.id).second) {
       check_leader_completeness(n);
     }

@@ -305,10 +305,10 @@ TEST_CASE("a command that can't be answered now stops the script", "[script]") {
 TEST_CASE("the seed decides about random numbers", "[script]") {
   Interpreter lua;
   Limits limits;
-  limits.seed = 7;
+  limits.random_seed = 7;
   const std::string first = run(lua, "return math.random(1000000)", limits).reply;
   CHECK(run(lua, "return math.random(1000000)", limits).reply == first);
-  limits.seed = 8;
+  limits.random_seed = 8;
   CHECK(run(lua, "return math.random(1000000)", limits).reply != first);
 }
 
@@ -339,7 +339,7 @@ TEST_CASE("a function gives the same result, whether its library was just loaded
   Interpreter second;
   std::string problem;
   resp::Writer writer(problem, resp::Protocol::kResp2);
-  const Interpreter::LoadedLibrary* loaded = second.load_library("id", kBody, writer);
+  const Interpreter::CompiledCodeInfo* loaded = second.load_library("id", kBody, writer);
   REQUIRE(loaded != nullptr);
   REQUIRE(loaded->functions.size() == 1);
   const std::uint64_t steps = second.last_compile_result().steps;

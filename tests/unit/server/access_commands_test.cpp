@@ -367,7 +367,7 @@ TEST_CASE("a pause holds commands back in their order, and none is lost or done 
   CHECK(client.ask("SET k v\r\nPING\r\nCLIENT UNPAUSE") == "");
   CHECK(client.connection.is_paused());
   CHECK_FALSE(client.connection.can_process_input());
-  CHECK(client.connection.has_unanswered_request());
+  CHECK(client.connection.is_client_awaiting_reply());
   CHECK(client.go_on() == "");  // it is not over yet
   CHECK(client.connection.is_paused());
   CHECK(client.db.proposed.empty());

@@ -244,7 +244,7 @@ TEST_CASE("latency has a sample a second, of 160 seconds, and remembers the long
   for (std::uint64_t second = 2; second < 400; ++second) latency.add("command", second, 10'000);
   CHECK(events.at("command").samples.size() == LatencyMonitor::kMaxSamples);
   CHECK(events.at("command").samples.back().at_secs == 399);
-  CHECK(events.at("command").max_ms == 30);
+  CHECK(events.at("command").max_latency_ms == 30);
   CHECK(latency.reset_event_history("command"));
   CHECK_FALSE(latency.reset_event_history("command"));
 }
@@ -326,11 +326,11 @@ TEST_CASE("statistics start again where CONFIG RESETSTAT is asked for, the peak 
   stats.sample_rates_and_memory(10'000);
   const std::uint64_t peak_bytes = stats.used_memory_peak_bytes;
   CHECK(peak_bytes > 0);
-  stats.commands_processed = stats.bytes_read = stats.longest_iteration_us = 7;
+  stats.commands_processed = stats.bytes_read = stats.longest_loop_iteration_us = 7;
   stats.reset();
   CHECK(stats.commands_processed == 0);
   CHECK(stats.bytes_read == 0);
-  CHECK(stats.longest_iteration_us == 0);
+  CHECK(stats.longest_loop_iteration_us == 0);
   CHECK(stats.used_memory_peak_bytes == peak_bytes);
 }
 

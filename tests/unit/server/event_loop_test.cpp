@@ -22,7 +22,7 @@ constexpr std::uint64_t kTickMs = 1;
 
 class CountingOwner final : public EventLoop::Owner {
  public:
-  [[nodiscard]] std::uint64_t clock_ms() const override { return ++clock; }
+  [[nodiscard]] std::uint64_t read_clock_ms() const override { return ++clock; }
   void handle_pending_work() override {
     overlapped = overlapped || is_working;
     is_working = true;
@@ -30,7 +30,7 @@ class CountingOwner final : public EventLoop::Owner {
     taken += waiting.exchange(0);
     is_working = false;
   }
-  void serve_sockets() override {}
+  void handle_socket_events() override {}
   void flush() override { ++flushes; }
   void on_iteration_end(std::uint64_t) override {}
   void tick() override {

@@ -56,7 +56,7 @@ class Node final : public ConnectionHost, private InvalidationSender::Host {
   }
   void serve() {
     (void)blocked_.run_wakeups_and_timeouts(db, server.clock_ms);
-    invalidations_.send_pending(db);
+    invalidations_.send_pending_invalidations(db);
   }
   std::string got(std::uint64_t client) {
     std::string text;

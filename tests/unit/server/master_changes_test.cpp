@@ -47,7 +47,7 @@ TEST_CASE("each known name gets a message with the old and the new address", "[s
 
 TEST_CASE("clients can't make a node remember any number of names", "[sentinel]") {
   SwitchMasterAnnouncer changes;
-  changes.add_master_name(std::string(SwitchMasterAnnouncer::kMaxNameSizeBytes + 1, 'n'));
+  changes.add_master_name(std::string(SwitchMasterAnnouncer::kMaxMasterNameBytes + 1, 'n'));
   (void)lead(changes, node(1, 0));
   CHECK(lead(changes, node(2, 0)).plain_messages.empty());
   for (std::size_t i = 0; i < 2 * SwitchMasterAnnouncer::kMaxMasterNames; ++i) {

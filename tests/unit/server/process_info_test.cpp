@@ -53,14 +53,14 @@ TEST_CASE("used memory is part of the resident memory, and never above the peak"
 
 TEST_CASE("memory whose use is not known counts as fragmentation", "[info]") {
   std::string text;
-  process_info::append_memory_section(text, {.data_bytes = std::uint64_t{1} << 50});
+  process_info::append_memory_section(text, {.storage_memory_bytes = std::uint64_t{1} << 50});
   CHECK_THAT(text, ContainsSubstring("mem_fragmentation_ratio:1.00\r\n") &&
                        ContainsSubstring("mem_fragmentation_bytes:0\r\n") &&
                        ContainsSubstring("used_memory_overhead:0\r\n"));
   text.clear();
   const std::uint64_t half_bytes = seshat::process_memory_usage().anonymous_bytes / 2;
   process_info::append_memory_section(
-      text, {.startup_bytes = half_bytes / 2, .clients_bytes = half_bytes / 2});
+      text, {.startup_bytes = half_bytes / 2, .client_memory_bytes = half_bytes / 2});
   const std::string field = "mem_fragmentation_ratio:";
   const double ratio = std::stod(text.substr(text.find(field) + field.size()));
   CHECK((ratio > 1.9 && ratio < 2.5));

@@ -69,7 +69,7 @@ std::vector<TraceSpan> steps_of_request(std::string_view command, std::vector<Re
 
 std::string text_of(const TraceSpan& step) {
   return std::string(2 * step.depth, ' ') + step.name + " " + std::to_string(step.node.value) +
-         " " + std::to_string(step.begin_us) + "+" + std::to_string(step.took_us);
+         " " + std::to_string(step.begin_us) + "+" + std::to_string(step.duration_us);
 }
 
 std::vector<std::string> lines_of(const std::vector<TraceSpan>& steps) {
@@ -147,24 +147,24 @@ TEST_CASE("times that are missing or contradict each other do not break the sum"
   const std::vector<TraceSpan> steps = build_trace_spans(
       {.command = "set", .began_at_us = 100, .ended_at_us = 200}, NodeId{1}, {times});
   std::uint64_t sum_us = 0;
-  for (const TraceSpan& step : steps) sum_us += step.depth == 1 ? step.took_us : 0;
+  for (const TraceSpan& step : steps) sum_us += step.depth == 1 ? step.duration_us : 0;
   CHECK(sum_us == 100);
-  CHECK(steps.at(0).took_us == 100);
+  CHECK(steps.at(0).duration_us == 100);
 }
 
 TEST_CASE("nothing is traced by default, one in N or slow requests if set", "[traces]") {
   Node node;
   CHECK_FALSE(node.traces.is_enabled());
-  node.traces.set_sampling(3, 0);
+  node.traces.set_sampling_and_slow_threshold(3, 0);
   CHECK(node.traces.is_enabled());
   std::vector<bool> traced;
   for (int i = 0; i < 6; ++i) traced.push_back(node.run(10));
   CHECK(traced == std::vector<bool>{false, false, true, false, false, true});
-  node.traces.set_sampling(0, 5);
+  node.traces.set_sampling_and_slow_threshold(0, 5);
   CHECK(node.recorder.is_listening);
   CHECK_FALSE(node.run(4'999));
   CHECK(node.run(5'000));
-  node.traces.set_sampling(0, 0);
+  node.traces.set_sampling_and_slow_threshold(0, 0);
   CHECK_FALSE(node.traces.is_enabled());
   CHECK_FALSE(node.recorder.is_listening);
 }
@@ -180,7 +180,7 @@ TEST_CASE("a client that asks gets a trace, with the id that it was given", "[tr
 
 TEST_CASE("a peer that does not answer delays the trace of a write, but not forever", "[traces]") {
   Node node;
-  node.traces.set_sampling(1, 0);
+  node.traces.set_sampling_and_slow_threshold(1, 0);
   const TraceHandle traced = node.traces.maybe_begin_trace(0);
   raft::AppendEntries append;
   append.entries.emplace_back().index = Index{9};
@@ -203,7 +203,7 @@ TEST_CASE("a peer that does not answer delays the trace of a write, but not fore
 
 TEST_CASE("the number of samples in a second is bounded", "[traces]") {
   Node node;
-  node.traces.set_sampling(1, 0);
+  node.traces.set_sampling_and_slow_threshold(1, 0);
   std::uint64_t traced = 0;
   for (std::uint64_t i = 0; i < 2 * RequestTracer::kMaxTracesPerSecond; ++i) {
     const TraceHandle wanted = node.traces.maybe_begin_trace(0);

@@ -124,7 +124,7 @@ TEST_CASE("listen() returns whether all later changes will be reported", "[track
   reports.batch_report().add("a", Index{2});
   reports.publish_batch_report(Index{2});
   CHECK(reports.take_reports_up_to(Index{1}).empty());
-  CHECK(reports.take_reports_up_to(Index{2}).keys() == ChangedKeys::Keys{{"a", Index{2}}});
+  CHECK(reports.take_reports_up_to(Index{2}).keys() == ChangedKeys::LogIndexByKey{{"a", Index{2}}});
   CHECK(reports.take_reports_up_to(Index{2}).empty());
 }
 
@@ -137,7 +137,7 @@ TEST_CASE("nothing is reported while nobody needs it, and nothing is lost afterw
   reports.disable_reporting();
   REQUIRE(reports.enable_and_confirm_reporting());  // this batch is still reported
   reports.publish_batch_report(Index{1});
-  CHECK(reports.take_reports_up_to(Index{1}).keys() == ChangedKeys::Keys{{"a", Index{1}}});
+  CHECK(reports.take_reports_up_to(Index{1}).keys() == ChangedKeys::LogIndexByKey{{"a", Index{1}}});
 
   reports.begin_batch();
   reports.batch_report().add("b", Index{2});
@@ -158,7 +158,8 @@ TEST_CASE("changes by several entries belong to none of them", "[tracking]") {
   later.add("b", Index{6});
   later.add("c", Index{6});
   changes.add(std::move(later));
-  CHECK(changes.keys() == ChangedKeys::Keys{{"a", Index{5}}, {"b", Index{}}, {"c", Index{6}}});
+  CHECK(changes.keys() ==
+        ChangedKeys::LogIndexByKey{{"a", Index{5}}, {"b", Index{}}, {"c", Index{6}}});
 }
 
 TEST_CASE("so many changes that they need much memory count as a change of every key",

@@ -10,10 +10,10 @@ namespace {
 TEST_CASE("a user name can't imitate the warning of an early commit", "[sql]") {
   const std::string line =
       "@7|01000|client backend|WARNING:  " + std::string(kSyncRepCancelWarnings[0]);
-  CHECK(parse_log_line(line).reports_canceled_sync_wait());
-  CHECK_FALSE(parse_log_line("\t" + line).reports_canceled_sync_wait());
-  CHECK_FALSE(parse_log_line("@7|28000|client backend|FATAL:  role \"" + line)
-                  .reports_canceled_sync_wait());
+  CHECK(parse_log_line(line).reports_early_commit());
+  CHECK_FALSE(parse_log_line("\t" + line).reports_early_commit());
+  CHECK_FALSE(
+      parse_log_line("@7|28000|client backend|FATAL:  role \"" + line).reports_early_commit());
 }
 
 TEST_CASE("only a failure of recovery itself shows that a copy is damaged", "[sql]") {

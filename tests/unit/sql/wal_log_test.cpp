@@ -17,7 +17,7 @@ WalMetadata two_pieces() {
   WalMetadata log;
   log.update_after_append({0, kFirst, 1, 100, std::string(10, 'a'), TimelineStart{{kDatabase}}});
   log.update_after_append({1, kFirst, 1, 110, std::string(10, 'b')});
-  log.is_established = true;
+  log.is_database_established = true;
   return log;
 }
 WalPiece fork_at(Lsn offset) { return {2, kSecond, 2, offset, "c", TimelineStart{{kDatabase}, 1}}; }
@@ -43,7 +43,7 @@ TEST_CASE("no new database replaces one that clients have used", "[sql]") {
   WalMetadata log = two_pieces();
   const WalPiece other{2, kSecond, 1, 100, "c", TimelineStart{{kDatabase + 1}}};
   CHECK_FALSE(log.can_append(other));
-  log.is_established = false;
+  log.is_database_established = false;
   CHECK(log.can_append(other));
 }
 

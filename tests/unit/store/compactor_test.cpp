@@ -36,10 +36,10 @@ struct Rows {
   }
   [[nodiscard]] StoreGroup& group() const { return *groups.find(kData); }
   [[nodiscard]] rocksdb::ColumnFamilyHandle* family() const {
-    return &group().data.current_generation()->column_family();
+    return &group().applied_data.current_generation()->column_family();
   }
   [[nodiscard]] const OrderedMap& map() const {
-    return group().data.current_generation()->blocking_disk_view();
+    return group().applied_data.current_generation()->blocking_disk_view();
   }
 
   void put(const std::string& row, const std::string& value) const {
@@ -75,7 +75,7 @@ struct Rows {
     return *result;
   }
   [[nodiscard]] std::uint64_t skipped_rows() const {
-    return database.ticker_count(rocksdb::NUMBER_ITER_SKIP);
+    return database.rocksdb_counter(rocksdb::NUMBER_ITER_SKIP);
   }
 
   MemoryDisk disk;
@@ -258,9 +258,11 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
     rows.put(garbage, "1");
     RowTable written;
     if (number != 0) written.put(garbage, "1");  // the first one is from before a restart
-    sweeper.track_garbage_markers(*rows.group().data.current_generation(), written);
+    sweeper.track_garbage_markers(*rows.group().applied_data.current_generation(), written);
     while (sweeper.has_work())
-      REQUIRE(sweeper.sweep_one_batch(rows.database, *rows.group().data.current_generation()).ok());
+      REQUIRE(
+          sweeper.sweep_one_batch(rows.database, *rows.group().applied_data.current_generation())
+              .ok());
   }
   CHECK(rows.skipped_rows() < 1'000);
   REQUIRE(rows.compact_all());

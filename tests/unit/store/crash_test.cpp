@@ -31,13 +31,13 @@ constexpr bool kSanitized = false;
 constexpr std::array<std::uint64_t, 3> kWriteBehindMs{0, 1, 1000};
 constexpr int kSteps = 24;  // of one life: enough for flushes, with buffers of 64 KB
 
-StoreOptions options_on(rocksdb::Env& env, std::size_t write_buffer_size_bytes = 64u << 10) {
+StoreOptions options_on(rocksdb::Env& env, std::size_t memtable_size_bytes = 64u << 10) {
   StoreOptions options;
   options.data_dir = "/data/node1";
   options.node_id = NodeId{1};
   options.groups_to_open = {kGroups.begin(), kGroups.end()};
   options.block_cache_size_bytes = 1 << 20;
-  options.write_buffer_size_bytes = write_buffer_size_bytes;
+  options.memtable_size_bytes = memtable_size_bytes;
   options.env = &env;
   return options;
 }

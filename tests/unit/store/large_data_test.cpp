@@ -53,7 +53,7 @@ struct LargeStore {
   void open(StateMachine& machine) {
     StoreOptions options = options_for(dir / "data");
     options.block_cache_size_bytes = 1;
-    options.reader_pool_threads = 8;
+    options.key_lookup_thread_count = 8;
     auto opened = Store::open(options);
     REQUIRE(opened);
     store = std::move(*opened);
@@ -241,13 +241,13 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   MemoryDisk disk;
   const auto env = disk.env();
   StoreOptions options = options_for("/data", env.get());
-  options.small_data_threshold_bytes = 0;
+  options.eager_compaction_max_bytes = 0;
   StoreDatabase database(options);
   REQUIRE(database.open([](const std::string&) {}));
   StoreGroups groups;
   groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
   rocksdb::ColumnFamilyHandle& data =
-      groups.find(kData)->data.current_generation()->column_family();
+      groups.find(kData)->applied_data.current_generation()->column_family();
   rocksdb::DB& db = database.db();
   StoreCompactor compactor(database, groups, [] { return false; });
   const auto add_tables = [&](int count) {

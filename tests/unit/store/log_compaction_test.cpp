@@ -65,8 +65,8 @@ std::uint64_t bytes_in(const std::string& directory) {
 
 // The data group alone, on a real disk, in a directory of its own.
 struct OnDisk {
-  explicit OnDisk(std::size_t write_buffer_size_bytes) : options(options_for(dir / "data")) {
-    options.write_buffer_size_bytes = write_buffer_size_bytes;
+  explicit OnDisk(std::size_t memtable_size_bytes) : options(options_for(dir / "data")) {
+    options.memtable_size_bytes = memtable_size_bytes;
     open();
     store->start(listener);
   }
@@ -355,7 +355,7 @@ struct Promised {
 Promised live(MemoryDisk& disk) {
   const auto env = disk.env();
   StoreOptions options = options_for("/data", env.get());
-  options.write_buffer_size_bytes = 16 << 10;
+  options.memtable_size_bytes = 16 << 10;
   Listener listener;
   CountingMachine machine;
   auto store = Store::open(options);

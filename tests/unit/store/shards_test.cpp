@@ -49,7 +49,7 @@ struct TwoShards {
   void compact() const {
     const auto result = std::make_shared<std::promise<Result<void>>>();
     auto ended = result->get_future();
-    store->compact([result](const Result<void>& done) { result->set_value(done); });
+    store->reclaim_disk_space([result](const Result<void>& done) { result->set_value(done); });
     REQUIRE(ended.get());
   }
   // Whether RocksDB has the row, even if its database was emptied.

@@ -407,7 +407,7 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
   gate.open();
   REQUIRE(built.get_future().get());
   REQUIRE(build(*node));  // behind what waited
-  CHECK(node->stats().log_reclaim_count == 1);
+  CHECK(node->stats().log_space_reclaim_count == 1);
 }
 
 TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[store][snapshot]") {
@@ -700,7 +700,7 @@ struct Life {
 // A node that applies something, builds a snapshot, receives another and installs it, and goes on.
 Life live(MemoryDisk& disk, const Sent& sent) {
   Life life;
-  Node node(disk, {.write_buffer_size_bytes = 64u << 10});
+  Node node(disk, {.memtable_size_bytes = 64u << 10});
   const auto log = log_of(1, 20, "old", 2);
   node.append(kData, write(1, log, raft::HardState{Term{8}, NodeId{3}, Index{}}));
   life.old_applied = !disk.is_off();

@@ -382,8 +382,8 @@ TEST_CASE("writes that gather during a sync share the next one, and nobody waits
   const StoreStats stats = node->stats();
   REQUIRE(stats.wal_sync_count > 0);
   CHECK(stats.wal_sync_count <= stats.log_write_batch_count);
-  CHECK(stats.sync_durations.count() >= stats.wal_sync_count);
-  CHECK(stats.sync_durations.sum_us() >= stats.wal_sync_count * 190'000);
+  CHECK(stats.wal_sync_durations.count() >= stats.wal_sync_count);
+  CHECK(stats.wal_sync_durations.sum_us() >= stats.wal_sync_count * 190'000);
 }
 
 TEST_CASE("nothing waits for a disk that stands still", "[store]") {
@@ -498,7 +498,7 @@ TEST_CASE("a failed write or sync is reported once, and nothing is reported or t
 
 TEST_CASE("a failed flush ends the node", "[store]") {
   MemoryDisk disk;
-  Node node(disk, {.write_buffer_size_bytes = 64u << 10});
+  Node node(disk, {.memtable_size_bytes = 64u << 10});
   disk.set_hook([](DiskOperation operation, const std::string& path) {
     const bool table = operation == DiskOperation::kWrite && path.ends_with(".sst");
     return table ? rocksdb::IOStatus::NoSpace("no space left") : rocksdb::IOStatus::OK();
@@ -516,7 +516,7 @@ TEST_CASE("a failed flush ends the node", "[store]") {
 TEST_CASE("a large file that is done with leaves the disk a piece at a time", "[store]") {
   MemoryDisk disk;
   std::atomic<int> pieces = 0;
-  Node node(disk, {.write_buffer_size_bytes = 4u << 20});
+  Node node(disk, {.memtable_size_bytes = 4u << 20});
   disk.set_hook([&](DiskOperation operation, const std::string& path) {
     if (operation == DiskOperation::kSync && path.ends_with(".log.trash")) ++pieces;
     return rocksdb::IOStatus::OK();

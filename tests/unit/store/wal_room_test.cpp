@@ -22,7 +22,7 @@ using tests::DiskOperation;
 using tests::MemoryDisk;
 
 constexpr std::size_t kRoom = wal_detail::kZeroFillAheadBytes;
-constexpr std::size_t kLargest = wal_detail::kMaxZeroFilledAppendBytes;
+constexpr std::size_t kLargest = wal_detail::kMaxAppendBytesForZeroFill;
 
 // A file of RocksDB's on a disk in memory, with whatever room it gets.
 struct Opened {

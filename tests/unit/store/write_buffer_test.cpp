@@ -187,23 +187,23 @@ TEST_CASE("a key that changes again and again is written once", "[store][buffer]
   std::vector<raft::Entry> log;
   for (std::uint64_t i = 1; i <= 500; ++i) log.push_back(set(i, "a", std::string(1000, 'v')));
   node.append(kData, write(1, log));
-  const std::uint64_t before = node->stats().written_row_count;
+  const std::uint64_t before = node->stats().flushed_row_count;
   for (const raft::Entry& one : log) node.apply(kData, {one});
   REQUIRE(write_out(node));
-  CHECK(node->stats().written_row_count ==
+  CHECK(node->stats().flushed_row_count ==
         before + 2);  // the key, and where the state machine stands
 }
 
 TEST_CASE("so much that is not written does not wait for its time", "[store][buffer]") {
   MemoryDisk disk;
-  Node node(disk, {.write_buffer_size_bytes = 64 << 10, .write_behind_interval_ms = kHourMs});
+  Node node(disk, {.memtable_size_bytes = 64 << 10, .write_behind_interval_ms = kHourMs});
   std::vector<raft::Entry> log;
   for (std::uint64_t i = 1; i <= 200; ++i) {
     log.push_back(set(i, "key" + std::to_string(i), std::string(1000, 'v')));
   }
   node.append(kData, write(1, log));
   for (const raft::Entry& one : log) node.apply(kData, {one});
-  CHECK(eventually([&] { return node->stats().written_row_count >= 150; }));
+  CHECK(eventually([&] { return node->stats().flushed_row_count >= 150; }));
 }
 
 TEST_CASE("what waits is written after its time, without a further write", "[store][buffer]") {
@@ -230,10 +230,11 @@ TEST_CASE("entries whose keys are in memory are applied at once, others not at a
   Node node(disk, {.write_behind_interval_ms = kHourMs});
   const std::vector<raft::Entry> log = {set(101, "key77", "2"), set(102, "key77", "3")};
   node.append(kData, write(1, log));
-  CHECK_FALSE(node->apply_now(kData, {log[0]}, {}));  // only the disk can tell whether it is there
+  CHECK_FALSE(
+      node->try_apply_now(kData, {log[0]}, {}));  // only the disk can tell whether it is there
   CHECK(node->stats().apply_durations.count() == 0);
   node.apply(kData, {log[0]});
-  const auto outcomes = node->apply_now(kData, {log[1]}, {});
+  const auto outcomes = node->try_apply_now(kData, {log[1]}, {});
   REQUIRE(outcomes);
   CHECK(outcomes->size() == 1);
   CHECK(value_of(node->nonblocking_view(kData), "key77") == "3");
@@ -248,7 +249,7 @@ TEST_CASE("entries that are applied at once follow those of the applier in their
     const std::uint64_t index = 2 * round + 1;
     const std::string value = std::to_string(round);
     node.apply(kData, {set(index, "first", value)});
-    REQUIRE(node->apply_now(kData, {set(index + 1, "second", value)}, {}));
+    REQUIRE(node->try_apply_now(kData, {set(index + 1, "second", value)}, {}));
     REQUIRE(value_of(node->nonblocking_view(kData), "first") == value);
     REQUIRE(value_of(node->nonblocking_view(kData), "second") == value);
   }
@@ -260,11 +261,11 @@ TEST_CASE("the system group's entries, very many and large ones are left to the 
   Node node(disk);
   std::vector<raft::Entry> log;
   for (std::uint64_t i = 1; i <= 513; ++i) log.push_back(set(i, "a", "v"));
-  CHECK_FALSE(node->apply_now(kData, log, {}));
-  CHECK_FALSE(node->apply_now(kSystem, {entry(1, 1, "", raft::EntryType::kNoOp)}, {}));
+  CHECK_FALSE(node->try_apply_now(kData, log, {}));
+  CHECK_FALSE(node->try_apply_now(kSystem, {entry(1, 1, "", raft::EntryType::kNoOp)}, {}));
   log.pop_back();
-  CHECK(node->apply_now(kData, log, {}));
-  CHECK_FALSE(node->apply_now(kData, {set(513, "a", std::string(300'000, 'v'))}, {}));
+  CHECK(node->try_apply_now(kData, log, {}));
+  CHECK_FALSE(node->try_apply_now(kData, {set(513, "a", std::string(300'000, 'v'))}, {}));
 }
 
 TEST_CASE("a snapshot has all that was applied, written or not", "[store][buffer][snapshot]") {

@@ -19,7 +19,7 @@ const kProperties = [
     paper: "5.3",
     text: "A leader never overwrites or deletes entries in its log; it only appends new entries.",
     why: "Only followers remove entries, when their log conflicts with the log of the leader.",
-    code: "append_as_leader truncate_conflict",
+    code: "append_as_leader truncate_conflicting_entries",
   },
   {
     name: "Log Matching",

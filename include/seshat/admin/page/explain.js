@@ -162,7 +162,7 @@ const kKinds = {
   truncated: {
     title: e => `Node ${e.node} removed its entries from ${e.from} on`,
     paper: "5.3",
-    code: "truncate_conflict",
+    code: "truncate_conflicting_entries",
     why: () =>
       "They conflict with the log of the leader, so they were never committed. The entries of " +
       "the leader take their place.",
@@ -366,7 +366,7 @@ const kMessages = {
   TimeoutNow: {
     text: "The leader hands over: the receiver starts an election at once.",
     paper: "thesis 3.10",
-    code: "advance_transfer handle(TimeoutNow)",
+    code: "advance_leadership_transfer handle(TimeoutNow)",
   },
   InstallSnapshot: {
     text: "The leader has deleted the entries that this follower needs, and sends a snapshot.",

@@ -138,10 +138,11 @@ class ContinuousImport {
       return takeover_check;
     Result<std::vector<MasterConnection>> masters = discover_masters();
     if (!masters) return {kNotReachable, masters.error().text};
-    std::string current_fingerprint;
+    std::string source_slots_fingerprint;
     for (const MasterConnection& master : *masters)
-      current_fingerprint += master.import_scope_fingerprint;
-    if (std::exchange(last_copy_fingerprint_, current_fingerprint) != current_fingerprint &&
+      source_slots_fingerprint += master.import_scope_fingerprint;
+    if (std::exchange(last_copy_slots_fingerprint_, source_slots_fingerprint) !=
+            source_slots_fingerprint &&
         earliest_full_copy_at_ != Deadline{})
       (void)schedule_delayed_full_copy();
     if (SteadyClock::now() < earliest_full_copy_at_)
@@ -241,7 +242,7 @@ class ContinuousImport {
         if (record.type != backup::RecordType::kLibrary && !should_import_database(record.database))
           continue;
         if (is_progress_report_due(state_label))
-          report_progress(state_label, (key_count == 0 ? "0%" : rdb_progress_text()) + ", " +
+          report_progress(state_label, (key_count == 0 ? "0%" : rdb_percent_read_text()) + ", " +
                                            format_with_commas(key_count) + " keys");
         if (Result<void> result = visit(record); !result) return result;
         key_count += record.is_first_record_of_key() ? 1 : 0;
@@ -255,7 +256,7 @@ class ContinuousImport {
     return {};
   }
 
-  [[nodiscard]] std::string rdb_progress_text() const {
+  [[nodiscard]] std::string rdb_percent_read_text() const {
     std::uint64_t total_bytes = 1;
     std::uint64_t unread_bytes = 1;
     for (const auto& link : replica_links_) {
@@ -367,12 +368,12 @@ class ContinuousImport {
     if (!is_in_sync || lag_bytes >= kMaxInSyncLagBytes) {
       report_progress("catching up", lag_text, lag_bytes);
     } else if (is_progress_report_due("in sync")) {
-      const std::string unsafe_reason = source_.unsafe_to_pause_reason(masters->front());
-      report_progress(
-          "in sync",
-          lag_text + (unsafe_reason.empty() ? "; safe to switch: pause the writes, and run --finish"
-                                            : "; do not switch yet: " + unsafe_reason),
-          lag_bytes);
+      const std::string reason_not_to_pause = source_.unsafe_to_pause_reason(masters->front());
+      report_progress("in sync",
+                      lag_text + (reason_not_to_pause.empty()
+                                      ? "; safe to switch: pause the writes, and run --finish"
+                                      : "; do not switch yet: " + reason_not_to_pause),
+                      lag_bytes);
     }
     return {kDone};
   }
@@ -488,7 +489,7 @@ class ContinuousImport {
   Deadline next_master_check_at_;
   Deadline last_master_check_at_;
   // Fingerprint of the source's slot assignment when the last full copy was attempted.
-  std::string last_copy_fingerprint_;
+  std::string last_copy_slots_fingerprint_;
   Deadline earliest_full_copy_at_;
   bool has_skipped_keys_ = false;  // whether the import skipped keys of unsupported types
   // Whether another process has changed the shards' import progress records.
@@ -505,11 +506,11 @@ class ContinuousImport {
 // a paused master delays it like a write. The connections can't be used afterwards.
 inline Result<void> check_masters_paused(const std::vector<MasterConnection>& masters) {
   for (const MasterConnection& master : masters) {
-    std::string key;
-    for (int i = 0; key.empty() || slot_of(key) != master.first_slot; ++i)
-      key = "seshat-import-" + std::to_string(i);
-    if (const auto sent =
-            master.client->send_pipeline("PFCOUNT " + key + "\r\n", 0, deadline_after_ms(1000));
+    std::string probe_key;
+    for (int i = 0; probe_key.empty() || slot_of(probe_key) != master.first_slot; ++i)
+      probe_key = "seshat-import-" + std::to_string(i);
+    if (const auto sent = master.client->send_pipeline("PFCOUNT " + probe_key + "\r\n", 0,
+                                                       deadline_after_ms(1000));
         !sent)
       return sent.error();
   }
@@ -557,10 +558,10 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
   ImportSource source(options);
   Result<std::vector<MasterConnection>> masters =
       source.connect_to_masters(target.shards().front().progress.positions);
-  if (const std::string unsafe_reason =
+  if (const std::string reason_not_to_pause =
           masters ? source.unsafe_to_pause_reason(masters->front()) : "";
-      !unsafe_reason.empty())
-    return make_not_finished_error(unsafe_reason);
+      !reason_not_to_pause.empty())
+    return make_not_finished_error(reason_not_to_pause);
   if (const Result<void> paused = masters ? check_masters_paused(*masters) : masters.error();
       !paused)
     return make_not_finished_error(paused.error().text);
@@ -589,16 +590,16 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
   if (target.importing_shard_count() == 0)
     return make_refusal_outcome(
         "no import is under way: it was finished, or --follow has not copied anything yet");
-  const auto wait_unless_forced = [&] {
+  const auto catch_up_unless_forced = [&] {
     return options.is_forced ? Result<void>() : wait_until_caught_up(options, target);
   };
-  if (Result<void> caught_up = wait_unless_forced(); !caught_up)
+  if (Result<void> caught_up = catch_up_unless_forced(); !caught_up)
     return make_refusal_outcome(caught_up.error().text);
   if (options.should_verify) {
     if (CommandOutcome verify_outcome = run_verification(); verify_outcome.exit_code != kDone)
       return make_refusal_outcome(std::string(kNotFinishedErrorPrefix) +
                                   verify_outcome.error_message);
-    if (Result<void> caught_up = wait_unless_forced(); !caught_up)
+    if (Result<void> caught_up = catch_up_unless_forced(); !caught_up)
       return make_refusal_outcome(caught_up.error().text);
   }
   std::string text =
@@ -619,7 +620,7 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, records_deleted.error().text + "; repeat the command"};
     if (target.importing_shard_count() < target.shards().size()) continue;
-    if (Result<void> caught_up = wait_unless_forced(); !caught_up)
+    if (Result<void> caught_up = catch_up_unless_forced(); !caught_up)
       return make_refusal_outcome(caught_up.error().text);
   }
   if (!is_copy_complete)

@@ -88,15 +88,15 @@ inline void normalize_hpexpireat(Words& words) {
   const auto fields_keyword_it =
       std::find_if(words.begin() + 2, words.end() - 1,
                    [](std::string_view word) { return equals_ignoring_case(word, "fields"); });
-  const std::ptrdiff_t remaining_word_count = words.end() - fields_keyword_it - 2;
+  const std::ptrdiff_t max_field_count = words.end() - fields_keyword_it - 2;
   const std::ptrdiff_t field_count =
-      remaining_word_count > 0 ? parse_number<std::ptrdiff_t>(fields_keyword_it[1]).value_or(0) : 0;
-  if (field_count < 1 || field_count > remaining_word_count) return;
-  const auto fields_begin =
+      max_field_count > 0 ? parse_number<std::ptrdiff_t>(fields_keyword_it[1]).value_or(0) : 0;
+  if (field_count < 1 || field_count > max_field_count) return;
+  const auto fields_clause_begin =
       std::rotate(fields_keyword_it, fields_keyword_it + 2 + field_count, words.end());
-  std::partition(words.begin() + 2, fields_begin,
+  std::partition(words.begin() + 2, fields_clause_begin,
                  [](std::string_view word) { return equals_ignoring_case(word, "xx"); });
-  std::stable_partition(words.begin() + 2, fields_begin, [](std::string_view word) {
+  std::stable_partition(words.begin() + 2, fields_clause_begin, [](std::string_view word) {
     return resp::parse_integer(word).has_value();
   });
   if (parse_number<std::uint64_t>(words[2]) > collections::kLatestFieldExpiryTimeMs)

@@ -190,9 +190,9 @@ class ReplicaLink {
     line = receive_buffer_.substr(0, std::min(receive_buffer_.find("\r\n"), kMaxLineBytes));
     receive_buffer_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
-    const bool is_permanent = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
+    const bool is_permanent_error = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
     return check_and_save_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                                is_permanent ? kRefused : kNotReachable);
+                                is_permanent_error ? kRefused : kNotReachable);
   }
 
   // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false

@@ -65,7 +65,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<backup::RecordStats> collect_key_stats(ProgressLine& progress,
                                                               std::ostream& err) {
     backup::RecordStats record_stats;
-    for (const std::string& library_code : function_libraries_) {
+    for (const std::string& library_code : pending_function_libraries_) {
       add_to_record_stats({0, backup::RecordType::kLibrary, {}, library_code}, record_stats);
     }
     for (;;) {
@@ -78,7 +78,7 @@ class ServerKeyScanner final : public backup::RecordSource {
         if (key.is_collection) return false;
         record_stats.longest_key_bytes = std::max(record_stats.longest_key_bytes, key.name.size());
         record_stats.longest_value_bytes =
-            std::max(record_stats.longest_value_bytes, key.size_bytes);
+            std::max(record_stats.longest_value_bytes, key.string_size_bytes);
         ++record_stats.key_count;
         return true;
       });
@@ -112,9 +112,9 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] const backup::BackupInfo& info() const override { return info_; }
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
-    if (!function_libraries_.empty()) {
-      current_key_.value = std::move(function_libraries_.back());
-      function_libraries_.pop_back();
+    if (!pending_function_libraries_.empty()) {
+      current_key_.value = std::move(pending_function_libraries_.back());
+      pending_function_libraries_.pop_back();
       record = {0, backup::RecordType::kLibrary, {}, current_key_.value};
       return true;
     }
@@ -165,7 +165,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   // A key of the source server, with its metadata and, once fetched, its value.
   struct ScannedKey {
     std::string name;
-    std::size_t size_bytes = 0;
+    std::size_t string_size_bytes = 0;
     std::optional<std::uint64_t> expires_at_ms;
     bool is_collection = false;
     std::string value;  // the string, or a collection's DUMP payload; set by fetch_value_batch()
@@ -174,11 +174,11 @@ class ServerKeyScanner final : public backup::RecordSource {
   struct DumpParser {
     explicit DumpParser(std::string_view value)
         : input(backup::RdbInput::make_memory_reader(value)),
-          element_reader(input, input.read_byte(), backup::dump_payload_version(value)) {}
+          element_reader(input, input.read_byte(), backup::dump_payload_rdb_version(value)) {}
     backup::RdbInput input;
     backup::RdbElementReader element_reader;
   };
-  static constexpr std::size_t kMaxFetchBytes = 16 << 20;
+  static constexpr std::size_t kMaxFetchBatchBytes = 16 << 20;
   static constexpr std::int64_t kTtlOfMissingKey = -2;  // as returned by PTTL
 
   [[nodiscard]] Error make_read_error(const std::string& reason) const {
@@ -214,9 +214,9 @@ class ServerKeyScanner final : public backup::RecordSource {
   // Ends the scan, and fails if slots have moved since the scan began. A key would be missed if it
   // moved to a master that was already scanned.
   [[nodiscard]] Result<bool> finish_scan() {
-    const Result<std::vector<MasterConnection>> current_masters = source_.connect_to_masters();
-    if (!current_masters) return current_masters.error();
-    if (std::ranges::equal(*current_masters, masters_, {},
+    const Result<std::vector<MasterConnection>> masters_after_scan = source_.connect_to_masters();
+    if (!masters_after_scan) return masters_after_scan.error();
+    if (std::ranges::equal(*masters_after_scan, masters_, {},
                            &MasterConnection::import_scope_fingerprint,
                            &MasterConnection::import_scope_fingerprint))
       return end_of_input_result();
@@ -233,13 +233,13 @@ class ServerKeyScanner final : public backup::RecordSource {
     const bool supports_functions = !reply->text.starts_with("ERR unknown command");
     if (reply->kind == resp::Kind::kError && supports_functions) function_list_error_ = reply->text;
     for (const resp::Value& library : reply->elements) {
-      function_libraries_.push_back(detail::field_as_text(library, "library_code"));
+      pending_function_libraries_.push_back(detail::field_as_text(library, "library_code"));
     }
     return {};
   }
 
   // Sends `command key` for each of `keys` in one pipeline, and returns the replies.
-  [[nodiscard]] Result<std::vector<resp::Value>> request_for_each_key(
+  [[nodiscard]] Result<std::vector<resp::Value>> call_for_each_key(
       const std::vector<std::string>& keys, std::string_view command) {
     std::string requests;
     for (const std::string& key : keys) resp::append_command(requests, {command, key});
@@ -253,10 +253,10 @@ class ServerKeyScanner final : public backup::RecordSource {
   // (PTTL), so their expiry times come out slightly late.
   [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
-    Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
+    Result<std::vector<resp::Value>> replies = call_for_each_key(keys, "PEXPIRETIME");
     std::int64_t ttl_base_time_ms = 0;
     if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
-      replies = request_for_each_key(keys, "PTTL");
+      replies = call_for_each_key(keys, "PTTL");
       ttl_base_time_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
     }
     if (!replies) return replies.error();
@@ -287,9 +287,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     }
     if (selected_database_by_master_[source_databases_[current_database_index_].master_index] !=
         current_database()) {
-      const Result<resp::Value> selected =
+      const Result<resp::Value> select_reply =
           call_current_master({"SELECT", std::to_string(current_database())});
-      if (!selected) return selected.error();
+      if (!select_reply) return select_reply.error();
       selected_database_by_master_[source_databases_[current_database_index_].master_index] =
           current_database();
     }
@@ -298,9 +298,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     if (page->elements.size() != 2) return make_read_error("the reply to SCAN is invalid");
     std::vector<std::string> key_names;
     for (const resp::Value& name : page->elements[1].elements) key_names.push_back(name.text);
-    const auto strlen_replies = request_for_each_key(key_names, "STRLEN");
+    const auto strlen_replies = call_for_each_key(key_names, "STRLEN");
     if (!strlen_replies) return strlen_replies.error();
-    const auto type_replies = request_for_each_key(key_names, "TYPE");
+    const auto type_replies = call_for_each_key(key_names, "TYPE");
     if (!type_replies) return type_replies.error();
     const auto expiry_times_ms = fetch_expiry_times(key_names);
     if (!expiry_times_ms) return expiry_times_ms.error();
@@ -323,8 +323,9 @@ class ServerKeyScanner final : public backup::RecordSource {
         }
       }
       if (expires_at_ms != kTtlOfMissingKey) {
-        const auto size_bytes = is_string ? static_cast<std::size_t>(strlen_reply.integer) : 0;
-        unfetched_keys_.push_back({std::move(key_names[i]), size_bytes, {}, !is_string, {}});
+        const auto string_size_bytes =
+            is_string ? static_cast<std::size_t>(strlen_reply.integer) : 0;
+        unfetched_keys_.push_back({std::move(key_names[i]), string_size_bytes, {}, !is_string, {}});
         if (expires_at_ms >= 0) {
           unfetched_keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
         }
@@ -338,7 +339,8 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<void> fetch_value_batch() {
     std::vector<ScannedKey> keys;
     std::string requests;
-    for (std::size_t batch_bytes = 0; !unfetched_keys_.empty() && batch_bytes < kMaxFetchBytes;) {
+    for (std::size_t batch_bytes = 0;
+         !unfetched_keys_.empty() && batch_bytes < kMaxFetchBatchBytes;) {
       ScannedKey key = std::move(unfetched_keys_.back());
       unfetched_keys_.pop_back();
       // Fetch a collection in a batch of its own, because its size is not known in advance.
@@ -346,7 +348,7 @@ class ServerKeyScanner final : public backup::RecordSource {
         unfetched_keys_.push_back(std::move(key));
         break;
       }
-      batch_bytes += key.is_collection ? kMaxFetchBytes : key.size_bytes;
+      batch_bytes += key.is_collection ? kMaxFetchBatchBytes : key.string_size_bytes;
       resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
       keys.push_back(std::move(key));
     }
@@ -384,7 +386,7 @@ class ServerKeyScanner final : public backup::RecordSource {
       const auto rdb_type =
           static_cast<std::uint8_t>(current_key_.value.empty() ? 0 : current_key_.value[0]);
       if (!backup::RdbElementReader::collection_type_of(
-              rdb_type, backup::dump_payload_version(current_key_.value))) {
+              rdb_type, backup::dump_payload_rdb_version(current_key_.value))) {
         unsupported_key_counts_.add("encoding " + std::to_string(rdb_type), current_key_.name);
         continue;
       }
@@ -416,7 +418,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   std::vector<MasterConnection> masters_;
   backup::BackupInfo info_;
   std::string source_run_id_;
-  std::vector<std::string> function_libraries_;  // libraries that next() has yet to return
+  std::vector<std::string> pending_function_libraries_;  // libraries that next() has yet to return
   std::string function_list_error_;
   std::vector<SourceDatabase> source_databases_;  // the databases to scan; at least one
   // Index into `source_databases_`.

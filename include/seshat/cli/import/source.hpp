@@ -33,9 +33,9 @@ namespace detail {
 // Returns the value of the line "name:value" in a reply of INFO, or an empty string if the line is
 // missing.
 inline std::string parse_info_field(const std::string& info, const std::string& name) {
-  const std::size_t field_at = info.find("\n" + name + ":");
-  if (field_at == std::string::npos) return {};
-  const std::size_t value_begin = field_at + name.size() + 2;
+  const std::size_t field_offset = info.find("\n" + name + ":");
+  if (field_offset == std::string::npos) return {};
+  const std::size_t value_begin = field_offset + name.size() + 2;
   return info.substr(value_begin,
                      std::min(info.find_first_of("\r\n", value_begin), info.size()) - value_begin);
 }
@@ -105,10 +105,12 @@ struct ReplicationPosition {
   // an older RDB file, because a new copy would then lose data. The master's replication backlog
   // tells the two cases apart: a restart empties it, but a failover does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
-    const std::uint64_t previous_history_end = master.info_field_as_number("second_repl_offset");
-    const bool has_lost_writes =
-        replication_id == master.info_field("master_replid2") && offset >= previous_history_end &&
-        master.info_field_as_number("repl_backlog_first_byte_offset") >= previous_history_end;
+    const std::uint64_t previous_history_end_offset =
+        master.info_field_as_number("second_repl_offset");
+    const bool has_lost_writes = replication_id == master.info_field("master_replid2") &&
+                                 offset >= previous_history_end_offset &&
+                                 master.info_field_as_number("repl_backlog_first_byte_offset") >=
+                                     previous_history_end_offset;
     return master.has_replication_id(replication_id) && !has_lost_writes;
   }
   friend bool operator==(const ReplicationPosition&, const ReplicationPosition&) = default;
@@ -129,9 +131,10 @@ class ImportSource {
     const ServerUrl& url = options_.source_url;
     MasterConnection server{address, std::make_unique<Client>()};
     if (url.uses_tls) {
-      const Result<void> tls_enabled = server.client->enable_tls(
+      const Result<void> tls_setup_result = server.client->enable_tls(
           options_.source_tls_files, detail::expected_certificate_host(address));
-      if (!tls_enabled) return detail::CommandOutcome{kBadUsage, tls_enabled.error().text};
+      if (!tls_setup_result)
+        return detail::CommandOutcome{kBadUsage, tls_setup_result.error().text};
     }
     const LoginOptions login{.password = url.password,
                              .user = url.user.empty() ? "default" : url.user,
@@ -180,12 +183,12 @@ class ImportSource {
       auto server = connect(known_addresses_[i]);
       Result<std::vector<MasterConnection>> masters =
           server ? discover_masters_via(*std::move(server)) : Error{server.error().error_message};
-      const auto has_matching_master = [&](const ReplicationPosition& position) {
+      const auto can_recopy_from_any_master = [&](const ReplicationPosition& position) {
         return std::ranges::any_of(*masters, [&](const MasterConnection& master) {
           return position.is_safe_to_recopy_from(master);
         });
       };
-      if (masters && std::ranges::all_of(applied_positions, has_matching_master)) {
+      if (masters && std::ranges::all_of(applied_positions, can_recopy_from_any_master)) {
         std::swap(known_addresses_.front(), known_addresses_[i]);
         return masters;
       }
@@ -209,17 +212,17 @@ class ImportSource {
       return "can't tell whether Sentinel watches it: " + subscriber_counts.error().text;
     if (subscriber_counts->elements.size() < 2 || subscriber_counts->elements[1].integer == 0)
       return {};
-    const std::string sentinel_message = "Sentinel watches " + master.address_text();
+    const std::string sentinel_warning_prefix = "Sentinel watches " + master.address_text();
     const std::vector<HostPort> replicas = replica_addresses(master);
     if (replicas.empty())
-      return sentinel_message +
+      return sentinel_warning_prefix +
              ", which has no replica, so one may have taken over. Name the current master, or stop "
              "the Sentinels";
     for (const HostPort& address : replicas) {
       if (const auto replica = connect(address);
           replica && replica->info_field("slave_priority") == "0")
         continue;
-      return sentinel_message + ", and would promote " +
+      return sentinel_warning_prefix + ", and would promote " +
              join_host_port(address.host, address.port) +
              " during the pause. Before it, run CONFIG SET replica-priority 0 on each replica";
     }
@@ -299,10 +302,10 @@ class ImportSource {
       }
     }
     std::vector<MasterConnection> masters;
-    std::int64_t last_slot = -1;
+    std::int64_t last_covered_slot = -1;
     for (const auto& [range, address] : master_by_slot_range) {
-      if (last_slot >= kSlotCount || range.first != last_slot + 1) break;
-      last_slot = range.second;
+      if (last_covered_slot >= kSlotCount || range.first != last_covered_slot + 1) break;
+      last_covered_slot = range.second;
       auto master = std::ranges::find(masters, address, &MasterConnection::address);
       if (master == masters.end()) {
         Result<MasterConnection> slot_owner = connect_to_slot_owner(address);
@@ -314,7 +317,7 @@ class ImportSource {
           to_padded_hex(fnv1a(master->import_scope_fingerprint + std::to_string(range.first) + "-" +
                               std::to_string(range.second)));
     }
-    if (last_slot == kSlotCount - 1) return masters;
+    if (last_covered_slot == kSlotCount - 1) return masters;
     return Error{node.address_text() +
                  " knows no master for some slots: see redis-cli --cluster check"};
   }
@@ -326,10 +329,11 @@ class ImportSource {
     if (!master) return Error{master.error().error_message + "; it is a master of the cluster"};
     if (master->info_field("role") != "master")
       return Error{master->address_text() + " is no longer a master"};
-    const Result<resp::Value> nodes = master->call({"CLUSTER", "NODES"}, request_timeout_ms_);
-    if (!nodes) return nodes.error();
-    if (nodes->text.find("->-") == std::string::npos &&
-        nodes->text.find("-<-") == std::string::npos)
+    const Result<resp::Value> cluster_nodes_reply =
+        master->call({"CLUSTER", "NODES"}, request_timeout_ms_);
+    if (!cluster_nodes_reply) return cluster_nodes_reply.error();
+    if (cluster_nodes_reply->text.find("->-") == std::string::npos &&
+        cluster_nodes_reply->text.find("-<-") == std::string::npos)
       return *std::move(master);
     return Error{"slots of " + master->address_text() +
                  " are being moved: wait until that has ended"};

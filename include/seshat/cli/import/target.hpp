@@ -62,11 +62,11 @@ struct ImportProgress {
   [[nodiscard]] static ImportProgress parse(const std::string& text) {
     ImportProgress progress{text.starts_with("following "), {}};
     std::istringstream in(text);
-    std::string word;
+    std::string batch_id_word;
     for (int prefix_word_count = text.starts_with("failed ") ? 3 : 2; prefix_word_count > 0;
          --prefix_word_count)
-      in >> word;
-    progress.has_skipped_data = word.ends_with("+gaps");
+      in >> batch_id_word;
+    progress.has_skipped_data = batch_id_word.ends_with("+gaps");
     for (ReplicationPosition position; in >> position.import_scope_fingerprint >>
                                        position.replication_id >> position.offset >>
                                        position.database;)
@@ -238,9 +238,9 @@ class ImportTarget {
       for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue_for_shard(i, args, origin);
       return {};
     }
-    const std::string_view problem =
+    const std::string_view cross_shard_error =
         key_scope::find_cross_shard_error(command, args, database != 0);
-    if (!problem.empty()) return Error{std::string(problem.substr(4))};
+    if (!cross_shard_error.empty()) return Error{std::string(cross_shard_error.substr(4))};
     return database != 0 ? queue_for_shard(database_shard_entry->second, args, origin)
                          : queue_for_owning_shards(command, args, origin);
   }
@@ -334,9 +334,10 @@ class ImportTarget {
     for (auto& [shard_index, shard_words] : words_by_shard) {
       const std::string key_count_text = std::to_string(shard_words.size() / 2);
       if (has_pair_count_argument) {
-        const Args options = args.subspan(movable_key_positions(command.keys, args).second);
+        const Args trailing_options =
+            args.subspan(movable_key_positions(command.keys, args).second);
         shard_words.insert(shard_words.begin() + 1, key_count_text);
-        shard_words.insert(shard_words.end(), options.begin(), options.end());
+        shard_words.insert(shard_words.end(), trailing_options.begin(), trailing_options.end());
       }
       if (Result<void> queued = queue_for_shard(shard_index, shard_words, origin); !queued)
         return queued;
@@ -352,22 +353,22 @@ class ImportTarget {
     if (origin.replication_offset != 0 &&
         origin.replication_offset <= shard.progress.positions[origin.master_index].offset)
       return {};
-    QueuedCommand queued{{}, args.size() + 2, origin.replication_offset, origin.database};
-    resp::Writer out(queued.encoded_arguments, resp::Protocol::kResp2);
+    QueuedCommand queued_command{{}, args.size() + 2, origin.replication_offset, origin.database};
+    resp::Writer out(queued_command.encoded_arguments, resp::Protocol::kResp2);
     out.bulk(std::to_string(target_database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
     const std::size_t min_request_bytes =
-        queued.encoded_arguments.size() + 3 * shard.serialized_progress.size();
+        queued_command.encoded_arguments.size() + 3 * shard.serialized_progress.size();
     if (min_request_bytes > limits_.max_request_size_bytes)
       return Error{"it needs limits.max_request_size_bytes = " + std::to_string(min_request_bytes) +
                    " or more"};
-    if (queued.argument_count + kBatchHeaderArgumentCount >
+    if (queued_command.argument_count + kBatchHeaderArgumentCount >
         resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
       return Error{"it has too many arguments for limits.max_request_size_bytes"};
     ++queued_command_count_;
-    queued_bytes_ += queued.encoded_arguments.size();
-    shard.queue.push_back(std::move(queued));
+    queued_bytes_ += queued_command.encoded_arguments.size();
+    shard.queue.push_back(std::move(queued_command));
     return {};
   }
 
@@ -427,9 +428,9 @@ class ImportTarget {
     std::string text = detail::error_text_for_user(error, {});
     if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
     if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
-    const QueuedCommand& queued = shard.queue.front();
-    const std::string request =
-        "*" + std::to_string(queued.argument_count) + "\r\n" + queued.encoded_arguments;
+    const QueuedCommand& queued_command = shard.queue.front();
+    const std::string request = "*" + std::to_string(queued_command.argument_count) + "\r\n" +
+                                queued_command.encoded_arguments;
     resp::RequestParser parser(resp::Limits::none());
     (void)parser.parse(request);
     return {describe_write(parser.args().subspan(2)) + " can't be applied: " + text +

@@ -75,13 +75,14 @@ class KeyspaceComparison {
     if (!temp_file_write_result_) return temp_file_write_result_.error();
     Differences differences;
     for (auto& [temp_file, write_buffer] : digest_buckets_) {
-      std::string bytes(temp_file.size_bytes(), '\0');
-      if (const auto read_result = temp_file.read(bytes.data(), bytes.size()); !read_result)
+      std::string bucket_contents(temp_file.size_bytes(), '\0');
+      if (const auto read_result = temp_file.read(bucket_contents.data(), bucket_contents.size());
+          !read_result)
         return read_result.error();
-      bytes += write_buffer;
+      bucket_contents += write_buffer;
       std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>>
           digests_by_name;
-      for (backup::ByteCursor in(bytes); !in.is_at_end() && !in.is_damaged();) {
+      for (backup::ByteCursor in(bucket_contents); !in.is_at_end() && !in.is_damaged();) {
         auto& expiry_and_digest_by_side = digests_by_name[in.read_bytes(in.read_varint())];
         auto& [expires_at_ms, digest] = expiry_and_digest_by_side.at(in.read_varint());
         expires_at_ms = in.read_varint();

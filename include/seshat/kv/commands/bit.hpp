@@ -87,18 +87,20 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
   return std::nullopt;
 }
 
-// Calls visit(data, bits, base_bit) for each chunk of `range`. Stops if `visit` returns false.
-// `base_bit` is the chunk's bit offset in the string, and `bits` is the range to examine
-// within `data`.
+// Calls visit(data, bits, chunk_offset_bits) for each chunk of `range`. Stops if `visit` returns
+// false. `chunk_offset_bits` is the chunk's offset in the string, and `bits` is the range to
+// examine within `data`.
 template <class Visit>
 void for_each_bit_chunk(String& bitmap, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
   for (std::uint64_t first = range.first; first < range.end;) {
-    const std::uint64_t base_bit = first / 8 * 8;
+    const std::uint64_t chunk_offset_bits = first / 8 * 8;
     const std::uint64_t end = std::min(range.end, (first / kChunkBits + 1) * kChunkBits);
-    const std::string_view data = bitmap.read(base_bit / 8, (end - base_bit + 7) / 8);
+    const std::string_view data =
+        bitmap.read(chunk_offset_bits / 8, (end - chunk_offset_bits + 7) / 8);
     if (bitmap.read_status() != Lookup::kFound ||
-        !visit(data, BitRange{first - base_bit, end - base_bit}, base_bit))
+        !visit(data, BitRange{first - chunk_offset_bits, end - chunk_offset_bits},
+               chunk_offset_bits))
       return;
     first = end;
   }
@@ -110,12 +112,12 @@ void for_each_bit_chunk(String& bitmap, BitRange range, Visit visit) {
 // writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp::Writer& reply,
                                                      std::int64_t field_width_bits = 0) {
-  const bool is_field_index = field_width_bits > 0 && text.starts_with('#');
-  const auto number = resp::parse_integer(text.substr(is_field_index ? 1 : 0));
+  const bool is_in_field_widths = field_width_bits > 0 && text.starts_with('#');
+  const auto number = resp::parse_integer(text.substr(is_in_field_widths ? 1 : 0));
   std::int64_t bit_offset = 0;
   const bool is_malformed =
       !number ||
-      __builtin_mul_overflow(*number, is_field_index ? field_width_bits : 1, &bit_offset);
+      __builtin_mul_overflow(*number, is_in_field_widths ? field_width_bits : 1, &bit_offset);
   constexpr auto kMaxStringBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
   if (!is_malformed && bit_offset >= 0 && bit_offset / 8 < kMaxStringBytes) {
     return static_cast<std::uint64_t>(bit_offset);
@@ -128,21 +130,22 @@ inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp
 struct RangeArguments {
   std::optional<std::int64_t> start = {};
   std::optional<std::int64_t> end = {};
-  bool is_in_bits = false;
+  bool uses_bit_positions = false;
 
   // Resolves the range arguments to a range of bits in `bitmap`. Negative positions count from the
   // end.
   [[nodiscard]] BitRange to_bit_range(const String& bitmap) const {
-    const auto size = static_cast<std::int64_t>(is_in_bits ? 8 * bitmap.size() : bitmap.size());
+    const auto size =
+        static_cast<std::int64_t>(uses_bit_positions ? 8 * bitmap.size() : bitmap.size());
     const auto resolve_position = [&](std::int64_t position) {
       return position < 0 ? std::max<std::int64_t>(0, position + size) : position;
     };
     const std::int64_t first = resolve_position(start.value_or(0));
     const std::int64_t last = std::min(resolve_position(end.value_or(size - 1)), size - 1);
     if (first > last) return {};
-    const std::uint64_t bits_per_unit = is_in_bits ? 1 : 8;
-    return {static_cast<std::uint64_t>(first) * bits_per_unit,
-            static_cast<std::uint64_t>(last + 1) * bits_per_unit};
+    const std::uint64_t bits_per_position = uses_bit_positions ? 1 : 8;
+    return {static_cast<std::uint64_t>(first) * bits_per_position,
+            static_cast<std::uint64_t>(last + 1) * bits_per_position};
   }
 };
 
@@ -151,10 +154,10 @@ inline std::optional<RangeArguments> parse_range_arguments(Args args, resp::Writ
   RangeArguments range;
   if (!args.empty()) range.start = arguments::parse_integer_or_reply(reply, args[0]);
   if (!args.empty() && !range.start) return std::nullopt;
-  const bool has_unit = args.size() == 3;
-  range.is_in_bits = has_unit && equals_ignoring_case(args[2], "bit");
-  if (args.size() > 3 ||
-      (has_unit && !range.is_in_bits && !equals_ignoring_case(args[2], "byte"))) {
+  const bool has_byte_or_bit_option = args.size() == 3;
+  range.uses_bit_positions = has_byte_or_bit_option && equals_ignoring_case(args[2], "bit");
+  if (args.size() > 3 || (has_byte_or_bit_option && !range.uses_bit_positions &&
+                          !equals_ignoring_case(args[2], "byte"))) {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   }
@@ -189,8 +192,9 @@ struct BitfieldOperation {
 inline bool parse_bitfield_type(std::string_view text, BitfieldOperation& operation,
                                 resp::Writer& reply) {
   operation.is_signed = text.starts_with('i');
-  const bool has_type_prefix = operation.is_signed || text.starts_with('u');
-  const auto width_bits = has_type_prefix ? resp::parse_integer(text.substr(1)) : std::nullopt;
+  const bool has_signedness_prefix = operation.is_signed || text.starts_with('u');
+  const auto width_bits =
+      has_signedness_prefix ? resp::parse_integer(text.substr(1)) : std::nullopt;
   if (width_bits && *width_bits >= 1 && *width_bits <= (operation.is_signed ? 64 : 63)) {
     operation.width_bits = static_cast<unsigned>(*width_bits);
     return true;
@@ -259,10 +263,10 @@ inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
 __extension__ using Int128 = __int128;
 
 inline Int128 read_bitfield(String& bitmap, const BitfieldOperation& field) {
-  const std::string_view data = field.read_bytes_containing_field(bitmap);
+  const std::string_view field_bytes = field.read_bytes_containing_field(bitmap);
   std::uint64_t bits = 0;
   for (unsigned bit = 0; bit < field.width_bits; ++bit) {
-    bits = bits << 1 | (bit_at(data, field.offset_bits % 8 + bit) ? 1U : 0U);
+    bits = bits << 1 | (bit_at(field_bytes, field.offset_bits % 8 + bit) ? 1U : 0U);
   }
   const bool is_negative = field.is_signed && (bits >> (field.width_bits - 1) & 1U) != 0;
   return Int128{bits} - (is_negative ? Int128{1} << field.width_bits : 0);
@@ -270,12 +274,12 @@ inline Int128 read_bitfield(String& bitmap, const BitfieldOperation& field) {
 
 // Writes `value` to the bit field. The string must already be long enough.
 inline void write_bitfield(String& bitmap, const BitfieldOperation& field, Int128 value) {
-  std::string data(field.read_bytes_containing_field(bitmap));
+  std::string field_bytes(field.read_bytes_containing_field(bitmap));
   if (bitmap.read_status() != Lookup::kFound) return;
   for (unsigned bit = field.width_bits; bit-- > 0; value >>= 1) {
-    set_bit(data, field.offset_bits % 8 + bit, (value & 1) != 0);
+    set_bit(field_bytes, field.offset_bits % 8 + bit, (value & 1) != 0);
   }
-  bitmap.write(field.offset_bits / 8, data);
+  bitmap.write(field.offset_bits / 8, field_bytes);
 }
 
 // Makes `value` fit in the field by wrapping or saturating it. With OVERFLOW FAIL, returns nullopt
@@ -385,10 +389,10 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   const auto range =
       call.args.size() == 3 ? std::nullopt : parse_range_arguments(call.args.subspan(2), reply);
   if (!range) return Lookup::kFound;
-  const bool is_start_after_end =
+  const bool is_reversed_negative_range =
       range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
   return answer_from_string(call, reply, [&](String* bitmap) {
-    if (bitmap == nullptr || is_start_after_end) return reply.integer(0);
+    if (bitmap == nullptr || is_reversed_negative_range) return reply.integer(0);
     std::int64_t count = 0;
     for_each_bit_chunk(*bitmap, range->to_bit_range(*bitmap),
                        [&](std::string_view data, BitRange bits, std::uint64_t) {
@@ -415,10 +419,12 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
     std::int64_t position =
         can_match_zero_padding ? static_cast<std::int64_t>(search_range.end) : -1;
     for_each_bit_chunk(*bitmap, search_range,
-                       [&](std::string_view data, BitRange bits, std::uint64_t base_bit) {
-                         const auto found = find_bit(data, bits, *wanted_bit == 1);
-                         if (found) position = static_cast<std::int64_t>(base_bit + *found);
-                         return !found;
+                       [&](std::string_view data, BitRange bits, std::uint64_t chunk_offset_bits) {
+                         const auto offset_in_chunk = find_bit(data, bits, *wanted_bit == 1);
+                         if (offset_in_chunk)
+                           position =
+                               static_cast<std::int64_t>(chunk_offset_bits + *offset_in_chunk);
+                         return !offset_in_chunk;
                        });
     reply.integer(position);
   });
@@ -497,13 +503,13 @@ inline void bitop(WriteCall& call) {
                             " must be called with at least two source keys.");
   }
   if (call.is_validation_only()) return;
-  std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
-  if (*operation <= BitOperation::kOr) sources = arguments::distinct_keys(sources);
+  std::vector<std::string_view> source_keys(call.args.begin() + 3, call.args.end());
+  if (*operation <= BitOperation::kOr) source_keys = arguments::distinct_keys(source_keys);
   // A second accumulator, for ONE, DIFF, DIFF1 and ANDOR; see merge_bitop_source().
   std::string accumulator;
   std::string result;
-  for (std::size_t i = 0; i < sources.size(); ++i) {
-    const StoredValue* value = call.keyspace->get_string(sources[i]);
+  for (std::size_t i = 0; i < source_keys.size(); ++i) {
+    const StoredValue* value = call.keyspace->get_string(source_keys[i]);
     if (reply_error_if_not_string(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
     if (!call.keyspace->rows().try_charge_work(

@@ -109,11 +109,11 @@ inline void bzpopmin(WriteCall& call) { pop_from_first_nonempty_zset(call, true)
 inline void bzpopmax(WriteCall& call) { pop_from_first_nonempty_zset(call, false); }
 
 inline void blmove(WriteCall& call) {
-  const auto from_end = list_commands::parse_list_end(call.args[3]);
-  const auto to_end = list_commands::parse_list_end(call.args[4]);
-  if (!from_end || !to_end) return call.reply.error(arguments::kSyntaxError);
+  const auto source_end = list_commands::parse_list_end(call.args[3]);
+  const auto target_end = list_commands::parse_list_end(call.args[4]);
+  if (!source_end || !target_end) return call.reply.error(arguments::kSyntaxError);
   if (check_timeout_or_reply(call, call.args[5]))
-    list_commands::move_element_between_lists(call, *from_end, *to_end);
+    list_commands::move_element_between_lists(call, *source_end, *target_end);
 }
 
 inline void brpoplpush(WriteCall& call) {

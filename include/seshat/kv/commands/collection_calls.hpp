@@ -99,7 +99,8 @@ class CollectionReader {
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     const bool is_found = lookup == Lookup::kFound;
     if (read_status_ == Lookup::kFound && cluster_version() >= ClusterVersion::k1_1)
-      remember_key({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
+      track_key_for_validation(
+          {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     return is_found ? std::optional(value.type) : std::nullopt;
   }
   // Returns the string at `key`, or nullopt if the key holds no string or can't be read.
@@ -109,7 +110,8 @@ class CollectionReader {
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     if (read_status_ != Lookup::kFound) return std::nullopt;
     const bool is_found = lookup == Lookup::kFound;
-    remember_key({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
+    track_key_for_validation(
+        {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     if (!is_found || !is_string(value.type)) return std::nullopt;
     if (value.type == ValueType::kPagedString)
       read_status_ = string_calls_detail::read_paged_string(call_, key, value.mod_index, value);
@@ -164,15 +166,15 @@ class CollectionReader {
   struct OpenedKey {
     std::string key;
     Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
-    std::shared_ptr<void> collection_owner;
+    std::shared_ptr<void> collection_keepalive;
     Collection* collection;
   };
   // Adds a key to those that finish_and_validate() checks. A command often asks for a key's type
   // and then opens the key. If both lookups saw the same state, one check is enough.
-  void remember_key(OpenedKey opened) {
+  void track_key_for_validation(OpenedKey opened) {
     if (cluster_version() >= ClusterVersion::k1_1 && !opened_keys_.empty()) {
       const OpenedKey& last_opened = opened_keys_.back();
-      if (last_opened.collection_owner == nullptr && last_opened.key == opened.key &&
+      if (last_opened.collection_keepalive == nullptr && last_opened.key == opened.key &&
           last_opened.mod_index == opened.mod_index)
         opened_keys_.pop_back();
     }
@@ -292,36 +294,36 @@ class WritableCollection {
   // Stores the changes. Deletes the key if the collection is empty, but keeps an empty stream.
   void save() {
     Collection& collection = collection_calls_detail::underlying_collection(*contents_);
-    std::string data;
+    std::string encoded_collection;
     if constexpr (kType == ValueType::kStream) {
-      data = contents_->encoded();
+      encoded_collection = contents_->encoded();
       if (!contents_->should_wake_readers()) call_.keyspace->skip_next_stream_wakeup();
     } else if constexpr (kType == ValueType::kHash) {
-      data = contents_->encoded();
+      encoded_collection = contents_->encoded();
     } else {
-      data = collection.encoded();
+      encoded_collection = collection.encoded();
     }
     if (!verify_reads_or_mark_failed()) return;
     call_.keyspace->add_copied_bytes(collection.bytes_read() + collection.bytes_written());
     if (collection_calls_detail::should_keep_key(*contents_)) {
-      call_.keyspace->put(key_, data, expires_at_ms_, kType);
+      call_.keyspace->put(key_, encoded_collection, expires_at_ms_, kType);
     } else {
       (void)call_.keyspace->erase(key_);
     }
   }
 
  private:
-  void open(std::string_view data) {
+  void open(std::string_view encoded_collection) {
     Batch& rows = call_.keyspace->rows();
     auto allocate_id = [this] { return call_.keyspace->new_collection_id(key_); };
     if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
-      contents_ = std::make_unique<CollectionOf<kType>>(rows, data, allocate_id);
+      contents_ = std::make_unique<CollectionOf<kType>>(rows, encoded_collection, allocate_id);
     } else if constexpr (kType == ValueType::kHash) {
-      contents_ =
-          std::make_unique<Hash>(rows, data, call_.keyspace->expiry_cutoff_ms(), allocate_id);
+      contents_ = std::make_unique<Hash>(rows, encoded_collection,
+                                         call_.keyspace->expiry_cutoff_ms(), allocate_id);
     } else {
-      contents_ = std::make_unique<Collection>(rows, data, collections::element_order_of(kType),
-                                               allocate_id);
+      contents_ = std::make_unique<Collection>(rows, encoded_collection,
+                                               collections::element_order_of(kType), allocate_id);
     }
     if constexpr (kType == ValueType::kSortedSet) {
       if (call_.keyspace->cluster_version() >= ClusterVersion::k1_1)
@@ -403,7 +405,7 @@ struct RandomElementsRequest {
 
 // ---- Scans --------------------------------------------------------------------------------------
 
-// Answers HSCAN, SSCAN or ZSCAN. Calls scan_step(contents, scan, matches), which appends to
+// Answers HSCAN, SSCAN or ZSCAN. Calls scan_step(contents, scan_options, matches), which appends to
 // `matches` and returns the next cursor.
 template <ValueType kType, class ScanStep>
 [[nodiscard]] Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply,
@@ -427,7 +429,7 @@ CollectionOf<kType>* CollectionReader::open_stored_collection(std::string_view k
         std::make_shared<Collection>(call_.rows, value.data, collections::element_order_of(kType));
   }
   Collection* collection = &collection_calls_detail::underlying_collection(*contents);
-  remember_key({std::string(key), value.mod_index, contents, collection});
+  track_key_for_validation({std::string(key), value.mod_index, contents, collection});
   // Even small collections count against the memory limit, because one command can open a million
   // of them.
   if (opened_keys_.size() > 1 && collection->is_packed()) {
@@ -442,7 +444,7 @@ CollectionOf<kType>* CollectionReader::open(std::string_view key) {
   StoredValue value;
   const Lookup lookup = call_.get(key, value);
   if (lookup == Lookup::kAbsent) {
-    remember_key({std::string(key), {}, nullptr, nullptr});
+    track_key_for_validation({std::string(key), {}, nullptr, nullptr});
     return nullptr;
   }
   if (lookup != Lookup::kFound) read_status_ = lookup;
@@ -453,10 +455,10 @@ CollectionOf<kType>* CollectionReader::open(std::string_view key) {
 }
 
 inline Lookup CollectionReader::finish_and_validate() {
-  bool has_pages = false;
+  bool has_paged_collection = false;
   for (const OpenedKey& opened : opened_keys_) {
     if (opened.collection == nullptr) continue;
-    has_pages = has_pages || !opened.collection->is_packed();
+    has_paged_collection = has_paged_collection || !opened.collection->is_packed();
     call_.scratch.read_bytes += opened.collection->bytes_read();
     if (read_status_ == Lookup::kFound) read_status_ = opened.collection->read_status();
   }
@@ -464,12 +466,12 @@ inline Lookup CollectionReader::finish_and_validate() {
   // concurrent write can make a collection look damaged. A read of a single row is atomic, and
   // needs no check.
   if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
-  if (!has_pages && opened_keys_.size() < 2) return read_status_;
-  const std::uint64_t saved_hits = call_.scratch.hits;
-  const std::uint64_t saved_misses = call_.scratch.misses;
+  if (!has_paged_collection && opened_keys_.size() < 2) return read_status_;
+  const std::uint64_t saved_keyspace_hits = call_.scratch.hits;
+  const std::uint64_t saved_keyspace_misses = call_.scratch.misses;
   const Lookup lookup = check_keys_unchanged();
-  call_.scratch.hits = saved_hits;
-  call_.scratch.misses = saved_misses;
+  call_.scratch.hits = saved_keyspace_hits;
+  call_.scratch.misses = saved_keyspace_misses;
   return lookup == Lookup::kFound ? read_status_ : lookup;
 }
 
@@ -552,8 +554,7 @@ inline bool RandomElementsRequest::parse(const ReadCall& call, resp::Writer& rep
     reply.error(arguments::kSyntaxError);
     return false;
   }
-  if (with_values &&
-      (*count < -arguments::kMaxInteger / 2 || *count > arguments::kMaxInteger / 2)) {
+  if (with_values && (*count < -arguments::kMaxInt64 / 2 || *count > arguments::kMaxInt64 / 2)) {
     reply.error("ERR value is out of range");
     return false;
   }
@@ -567,7 +568,8 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   if (contents == nullptr || contents->empty()) return count ? reply.array(0) : reply.null();
   RandomGenerator random(call);
   const std::uint64_t size = contents->size();
-  const auto reply_rank_range = [&](std::uint64_t first_rank, std::uint64_t element_count = 1) {
+  const auto reply_elements_from_rank = [&](std::uint64_t first_rank,
+                                            std::uint64_t element_count = 1) {
     return contents->visit(first_rank, element_count, Direction::kForward,
                            [&](const Element& element) {
                              if (with_values && reply.protocol() == resp::Protocol::kResp3)
@@ -578,7 +580,7 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
            in.is_within_memory_limit();
   };
   if (!count) {
-    (void)reply_rank_range(random.next_below(size));
+    (void)reply_elements_from_rank(random.next_below(size));
     return;
   }
   const bool allows_duplicates = *count < 0;
@@ -589,16 +591,17 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   if (!allows_duplicates && !returns_all &&
       !in.charge_buffered_element(result_count * kElementOverheadBytes))
     return;
-  const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
-  reply.array(static_cast<std::size_t>(is_flat ? 2 * result_count : result_count));
+  const bool flattens_pairs = with_values && reply.protocol() == resp::Protocol::kResp2;
+  reply.array(static_cast<std::size_t>(flattens_pairs ? 2 * result_count : result_count));
   if (allows_duplicates) {
-    for (std::uint64_t i = 0; i < result_count && reply_rank_range(random.next_below(size)); ++i) {
+    for (std::uint64_t i = 0; i < result_count && reply_elements_from_rank(random.next_below(size));
+         ++i) {
     }
     return;
   }
-  if (returns_all) return (void)reply_rank_range(0, size);
+  if (returns_all) return (void)reply_elements_from_rank(0, size);
   for (const std::uint64_t rank : random.sample_distinct(result_count, size)) {
-    if (!reply_rank_range(rank)) return;
+    if (!reply_elements_from_rank(rank)) return;
   }
 }
 
@@ -612,15 +615,15 @@ Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, ScanStep
     std::vector<std::string> matches;
     std::uint64_t next_cursor = 0;
     if (contents != nullptr) {
-      arguments::ElementScanOptions scan{*cursor};
-      if (!arguments::parse_scan_options(reply, call.args.subspan(3), scan,
+      arguments::ElementScanOptions scan_options{*cursor};
+      if (!arguments::parse_scan_options(reply, call.args.subspan(3), scan_options,
                                          kType == ValueType::kHash))
         return;
-      scan.glob = GlobMatcher((call.budget.must_finish_quickly ? 1 : 64) *
-                              GlobMatcher::kMaxStepsOnEventLoop);
-      next_cursor = scan_step(*contents, scan, matches);
-      if (!in.charge_read_bytes(2 * scan.glob.steps_used())) return;
-      if (scan.glob.is_over_step_limit()) {
+      scan_options.glob = GlobMatcher((call.budget.must_finish_quickly ? 1 : 64) *
+                                      GlobMatcher::kMaxStepsOnEventLoop);
+      next_cursor = scan_step(*contents, scan_options, matches);
+      if (!in.charge_read_bytes(2 * scan_options.glob.steps_used())) return;
+      if (scan_options.glob.is_over_step_limit()) {
         if (in.try_begin_long_work()) reply.error(kPatternTooSlowError);
         return;
       }

@@ -122,7 +122,7 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
     return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
   lua.set_cluster_version(call.keyspace->cluster_version());
-  const script::Interpreter::LoadedLibrary* const loaded_library =
+  const script::Interpreter::CompiledCodeInfo* const loaded_library =
       lua.load_library(sha1, header.body, call.reply);
   (void)call.keyspace->rows().try_charge_work(code.size() * script_commands::kWorkPerHashedByte +
                                               lua.last_compile_result().steps *
@@ -183,26 +183,26 @@ inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
 // writes an error reply and returns nullopt. Also returns nullopt if the work limit is exceeded.
 inline std::optional<std::vector<std::string>> parse_restore_payload(const WriteCall& call) {
   constexpr std::size_t kMaxPayloadBytes = 16 << 20;  // limit for the decompressed payload
-  std::vector<std::string> library_codes;
-  const auto records = dump_payloads::verify_and_strip_footer(call.args[2]);
-  if (!records) {
+  std::vector<std::string> library_sources;
+  const auto rdb_records = dump_payloads::verify_and_strip_footer(call.args[2]);
+  if (!rdb_records) {
     call.reply.error("ERR DUMP payload version or checksum are wrong");
     return std::nullopt;
   }
   const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
-  dump_payloads::PayloadReader input(*records, kMaxPayloadBytes);
+  dump_payloads::PayloadReader input(*rdb_records, kMaxPayloadBytes);
   input->set_work_limit(max_work_units);
   bool has_only_libraries = true;
   for (std::size_t decoded_bytes = 0; !input->reached_end() && decoded_bytes <= kMaxPayloadBytes;) {
-    has_only_libraries = input->read_byte() == backup::kRdbLibraryOpcode;
+    has_only_libraries = input->read_byte() == backup::kRdbFunctionLibraryOpcode;
     if (!has_only_libraries) break;
-    input->read_string(library_codes.emplace_back());
+    input->read_string(library_sources.emplace_back());
     decoded_bytes +=
-        sizeof(std::string) + library_codes.back().size();  // even empty strings take memory
+        sizeof(std::string) + library_sources.back().size();  // even empty strings take memory
   }
   (void)call.try_charge_work_since_version(ClusterVersion::k1_1, input->used_work_units());
   if (input->used_work_units() > max_work_units) return std::nullopt;
-  if (has_only_libraries && input->is_valid() && input->reached_end()) return library_codes;
+  if (has_only_libraries && input->is_valid() && input->reached_end()) return library_sources;
   call.reply.error(has_only_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
 }
@@ -257,10 +257,10 @@ inline void restore(WriteCall& call) {
     return call.reply.error(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
   }
-  const auto library_codes = parse_restore_payload(call);
-  if (!library_codes) return;
+  const auto library_sources = parse_restore_payload(call);
+  if (!library_sources) return;
   std::vector<CompiledLibrary> libraries;
-  for (const std::string& code : *library_codes) {
+  for (const std::string& code : *library_sources) {
     auto compiled = compile_library(call, code);
     if (!compiled) return;
     const std::string& name = compiled->library.name;
@@ -366,11 +366,11 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     if (glob.is_over_step_limit())
       return script_commands::reply_with_error(reply, kPatternTooSlowError);
   }
-  std::vector<std::string> library_codes;
+  std::vector<std::string> library_sources;
   std::size_t total_code_bytes = 0;
   if (options->with_code) {
     lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
-      library_codes.emplace_back(code);
+      library_sources.emplace_back(code);
       total_code_bytes += code.size();
       return total_code_bytes <= call.budget.max_memory_bytes;
     });
@@ -390,7 +390,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     reply.array(libraries[i].functions.size());
     for (const auto& function : libraries[i].functions) reply_function_info(function, reply);
     if (!options->with_code) continue;
-    reply.field("library_code", library_codes[i]);
+    reply.field("library_code", library_sources[i]);
   }
   return Lookup::kFound;
 }
@@ -422,7 +422,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
   if (lookup != Lookup::kFound) return lookup;
   std::string payload;
   lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
-    backup::append_rdb_library(code, payload);
+    backup::append_rdb_function_library(code, payload);
     return payload.size() <= call.budget.max_memory_bytes;
   });
   if (lookup != Lookup::kFound) return lookup;
@@ -486,9 +486,9 @@ inline void apply_fcall(WriteCall& call) {
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
 inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   using script_commands::reply_with_error;
-  const script_commands::RepeatableReadMap repeatable_rows(call);
+  const script_commands::RepeatableReadMap repeatable_read_rows(call);
   FoundFunction function;
-  const Lookup lookup = find_function(repeatable_rows, call.args[1], function);
+  const Lookup lookup = find_function(repeatable_read_rows, call.args[1], function);
   if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
   if (lookup != Lookup::kFound) return lookup;
   std::string_view error_text = fcall_numkeys_error(call.args);
@@ -501,7 +501,7 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
       code_lookup != Lookup::kFound) {
     return code_lookup == Lookup::kAbsent ? Lookup::kNotInMemory : code_lookup;
   }
-  return script_commands::run_script_as_read(call, repeatable_rows,
+  return script_commands::run_script_as_read(call, repeatable_read_rows,
                                              make_fcall_script_call(call.args, function, code),
                                              function.is_read_only(), reply);
 }

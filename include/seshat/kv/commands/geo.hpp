@@ -93,7 +93,7 @@ inline std::optional<GeoPoint> parse_geo_point(Args args, resp::Writer& reply) {
 
 // Parses a distance unit (M, KM, FT or MI) and returns its size in meters.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<double> parse_unit_as_meters(std::string_view name, resp::Writer& reply) {
+inline std::optional<double> parse_meters_per_unit(std::string_view name, resp::Writer& reply) {
   if (equals_ignoring_case(name, "m")) return 1;
   if (equals_ignoring_case(name, "km")) return 1000;
   if (equals_ignoring_case(name, "ft")) return 0.3048;
@@ -109,7 +109,7 @@ inline bool parse_radius(Args args, GeoQuery& query, resp::Writer& reply) {
     reply.error(radius ? "ERR radius cannot be negative" : "ERR need numeric radius");
     return false;
   }
-  const auto meters_per_unit = parse_unit_as_meters(args[1], reply);
+  const auto meters_per_unit = parse_meters_per_unit(args[1], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.radius_m = *radius * *meters_per_unit;
@@ -129,7 +129,7 @@ inline bool parse_box_dimensions(Args args, GeoQuery& query, resp::Writer& reply
     reply.error("ERR height or width cannot be negative");
     return false;
   }
-  const auto meters_per_unit = parse_unit_as_meters(args[2], reply);
+  const auto meters_per_unit = parse_meters_per_unit(args[2], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.width_m = *width * *meters_per_unit;
@@ -179,34 +179,36 @@ inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_optio
 // and returns 0.
 inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQuery& query,
                                        resp::Writer& reply) {
-  const auto is_option = [&](std::string_view name) {
+  const auto is_current_option = [&](std::string_view name) {
     return equals_ignoring_case(options[0], name);
   };
-  const auto set_flag = [](bool& flag) -> std::size_t {
+  const auto consume_flag_option = [](bool& flag) -> std::size_t {
     flag = true;
     return 1;
   };
-  if (is_option("withdist")) return set_flag(query.with_distance);
-  if (is_option("withhash")) return set_flag(query.with_hash);
-  if (is_option("withcoord")) return set_flag(query.with_coordinates);
-  if (is_option("any")) return set_flag(query.stops_at_first_matches);
-  if (is_option("asc") || is_option("desc")) {
-    query.order = is_option("asc") ? DistanceOrder::kNearestFirst : DistanceOrder::kFarthestFirst;
+  if (is_current_option("withdist")) return consume_flag_option(query.with_distance);
+  if (is_current_option("withhash")) return consume_flag_option(query.with_hash);
+  if (is_current_option("withcoord")) return consume_flag_option(query.with_coordinates);
+  if (is_current_option("any")) return consume_flag_option(query.stops_at_first_matches);
+  if (is_current_option("asc") || is_current_option("desc")) {
+    query.order =
+        is_current_option("asc") ? DistanceOrder::kNearestFirst : DistanceOrder::kFarthestFirst;
     return 1;
   }
-  if (is_option("storedist") && variant == SearchVariant::kSearchStore)
-    return set_flag(query.stores_distance);
+  if (is_current_option("storedist") && variant == SearchVariant::kSearchStore)
+    return consume_flag_option(query.stores_distance);
   if (options.size() < 2) return 0;
-  if (is_option("count")) {
+  if (is_current_option("count")) {
     const auto count = arguments::parse_integer_or_reply(reply, options[1]);
     if (count && *count <= 0) reply.error("ERR COUNT must be > 0");
     if (!count || *count <= 0) return 0;
     query.max_results = static_cast<std::uint64_t>(*count);
     return 2;
   }
-  if (variant == SearchVariant::kRadius && (is_option("store") || is_option("storedist"))) {
+  if (variant == SearchVariant::kRadius &&
+      (is_current_option("store") || is_current_option("storedist"))) {
     query.destination_key = options[1];
-    query.stores_distance = is_option("storedist");
+    query.stores_distance = is_current_option("storedist");
     return 2;
   }
   return 0;
@@ -242,15 +244,15 @@ inline bool parse_search_options(Args options, SearchVariant variant, std::strin
   const std::size_t reply_start_offset = reply.size();
   SeenSearchOptions seen_options;
   while (!options.empty()) {
-    std::size_t consumed_count = parse_result_option(options, variant, query, reply);
-    if (consumed_count == 0 && is_geosearch && reply.size() == reply_start_offset) {
-      consumed_count = parse_area_option(options, seen_options, query, reply);
+    std::size_t consumed_arg_count = parse_result_option(options, variant, query, reply);
+    if (consumed_arg_count == 0 && is_geosearch && reply.size() == reply_start_offset) {
+      consumed_arg_count = parse_area_option(options, seen_options, query, reply);
     }
-    if (consumed_count == 0) {
+    if (consumed_arg_count == 0) {
       if (reply.size() == reply_start_offset) reply.error(arguments::kSyntaxError);
       return false;
     }
-    options = options.subspan(consumed_count);
+    options = options.subspan(consumed_arg_count);
   }
   const std::string error_text =
       option_combination_error(query, variant, seen_options, command_name);
@@ -318,10 +320,10 @@ inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSe
   std::vector<GeoMatch> matches;
   std::size_t peak_match_count = 0;
   std::uint64_t candidate_count = 0;
-  const std::uint64_t max_matches =
-      query.stops_at_first_matches ? query.max_results : arguments::kMaxInteger;
+  const std::uint64_t early_stop_match_count =
+      query.stops_at_first_matches ? query.max_results : arguments::kMaxInt64;
   for (const geohash::ScoreRange& score_range : geohash::covering_score_ranges(query.area)) {
-    if (matches.size() >= max_matches) break;
+    if (matches.size() >= early_stop_match_count) break;
     const std::uint64_t first_rank = set.count_scores_below(score_range.first);
     const std::uint64_t end_rank = set.count_scores_below(score_range.end);
     if (end_rank <= first_rank) continue;
@@ -340,7 +342,7 @@ inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSe
           const bool is_new_peak = matches.size() > peak_match_count;
           peak_match_count = std::max(peak_match_count, matches.size());
           return (!is_new_peak || in.charge_buffered_element(member.size() + sizeof(GeoMatch))) &&
-                 matches.size() < max_matches;
+                 matches.size() < early_stop_match_count;
         });
   }
   return matches;
@@ -405,13 +407,13 @@ using QueryParser = bool (*)(Args args, SearchVariant variant, GeoQuery& query,
 inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, SearchVariant variant,
                                  QueryParser parse) {
   GeoQuery query;
-  std::string error_reply;
-  resp::Writer error_writer(error_reply, reply.protocol());
+  std::string parse_error_reply;
+  resp::Writer error_writer(parse_error_reply, reply.protocol());
   (void)parse(call.args, variant, query, error_writer);
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    if (!error_reply.empty()) {
+    if (!parse_error_reply.empty()) {
       (void)in.open<ValueType::kSortedSet>(call.args[1]);
-      return reply.raw(error_reply);
+      return reply.raw(parse_error_reply);
     }
     const auto matches = run_query(in, call.args[1], query, reply);
     if (!matches) return;
@@ -478,7 +480,7 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kFound;
   }
   std::optional<double> meters_per_unit = 1;
-  if (call.args.size() == 5) meters_per_unit = parse_unit_as_meters(call.args[4], reply);
+  if (call.args.size() == 5) meters_per_unit = parse_meters_per_unit(call.args[4], reply);
   if (!meters_per_unit) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
@@ -515,15 +517,15 @@ inline void geoadd(WriteCall& call) {
   std::vector<double> scores;
   // add_members_and_reply() expects ZADD's arguments: score, member, score, member... It takes the
   // scores from `scores`, so the score positions here hold only placeholders.
-  std::vector<std::string_view> score_member_pairs;
+  std::vector<std::string_view> zadd_args;
   for (std::size_t i = 0; i < location_args.size(); i += 3) {
     const auto point = parse_geo_point(location_args.subspan(i), call.reply);
     if (!point) return;
     scores.push_back(geohash::point_to_score(*point));
-    score_member_pairs.insert(score_member_pairs.end(), {location_args[i], location_args[i + 2]});
+    zadd_args.insert(zadd_args.end(), {location_args[i], location_args[i + 2]});
   }
   if (!call.is_validation_only())
-    sorted_set_commands::add_members_and_reply(call, score_member_pairs, scores, options);
+    sorted_set_commands::add_members_and_reply(call, zadd_args, scores, options);
 }
 
 // ---- The table ----------------------------------------------------------------------------------

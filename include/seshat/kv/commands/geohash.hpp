@@ -106,12 +106,12 @@ struct Cell {
   // Returns the cell at an offset from this one: `east_offset` counts columns, and `north_offset`
   // counts rows. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east_offset, int north_offset) const {
-    const std::uint32_t index_mask = (1U << precision) - 1;
+    const std::uint32_t wraparound_mask = (1U << precision) - 1;
     Cell neighbor_cell = *this;
     if (east_offset != 0)
-      neighbor_cell.column = (column + static_cast<std::uint32_t>(east_offset)) & index_mask;
+      neighbor_cell.column = (column + static_cast<std::uint32_t>(east_offset)) & wraparound_mask;
     if (north_offset != 0)
-      neighbor_cell.row = (row + static_cast<std::uint32_t>(north_offset)) & index_mask;
+      neighbor_cell.row = (row + static_cast<std::uint32_t>(north_offset)) & wraparound_mask;
     return neighbor_cell;
   }
   [[nodiscard]] DegreeRange longitude_range() const { return degree_range(column, kMaxLongitude); }
@@ -182,15 +182,15 @@ inline BoundingBox bounding_box_of(const SearchArea& area) {
   const double half_height_m = area.radius_m.value_or(area.height_m / 2);
   const double half_width_m = area.radius_m.value_or(area.width_m / 2);
   const GeoPoint& center = area.center;
-  const double latitude_delta = half_height_m / kEarthRadiusMeters / kRadiansPerDegree;
+  const double half_height_degrees = half_height_m / kEarthRadiusMeters / kRadiansPerDegree;
   // The area spans the most degrees of longitude at the edge that is nearer to the pole.
-  const double poleward_latitude =
-      center.latitude < 0 ? center.latitude - latitude_delta : center.latitude + latitude_delta;
-  const double longitude_delta = half_width_m / kEarthRadiusMeters /
-                                 script::elementary::cos(poleward_latitude * kRadiansPerDegree) /
-                                 kRadiansPerDegree;
-  return {{center.longitude - longitude_delta, center.longitude + longitude_delta},
-          {center.latitude - latitude_delta, center.latitude + latitude_delta}};
+  const double poleward_latitude = center.latitude < 0 ? center.latitude - half_height_degrees
+                                                       : center.latitude + half_height_degrees;
+  const double half_width_degrees = half_width_m / kEarthRadiusMeters /
+                                    script::elementary::cos(poleward_latitude * kRadiansPerDegree) /
+                                    kRadiansPerDegree;
+  return {{center.longitude - half_width_degrees, center.longitude + half_width_degrees},
+          {center.latitude - half_height_degrees, center.latitude + half_height_degrees}};
 }
 
 inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds) {
@@ -253,9 +253,9 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
     return distance_m(center, point);
   }
   // Reject distant points early: the north-south distance is a cheap lower bound.
-  const double min_distance_m = latitude_distance_m(center.latitude, point.latitude);
+  const double north_south_distance_m = latitude_distance_m(center.latitude, point.latitude);
   constexpr double kRoundingToleranceFactor = 1.000001;
-  if (min_distance_m > *radius_m * kRoundingToleranceFactor) return std::nullopt;
+  if (north_south_distance_m > *radius_m * kRoundingToleranceFactor) return std::nullopt;
   const double distance = distance_m(center, point);
   return distance <= *radius_m ? std::optional(distance) : std::nullopt;
 }
@@ -293,9 +293,9 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& poin
   for (const auto [east, north] : kCellSearchOrder) {
     const Cell cell = center_cell.neighbor(east, north);
     if (!area_reaches_neighbor(east, north) || cell == previous_cell) continue;
-    const int shift = 2 * (kMaxBitsPerCoordinate - cell.precision);
-    ranges.push_back({static_cast<double>(cell.geohash_bits() << shift),
-                      static_cast<double>((cell.geohash_bits() + 1) << shift)});
+    const int score_bits_within_cell = 2 * (kMaxBitsPerCoordinate - cell.precision);
+    ranges.push_back({static_cast<double>(cell.geohash_bits() << score_bits_within_cell),
+                      static_cast<double>((cell.geohash_bits() + 1) << score_bits_within_cell)});
     previous_cell = cell;
   }
   return ranges;

@@ -134,10 +134,10 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
       if (hash == nullptr || !hash->find(field).found) {
         reply.integer(kNoSuchFieldCode);
       } else if (const auto expires_at_ms = hash->field_expires_at_ms(field)) {
-        const std::uint64_t since_origin_ms =
+        const std::uint64_t ttl_or_expiry_time_ms =
             *expires_at_ms - std::min(*expires_at_ms - 1, origin_ms);
-        reply.integer(unit == TimeUnit::kSeconds ? (since_origin_ms + 999) / 1000
-                                                 : since_origin_ms);
+        reply.integer(unit == TimeUnit::kSeconds ? (ttl_or_expiry_time_ms + 999) / 1000
+                                                 : ttl_or_expiry_time_ms);
       } else {
         reply.integer(kNoExpiryCode);
       }
@@ -211,10 +211,10 @@ inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
   if (!expires_at_ms) return;
   Args remaining_args = call.args.subspan(3);
   const auto consume_option = [&](std::string_view name) {
-    const bool is_next_option =
+    const bool matches_next_arg =
         remaining_args.size() > 2 && equals_ignoring_case(remaining_args[0], name);
-    if (is_next_option) remaining_args = remaining_args.subspan(1);
-    return is_next_option;
+    if (matches_next_arg) remaining_args = remaining_args.subspan(1);
+    return matches_next_arg;
   };
   key_commands::ExpireConditions conditions{consume_option("nx")};
   // As in Valkey, XX may be combined with GT or LT.

@@ -113,9 +113,9 @@ class HyperLogLog {
   static constexpr std::size_t kEncodingOffset = 4;
   static constexpr std::size_t kCachedCountOffset = 8;
   static constexpr std::size_t kHeaderBytes = 16;
-  static constexpr int kRegisterBits = 6;
+  static constexpr int kBitsPerRegister = 6;
   static constexpr std::size_t kDenseEncodingBytes =
-      kHeaderBytes + kRegisterCount * kRegisterBits / 8;
+      kHeaderBytes + kRegisterCount * kBitsPerRegister / 8;
   static constexpr std::size_t kMaxSparseBytes = 3000;
   static constexpr std::uint8_t kMaxSparseRegisterValue = 32;
   // Maximum length of a run of nonzero registers in the sparse encoding.
@@ -125,7 +125,7 @@ class HyperLogLog {
   struct SparseRun {
     std::uint8_t value = 0;
     std::size_t length = 0;  // number of registers
-    std::size_t encoded_bytes = 1;
+    std::size_t encoded_size_bytes = 1;
   };
   // Decodes the sparse run at byte offset `offset`. Returns nullopt if a two-byte run is truncated.
   [[nodiscard]] static std::optional<SparseRun> decode_run_at(std::string_view bytes,
@@ -184,15 +184,15 @@ class HyperLogLogView {
   // Returns false if the encoding is damaged.
   template <class Visit>
   [[nodiscard]] bool for_each_sparse_run(Visit visit) const {
-    std::size_t register_count = 0;
+    std::size_t visited_register_count = 0;
     for (std::size_t offset = HyperLogLog::kHeaderBytes; offset < bytes_.size();) {
       const auto run = HyperLogLog::decode_run_at(bytes_, offset);
-      if (!run || run->length > HyperLogLog::kRegisterCount - register_count) return false;
+      if (!run || run->length > HyperLogLog::kRegisterCount - visited_register_count) return false;
       visit(run->value, run->length);
-      register_count += run->length;
-      offset += run->encoded_bytes;
+      visited_register_count += run->length;
+      offset += run->encoded_size_bytes;
     }
-    return register_count == HyperLogLog::kRegisterCount;
+    return visited_register_count == HyperLogLog::kRegisterCount;
   }
 
  private:
@@ -281,14 +281,15 @@ inline double tau_correction(double x) {
   constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisterCount);
   std::array<int, 64> histogram{};
   for (const std::uint8_t value : registers) ++histogram[value & 63U];
-  double sum =
+  double denominator =
       kRegisterCount * hyperloglog_detail::tau_correction(
                            (kRegisterCount - histogram[kMaxRegisterValue]) / kRegisterCount);
   for (int value = kMaxRegisterValue - 1; value >= 1; --value) {
-    sum = (sum + histogram[static_cast<std::size_t>(value)]) / 2;
+    denominator = (denominator + histogram[static_cast<std::size_t>(value)]) / 2;
   }
-  sum += kRegisterCount * hyperloglog_detail::sigma_correction(histogram[0] / kRegisterCount);
-  const double estimate = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
+  denominator +=
+      kRegisterCount * hyperloglog_detail::sigma_correction(histogram[0] / kRegisterCount);
+  const double estimate = std::round(kAlpha * kRegisterCount * kRegisterCount / denominator);
   // Report an estimate of 2^63 or more as 0. Only damaged registers produce such an estimate.
   constexpr double kTwoToThe63 = 9223372036854775808.0;
   return estimate < kTwoToThe63 ? static_cast<std::uint64_t>(estimate) : 0;
@@ -338,16 +339,16 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 // array to skip the elements that would change nothing.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   // With at least this many elements, it is faster to decode all registers into an array first.
-  constexpr std::size_t kMinElementsForRegisterCopy = 100;
-  const bool uses_register_copy = elements.size() >= kMinElementsForRegisterCopy;
-  const auto register_copy = uses_register_copy ? std::make_unique<Registers>() : nullptr;
-  if (uses_register_copy && !HyperLogLogView(bytes_).merge_into(*register_copy))
+  constexpr std::size_t kMinElementsToDecodeRegisters = 100;
+  const bool uses_decoded_registers = elements.size() >= kMinElementsToDecodeRegisters;
+  const auto decoded_registers = uses_decoded_registers ? std::make_unique<Registers>() : nullptr;
+  if (uses_decoded_registers && !HyperLogLogView(bytes_).merge_into(*decoded_registers))
     return UpdateResult::kDamaged;
   UpdateResult overall_result = UpdateResult::kUnchanged;
   for (const std::string_view element : elements) {
     const auto [index, value] = hyperloglog_detail::register_update_for(element);
-    if (uses_register_copy && (*register_copy)[index] >= value) continue;
-    if (uses_register_copy) (*register_copy)[index] = value;
+    if (uses_decoded_registers && (*decoded_registers)[index] >= value) continue;
+    if (uses_decoded_registers) (*decoded_registers)[index] = value;
     SparseRunCursor search_start;
     const UpdateResult result = raise_register(index, value, search_start);
     if (result == UpdateResult::kDamaged) return result;
@@ -375,13 +376,13 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
   const std::string_view packed_registers = std::string_view(bytes_).substr(kHeaderBytes);
   if (hyperloglog_detail::read_dense_register(packed_registers, index) >= value)
     return UpdateResult::kUnchanged;
-  const std::size_t bit_offset = index * kRegisterBits;
+  const std::size_t bit_offset = index * kBitsPerRegister;
   const std::size_t byte_offset = kHeaderBytes + bit_offset / 8;
   const unsigned mask = 63U << bit_offset % 8;
-  const unsigned bits = unsigned{value} << bit_offset % 8;
+  const unsigned shifted_value = unsigned{value} << bit_offset % 8;
   const auto write_bits = [&](char& byte, unsigned shift) {
     const unsigned other_bits = static_cast<unsigned char>(byte) & ~(mask >> shift);
-    byte = static_cast<char>(other_bits | (bits >> shift & 255U));
+    byte = static_cast<char>(other_bits | (shifted_value >> shift & 255U));
   };
   write_bits(bytes_[byte_offset], 0);
   if (mask > 255) write_bits(bytes_[byte_offset + 1], 8);
@@ -400,7 +401,7 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
     if (!run) return UpdateResult::kDamaged;
     if (index < cursor.first_register + run->length) break;
     search_start = cursor;
-    cursor = {cursor.offset, cursor.offset + run->encoded_bytes,
+    cursor = {cursor.offset, cursor.offset + run->encoded_size_bytes,
               cursor.first_register + run->length};
   }
   if (run->value >= value) return UpdateResult::kUnchanged;
@@ -409,12 +410,12 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
   if (value <= kMaxSparseRegisterValue) append_run(value, 1, replacement_runs);
   append_run(run->value, cursor.first_register + run->length - 1 - index, replacement_runs);
   const bool exceeds_sparse_limit =
-      replacement_runs.size() > run->encoded_bytes &&
-      bytes_.size() + replacement_runs.size() - run->encoded_bytes > kMaxSparseBytes;
+      replacement_runs.size() > run->encoded_size_bytes &&
+      bytes_.size() + replacement_runs.size() - run->encoded_size_bytes > kMaxSparseBytes;
   if (value > kMaxSparseRegisterValue || exceeds_sparse_limit) {
     return make_dense() ? raise_dense_register(index, value) : UpdateResult::kDamaged;
   }
-  bytes_.replace(cursor.offset, run->encoded_bytes, replacement_runs);
+  bytes_.replace(cursor.offset, run->encoded_size_bytes, replacement_runs);
   merge_adjacent_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
   // Reset `search_start` if its run may have been merged with another run.
   if (cursor.offset == search_start.offset) search_start = SparseRunCursor{};
@@ -428,7 +429,7 @@ inline void HyperLogLog::merge_adjacent_runs(std::size_t offset) {
   for (int i = 0; i < kMaxRunsToCheck && offset < bytes_.size(); ++i) {
     const auto run = decode_run_at(bytes_, offset);
     if (!run) return;
-    const std::size_t next_offset = offset + run->encoded_bytes;
+    const std::size_t next_offset = offset + run->encoded_size_bytes;
     const auto next_run =
         next_offset < bytes_.size() ? decode_run_at(bytes_, next_offset) : std::nullopt;
     const bool can_merge = run->value != 0 && next_run && next_run->value == run->value &&
@@ -552,7 +553,7 @@ inline void pfdebug(WriteCall& call) {
   if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
   if (reply_error_if_not_hll(*value, call.reply)) return;
   const bool is_sparse = HyperLogLogView(value->data).is_sparse();
-  const bool wants_registers = equals_ignoring_case(subcommand, "getreg");
+  const bool is_getreg = equals_ignoring_case(subcommand, "getreg");
   if (equals_ignoring_case(subcommand, "encoding")) {
     return call.reply.simple_string(is_sparse ? "sparse" : "dense");
   }
@@ -560,7 +561,7 @@ inline void pfdebug(WriteCall& call) {
     if (!is_sparse) return call.reply.error("ERR HLL encoding is not sparse");
     return reply_sparse_runs(call.reply, HyperLogLogView(value->data));
   }
-  if (!wants_registers && !equals_ignoring_case(subcommand, "todense")) {
+  if (!is_getreg && !equals_ignoring_case(subcommand, "todense")) {
     return call.reply.error("ERR Unknown PFDEBUG subcommand '" + std::string(subcommand) + "'");
   }
   HyperLogLog hll(value->data);
@@ -568,7 +569,7 @@ inline void pfdebug(WriteCall& call) {
   if (!hll.make_dense()) return call.reply.error(kCorruptHllError);
   if (!arguments::check_value_size_or_reply(call, hll.bytes().size())) return;
   if (is_sparse) store_hll(call, call.args[2], hll, expires_at_ms);
-  if (!wants_registers) return call.reply.integer(is_sparse ? 1 : 0);
+  if (!is_getreg) return call.reply.integer(is_sparse ? 1 : 0);
   HyperLogLog::Registers registers{};
   (void)HyperLogLogView(hll.bytes()).merge_into(registers);
   call.reply.array(registers.size());

@@ -97,19 +97,20 @@ inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> onl
   if (only_database && !call.keyspace->database_being_imported() &&
       call.keyspace->is_locked_by_import())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
-  std::string stored_mark;
-  const Lookup lookup = call.keyspace->rows().get(kImportProgressRowKey, stored_mark);
+  std::string stored_progress_mark;
+  const Lookup lookup = call.keyspace->rows().get(kImportProgressRowKey, stored_progress_mark);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent)
     return call.keyspace->mark_read_failed();
-  if (lookup == Lookup::kAbsent) stored_mark.clear();
-  std::string next_mark(call.args[4]);
-  if (stored_mark == next_mark) return call.reply.simple_string("OK");
-  if (stored_mark != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
-  call.keyspace->begin_import_batch(next_mark.empty(), only_database);
+  if (lookup == Lookup::kAbsent) stored_progress_mark.clear();
+  std::string next_progress_mark(call.args[4]);
+  if (stored_progress_mark == next_progress_mark) return call.reply.simple_string("OK");
+  if (stored_progress_mark != call.args[3])
+    return call.reply.error("CONFLICT the import has another mark");
+  call.keyspace->begin_import_batch(next_progress_mark.empty(), only_database);
   const std::string error_text = validate_or_run_batch(call, only_database);
-  if (!error_text.empty() && !next_mark.empty()) next_mark.insert(0, "failed ");
-  next_mark.empty() ? call.keyspace->rows().erase(kImportProgressRowKey)
-                    : call.keyspace->rows().put(kImportProgressRowKey, next_mark);
+  if (!error_text.empty() && !next_progress_mark.empty()) next_progress_mark.insert(0, "failed ");
+  next_progress_mark.empty() ? call.keyspace->rows().erase(kImportProgressRowKey)
+                             : call.keyspace->rows().put(kImportProgressRowKey, next_progress_mark);
   error_text.empty() ? call.reply.simple_string("OK")
                      : call.reply.error("ERR a write has failed: " + error_text);
 }

@@ -44,10 +44,10 @@ inline Lookup reply_ttl_or_expiry_time(const ReadCall& call, resp::Writer& reply
   if (!value.expires_at_ms) {
     reply.integer(-1);
   } else {
-    const std::uint64_t since_origin_ms =
+    const std::uint64_t ttl_or_expiry_time_ms =
         *value.expires_at_ms - std::min(*value.expires_at_ms, origin_ms);
     reply.integer(static_cast<std::int64_t>(
-        unit == TimeUnit::kSeconds ? (since_origin_ms + 500) / 1000 : since_origin_ms));
+        unit == TimeUnit::kSeconds ? (ttl_or_expiry_time_ms + 500) / 1000 : ttl_or_expiry_time_ms));
   }
   return Lookup::kFound;
 }
@@ -137,9 +137,11 @@ inline bool copy_key_if_exists(Keyspace& keyspace, std::string_view source_key,
       type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
   if (type == ValueType::kPagedString) {
     collections::String paged_string(keyspace.rows(), data, true);
-    const std::uint64_t min_written_bytes = keyspace.written_bytes() + paged_string.size();
+    const std::uint64_t min_written_bytes_after_copy =
+        keyspace.written_bytes() + paged_string.size();
     data = paged_string.copy_pages_to(keyspace.rows(), keyspace.new_collection_id(target_key));
-    keyspace.raise_written_bytes_to(min_written_bytes);  // count the string's full size as written
+    keyspace.raise_written_bytes_to(
+        min_written_bytes_after_copy);  // count the string's full size as written
     if (paged_string.read_status() != Lookup::kFound) keyspace.mark_read_failed();
   } else if (tree_header) {
     if (copy_pages(keyspace.rows(), *tree_header, keyspace.new_collection_id(target_key)) !=
@@ -478,10 +480,10 @@ inline void swapdb(WriteCall& call) {
 // Checks the arguments of FLUSHDB or FLUSHALL, and writes an error reply if they are invalid.
 // Returns true if they are valid and the call is a real execution, not just a validation.
 inline bool check_flush_can_run(const WriteCall& call) {
-  const bool has_valid_option =
+  const bool has_sync_or_async_option =
       call.args.size() == 2 &&
       (equals_ignoring_case(call.args[1], "async") || equals_ignoring_case(call.args[1], "sync"));
-  if (call.args.size() > 1 && !has_valid_option) {
+  if (call.args.size() > 1 && !has_sync_or_async_option) {
     call.reply.error(kSyntaxError);
     return false;
   }

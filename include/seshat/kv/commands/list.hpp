@@ -93,7 +93,7 @@ inline void pop_and_reply(WriteCall& call, ListEnd end) {
 }
 
 // Implements LMOVE and RPOPLPUSH: pops an element from one list and pushes it onto another.
-inline void move_element_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end) {
+inline void move_element_between_lists(WriteCall& call, ListEnd source_end, ListEnd target_end) {
   if (call.is_validation_only()) return;
   if (call.should_skip_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
   WritableList source_list(call, call.args[1]);
@@ -102,17 +102,17 @@ inline void move_element_between_lists(WriteCall& call, ListEnd from_end, ListEn
   const bool is_same_list = call.args[1] == call.args[2];
   std::string moved_element;
   const auto pop_from_source = [&] {
-    const auto popped = pop_elements(call, *source_list, from_end, 1);
+    const auto popped = pop_elements(call, *source_list, source_end, 1);
     if (!popped.empty()) moved_element = popped.front();
   };
   if (is_same_list) {
     pop_from_source();
-    push_element(*source_list, to_end, moved_element);
+    push_element(*source_list, target_end, moved_element);
   } else {
     WritableList target_list(call, call.args[2]);
     if (target_list.failed_to_open()) return;
     pop_from_source();
-    push_element(*target_list, to_end, moved_element);
+    push_element(*target_list, target_end, moved_element);
     target_list.save();
   }
   source_list.save();
@@ -122,15 +122,15 @@ inline void move_element_between_lists(WriteCall& call, ListEnd from_end, ListEn
 // Implements LMPOP and BLMPOP: pops from the first non-empty list. `args[0]` is ignored; it is the
 // command name for LMPOP and the timeout for BLMPOP.
 inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
-  const auto parsed = parse_multi_pop_arguments(args, "left", "right", call.reply);
-  if (!parsed || call.is_validation_only()) return;
-  const ListEnd end = parsed->pops_from_front ? ListEnd::kLeft : ListEnd::kRight;
-  for (const std::string_view key : parsed->keys) {
+  const auto pop_arguments = parse_multi_pop_arguments(args, "left", "right", call.reply);
+  if (!pop_arguments || call.is_validation_only()) return;
+  const ListEnd end = pop_arguments->pops_from_front ? ListEnd::kLeft : ListEnd::kRight;
+  for (const std::string_view key : pop_arguments->keys) {
     if (call.should_skip_wrong_type(key, ValueType::kList)) continue;
     WritableList list(call, key);
     if (list.failed_to_open()) return;
     if (!list.key_existed()) continue;
-    const auto popped = pop_elements(call, *list, end, parsed->count);
+    const auto popped = pop_elements(call, *list, end, pop_arguments->count);
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -165,10 +165,10 @@ inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOp
                                                         "ERR COUNT can't be negative");
       if (!options.count) return false;
     } else if (has_next_argument && equals_ignoring_case(call.args[i], "maxlen")) {
-      const auto max_length = arguments::parse_integer_at_least(reply, call.args[i + 1], 0,
-                                                                "ERR MAXLEN can't be negative");
-      if (!max_length) return false;
-      options.max_comparisons = *max_length;
+      const auto max_comparisons = arguments::parse_integer_at_least(
+          reply, call.args[i + 1], 0, "ERR MAXLEN can't be negative");
+      if (!max_comparisons) return false;
+      options.max_comparisons = *max_comparisons;
     } else {
       reply.error(arguments::kSyntaxError);
       return false;
@@ -186,9 +186,10 @@ inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std:
   std::int64_t comparison_count = 0;
   list.visit(0, list.size(), is_forward ? Direction::kForward : Direction::kBackward,
              [&](const Element& element) {
-               const auto visit_index = static_cast<std::uint64_t>(comparison_count++);
+               const auto offset_from_search_start = static_cast<std::uint64_t>(comparison_count++);
                if (element.value == value && matches_to_skip-- <= 0) {
-                 positions.push_back(is_forward ? visit_index : list.size() - 1 - visit_index);
+                 positions.push_back(is_forward ? offset_from_search_start
+                                                : list.size() - 1 - offset_from_search_start);
                }
                const bool has_enough_matches =
                    max_matches != 0 && positions.size() >= static_cast<std::uint64_t>(max_matches);
@@ -206,7 +207,7 @@ inline std::vector<std::uint64_t> positions_to_remove(Collection& list, std::str
                                                       std::int64_t count) {
   LposOptions options;
   options.rank = count < 0 ? -1 : 1;
-  options.count = count < 0 ? -std::max(count, -arguments::kMaxInteger) : count;
+  options.count = count < 0 ? -std::max(count, -arguments::kMaxInt64) : count;
   std::vector<std::uint64_t> positions = find_matching_positions(list, value, options);
   std::ranges::sort(positions);
   return positions;
@@ -265,10 +266,10 @@ inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void lmove(WriteCall& call) {
-  const auto from_end = parse_list_end(call.args[3]);
-  const auto to_end = parse_list_end(call.args[4]);
-  if (!from_end || !to_end) return call.reply.error(arguments::kSyntaxError);
-  move_element_between_lists(call, *from_end, *to_end);
+  const auto source_end = parse_list_end(call.args[3]);
+  const auto target_end = parse_list_end(call.args[4]);
+  if (!source_end || !target_end) return call.reply.error(arguments::kSyntaxError);
+  move_element_between_lists(call, *source_end, *target_end);
 }
 
 inline void lmpop(WriteCall& call) { pop_from_first_nonempty_key(call, call.args); }

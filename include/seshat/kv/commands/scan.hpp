@@ -244,7 +244,7 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
       call.is_in_transaction_or_script
           ? row_filter.begin_scan_with_storage_number(call.database_storage_number)
           : std::string(kAppliedStateRowKey);
-  const Lookup lookup = call.rows.scan_with_tombstone_limit(
+  const Lookup lookup = call.rows.scan_with_tombstone_callback(
       first_row_key, std::string(1, kDatabaseValueRowPrefix + 1),
       [&](std::string_view row_key, std::string_view row_value, std::string& next_row_key) {
         const DatabaseRowFilter::RowKind kind =
@@ -252,7 +252,7 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
         found_damaged_row = kind == DatabaseRowFilter::RowKind::kDamaged;
         if (kind != DatabaseRowFilter::RowKind::kInRange)
           return kind == DatabaseRowFilter::RowKind::kSkip;
-        const auto slot = static_cast<KeyUnit>(key_parts.slot_and_hash >> kKeyHashBits);
+        const auto slot = static_cast<SlotOrDatabase>(key_parts.slot_and_hash >> kKeyHashBits);
         if (call.unowned_keys != nullptr && call.database == 0 &&
             call.unowned_keys->contains(slot)) {
           next_row_key = value_row_key_lower_bound(
@@ -299,7 +299,7 @@ class KeyPatternFilter {
     glob_matcher_.raise_step_limit(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
     return glob_matcher_.matches(pattern_, key);
   }
-  [[nodiscard]] bool has_exceeded_work_limit() const { return glob_matcher_.is_over_step_limit(); }
+  [[nodiscard]] bool is_pattern_too_slow() const { return glob_matcher_.is_over_step_limit(); }
 
  private:
   static constexpr std::uint64_t kGlobStepsPerKey = 256;
@@ -311,7 +311,7 @@ class KeyPatternFilter {
 };
 
 // Limits on one SCAN reply. COUNT is only a hint, so a larger COUNT is silently reduced.
-inline constexpr std::uint64_t kMaxScanCount = 100'000;
+inline constexpr std::uint64_t kMaxScanCountOption = 100'000;
 inline constexpr std::size_t kMaxScanReplyBytes = 8 << 20;
 
 struct ScanOptions {
@@ -339,7 +339,7 @@ inline bool parse_scan_arguments(const ReadCall& call, resp::Writer& reply, Scan
         reply.error(count ? kSyntaxError : kNotAnIntegerError);
         return false;
       }
-      options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCount);
+      options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCountOption);
     } else if (has_option_value && equals_ignoring_case(call.args[i], "match")) {
       options.pattern_filter = KeyPatternFilter(call.args[i + 1]);
     } else if (has_option_value && equals_ignoring_case(call.args[i], "type")) {
@@ -430,15 +430,14 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::size_t buffered_bytes = 0;
   KeyPatternFilter pattern_filter(call.args[1]);
   const auto collect_key = [&](std::uint64_t, std::string_view key, bool is_eligible) {
-    if (!is_eligible || !pattern_filter.matches(key))
-      return !pattern_filter.has_exceeded_work_limit();
+    if (!is_eligible || !pattern_filter.matches(key)) return !pattern_filter.is_pattern_too_slow();
     matching_keys.emplace_back(key);
     buffered_bytes += key.size() + sizeof(std::string);
     return buffered_bytes <= call.budget.max_memory_bytes;
   };
   const Lookup lookup = for_each_key_in_range(call, 0, kEndScanPosition, collect_key);
   if (lookup != Lookup::kFound) return lookup;
-  if (pattern_filter.has_exceeded_work_limit()) {
+  if (pattern_filter.is_pattern_too_slow()) {
     reply.error(kPatternTooSlowError);
   } else if (buffered_bytes > call.budget.max_memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
@@ -459,7 +458,7 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   if (!must_split_bucket) lookup = scan_whole_buckets(call, options, page, must_split_bucket);
   if (must_split_bucket && lookup == Lookup::kFound) lookup = scan_bucket_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
-  if (options.pattern_filter.has_exceeded_work_limit()) {
+  if (options.pattern_filter.is_pattern_too_slow()) {
     reply.error(kPatternTooSlowError);
     return lookup;
   }

@@ -143,7 +143,7 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
 // through the log. Examples are a script that writes, and a new script that EVAL has to store.
 inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
-  const bool is_read_only = is_read_only_variant(call.args[0]);
+  const bool is_read_only_command = is_read_only_variant(call.args[0]);
   const bool is_called_by_sha1 = is_evalsha(call.args[0]);
   if (call.args[1].size() > kMaxScriptBytes) return reply_with_error(reply, kScriptTooLargeError);
   std::string body;
@@ -154,7 +154,7 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   if (stored_script_lookup != Lookup::kFound && stored_script_lookup != Lookup::kAbsent)
     return stored_script_lookup;
   if (stored_script_lookup == Lookup::kAbsent) {
-    if (!is_read_only) return stored_script_lookup;
+    if (!is_read_only_command) return stored_script_lookup;
     if (!is_called_by_sha1) {
       body = call.args[1];
     } else if (!read_only_script_cache().find(sha1, body)) {
@@ -165,10 +165,10 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   if (!shebang.error.empty()) return reply_with_error(reply, shebang.error);
   const std::string_view numkeys_error = validate_numkeys(call.args);
   if (!numkeys_error.empty()) return reply_with_error(reply, numkeys_error);
-  const Lookup lookup =
-      run_script_as_read(call, RepeatableReadMap(call),
-                         make_script_call(call.args, sha1, shebang.source_after_shebang),
-                         (shebang.flags & script::kNoWritesFlag) != 0 || is_read_only, reply);
+  const Lookup lookup = run_script_as_read(
+      call, RepeatableReadMap(call),
+      make_script_call(call.args, sha1, shebang.source_after_shebang),
+      (shebang.flags & script::kNoWritesFlag) != 0 || is_read_only_command, reply);
   const bool is_new_script = stored_script_lookup == Lookup::kAbsent && !is_called_by_sha1;
   if (is_new_script && thread_local_interpreter().is_script_cached(sha1))
     read_only_script_cache().add(sha1, body);
@@ -197,7 +197,7 @@ inline void eval(WriteCall& call) {
   const std::string_view numkeys_error = validate_numkeys(call.args);
   if (!numkeys_error.empty()) return call.reply.error(numkeys_error);
   if (!is_evalsha(call.name)) {
-    call.reply.raw(validate_without_compiling(call.args[1]));
+    call.reply.raw(validate_script_without_compiling(call.args[1]));
   } else if (!script::kIsLuaAvailable) {
     call.reply.error(script::kLuaUnavailableError);
   }
@@ -207,7 +207,7 @@ inline void eval(WriteCall& call) {
 
 inline void script_load(WriteCall& call) {
   const std::string_view body = call.args[2];
-  if (call.is_validation_only()) return call.reply.raw(validate_without_compiling(body));
+  if (call.is_validation_only()) return call.reply.raw(validate_script_without_compiling(body));
   std::string sha1;
   if (!compile_script(call, body, sha1)) return;
   ScriptStore script_store(call.keyspace->rows());

@@ -58,7 +58,7 @@ inline Members intersection_of(CollectionReader& reader, std::vector<Collection*
 inline Members difference_of(CollectionReader& reader, const std::vector<Collection*>& sets) {
   Members members;
   if (sets.front() == nullptr) return members;
-  collect_members(reader, *sets.front(), arguments::kMaxInteger, members,
+  collect_members(reader, *sets.front(), arguments::kMaxInt64, members,
                   [&](std::string_view member) {
                     return std::none_of(sets.begin() + 1, sets.end(), [&](Collection* set) {
                       return set != nullptr && set->find(member).found;
@@ -75,7 +75,7 @@ inline Members union_of(CollectionReader& reader, std::vector<Collection*> sets)
   HashSet<std::string> seen_members;
   for (Collection* set : sets) {
     if (!reader.is_within_memory_limit()) break;
-    collect_members(reader, *set, arguments::kMaxInteger, members, [&](std::string_view member) {
+    collect_members(reader, *set, arguments::kMaxInt64, members, [&](std::string_view member) {
       return sets.size() == 1 ||
              (reader.charge_lookup_work() && seen_members.emplace(member).second);
     });
@@ -86,7 +86,7 @@ inline Members union_of(CollectionReader& reader, std::vector<Collection*> sets)
 // Returns the union, intersection or difference of the sets at `keys`.
 // Opens all sets first, so that a key of another type is always an error.
 inline Members combine_sets(CollectionReader& reader, Args keys, SetOperation operation,
-                            std::size_t max_members = arguments::kMaxInteger) {
+                            std::size_t max_members = arguments::kMaxInt64) {
   std::vector<Collection*> sets;
   if (operation == SetOperation::kDifference) {
     sets.push_back(reader.open<ValueType::kSet>(keys.front()));
@@ -152,16 +152,16 @@ inline Members pop_random_members(const WriteCall& call, Collection& set, std::u
   }
   if (!call.keyspace->rows().charge_memory(count * kElementOverheadBytes)) return popped_members;
   RandomGenerator random(call.keyspace->next_random());
-  const std::vector<std::uint64_t> ranks = random.sample_distinct(count, set.size());
+  const std::vector<std::uint64_t> sampled_ranks = random.sample_distinct(count, set.size());
   if (count > set.size() / kRankLookupToScanCostRatio) {
-    auto next_sampled_rank = ranks.begin();
+    auto next_sampled_rank = sampled_ranks.begin();
     std::uint64_t rank = 0;
     set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
       if (rank++ != *next_sampled_rank) return true;
-      return collect_member(element) && ++next_sampled_rank != ranks.end();
+      return collect_member(element) && ++next_sampled_rank != sampled_ranks.end();
     });
   } else {
-    for (const std::uint64_t rank : ranks) {
+    for (const std::uint64_t rank : sampled_ranks) {
       if (!set.visit(rank, 1, Direction::kForward, collect_member)) break;
     }
   }

@@ -88,14 +88,16 @@ inline std::optional<std::string> lookup_by_pattern(CollectionReader& reader,
   const std::size_t star_position = pattern.find('*');
   if (star_position == pattern.npos || !reader.charge_read_bytes(pattern.size()))
     return std::nullopt;
-  std::string_view suffix = pattern.substr(star_position + 1);
-  const std::size_t arrow_position = suffix.find("->");
-  const bool has_field = arrow_position != suffix.npos && arrow_position + 2 < suffix.size();
-  const std::string_view field = has_field ? suffix.substr(arrow_position + 2) : std::string_view();
-  if (has_field) suffix = suffix.substr(0, arrow_position);
+  std::string_view key_suffix = pattern.substr(star_position + 1);
+  const std::size_t arrow_position = key_suffix.find("->");
+  const bool has_field =
+      arrow_position != key_suffix.npos && arrow_position + 2 < key_suffix.size();
+  const std::string_view field =
+      has_field ? key_suffix.substr(arrow_position + 2) : std::string_view();
+  if (has_field) key_suffix = key_suffix.substr(0, arrow_position);
   std::string key(pattern.substr(0, star_position));
   key += element;
-  key += suffix;
+  key += key_suffix;
   const auto type = reader.type_of(key);
   if (!has_field) return type && is_string(*type) ? reader.read_string(key) : std::nullopt;
   Hash* hash = type == ValueType::kHash ? reader.open<ValueType::kHash>(key) : nullptr;
@@ -123,9 +125,9 @@ inline std::vector<std::string> read_elements_to_sort(CollectionReader& reader,
   Collection* collection =
       is_set ? reader.open<ValueType::kSet>(key) : reader.open<ValueType::kList>(key);
   if (collection == nullptr) return elements;
-  const bool is_backward = is_descending && reader.cluster_version() >= ClusterVersion::k1_1;
+  const bool reads_in_reverse = is_descending && reader.cluster_version() >= ClusterVersion::k1_1;
   collection->visit(
-      0, collection->size(), is_backward ? Direction::kBackward : Direction::kForward,
+      0, collection->size(), reads_in_reverse ? Direction::kBackward : Direction::kForward,
       [&](const Element& element) {
         elements.emplace_back(is_set ? element.key : element.value);
         return reader.charge_buffered_element(elements.back().size() + 2 * kElementOverheadBytes);

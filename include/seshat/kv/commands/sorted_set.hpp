@@ -172,8 +172,8 @@ inline std::optional<RangeQuery> parse_range_query(Args args,
     reply.error("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
     return std::nullopt;
   }
-  const bool are_bounds_swapped = query.is_reverse && query.range_kind != RangeKind::kRank;
-  if (!parse_bounds(args[are_bounds_swapped ? 1 : 0], args[are_bounds_swapped ? 0 : 1], query,
+  const bool is_max_given_first = query.is_reverse && query.range_kind != RangeKind::kRank;
+  if (!parse_bounds(args[is_max_given_first ? 1 : 0], args[is_max_given_first ? 0 : 1], query,
                     reply)) {
     return std::nullopt;
   }
@@ -237,8 +237,8 @@ inline Direction direction_of(bool is_reverse) {
 // Writes the array header for `member_count` members. With scores, RESP3 nests each member-score
 // pair in its own array, while RESP2 uses one flat array.
 inline void begin_members_reply(resp::Writer& reply, std::uint64_t member_count, bool with_scores) {
-  const bool is_flat = with_scores && reply.protocol() == resp::Protocol::kResp2;
-  reply.array(static_cast<std::size_t>(is_flat ? 2 * member_count : member_count));
+  const bool has_flat_pairs = with_scores && reply.protocol() == resp::Protocol::kResp2;
+  reply.array(static_cast<std::size_t>(has_flat_pairs ? 2 * member_count : member_count));
 }
 
 inline void reply_member(resp::Writer& reply, std::string_view member, double score,
@@ -414,22 +414,23 @@ inline void add_members_and_reply(WriteCall& call, Args score_member_pairs,
   if (set.failed_to_open()) return;
   std::int64_t added_count = 0;
   std::int64_t changed_count = 0;
-  ZaddOutcome last_outcome;
+  ZaddOutcome last_member_outcome;
   std::vector<SortedSet::ScoredMember> new_members;
   const bool adds_in_bulk = should_add_in_bulk(score_member_pairs);
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    last_outcome = add_or_update_member(*set, score_member_pairs[2 * i + 1], scores[i], options,
-                                        adds_in_bulk ? &new_members : nullptr);
-    if (last_outcome.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
-    added_count += last_outcome.is_new ? 1 : 0;
-    changed_count += last_outcome.has_score_changed ? 1 : 0;
+    last_member_outcome = add_or_update_member(*set, score_member_pairs[2 * i + 1], scores[i],
+                                               options, adds_in_bulk ? &new_members : nullptr);
+    if (last_member_outcome.is_nan)
+      return call.reply.error("ERR resulting score is not a number (NaN)");
+    added_count += last_member_outcome.is_new ? 1 : 0;
+    changed_count += last_member_outcome.has_score_changed ? 1 : 0;
   }
   set->add_many(new_members);
   if (added_count + changed_count > 0) set.save();
   if (!options.increments_score) {
     call.reply.integer(options.counts_changed_members ? added_count + changed_count : added_count);
-  } else if (last_outcome.resulting_score) {
-    call.reply.double_number(*last_outcome.resulting_score);
+  } else if (last_member_outcome.resulting_score) {
+    call.reply.double_number(*last_member_outcome.resulting_score);
   } else {
     call.reply.null();
   }

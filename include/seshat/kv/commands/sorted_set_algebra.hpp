@@ -39,7 +39,7 @@ struct SetOperationQuery {
   std::vector<double> weights;  // one weight for each key
   AggregateFunction aggregate_function = AggregateFunction::kSum;
   bool with_scores = false;
-  std::size_t max_members = arguments::kMaxInteger;
+  std::size_t max_members = arguments::kMaxInt64;
 };
 
 inline std::optional<AggregateFunction> parse_aggregate_function(std::string_view name) {
@@ -264,12 +264,12 @@ inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& rep
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply))
     return Lookup::kFound;
   // As in Redis, WRONGTYPE takes precedence over an invalid option.
-  std::string error_reply;
-  resp::Writer error_writer(error_reply, reply.protocol());
+  std::string option_error_reply;
+  resp::Writer error_writer(option_error_reply, reply.protocol());
   (void)parse_set_operation_options(options, false, query, error_writer);
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     const std::vector<ScoredMember> members = combine_sets(reader, query);
-    if (!error_reply.empty()) return reply.raw(error_reply);
+    if (!option_error_reply.empty()) return reply.raw(option_error_reply);
     begin_members_reply(reply, members.size(), query.with_scores);
     for (const ScoredMember& scored_member : members) {
       if (!reader.is_within_memory_limit()) return;
@@ -302,13 +302,13 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;
   }
-  std::string error_reply;
-  resp::Writer error_writer(error_reply, reply.protocol());
+  std::string option_error_reply;
+  resp::Writer error_writer(option_error_reply, reply.protocol());
   query.max_members = parse_cardinality_limit(options, error_writer).value_or(1);
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
-    if (!error_reply.empty()) {
+    if (!option_error_reply.empty()) {
       (void)open_input_sets(reader, query);
-      return reply.raw(error_reply);
+      return reply.raw(option_error_reply);
     }
     reply.integer(static_cast<std::int64_t>(combine_sets(reader, query).size()));
   });

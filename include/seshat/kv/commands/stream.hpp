@@ -48,7 +48,7 @@ struct TrimOptions {
   enum class ReferencePolicy : std::uint8_t { kKeepRef, kDelRef, kAcked };
   Strategy strategy = Strategy::kNone;
   std::optional<ReferencePolicy> reference_policy = {};
-  bool is_exact = true;  // false for approximate trimming (~)
+  bool trims_exactly = true;  // false for approximate trimming (~)
   std::uint64_t max_length = 0;
   StreamId min_id = {};
   std::optional<std::uint64_t> max_trim_count = {};  // maximum number of entries to remove
@@ -156,7 +156,7 @@ inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& str
   std::uint64_t excess_entry_count = 0;
   if (strategy == Strategy::kMinId) excess_entry_count = stream.lower_bound_position(min_id);
   if (strategy == Strategy::kMaxLen) excess_entry_count = length - std::min(length, max_length);
-  if (is_exact) return excess_entry_count;
+  if (trims_exactly) return excess_entry_count;
   const std::uint64_t trim_limit =
       max_trim_count.value_or(std::numeric_limits<std::uint64_t>::max());
   if (excess_entry_count == length && length <= trim_limit) return length;
@@ -166,13 +166,14 @@ inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& str
 
 inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const {
   const std::uint64_t trim_count = count_entries_to_trim(stream);
-  std::vector<collections::ConsumerGroup> groups;
+  std::vector<collections::ConsumerGroup> consumer_groups;
   if (trim_count != 0 &&
       reference_policy.value_or(ReferencePolicy::kKeepRef) != ReferencePolicy::kKeepRef) {
-    visit_consumer_group_names(
-        stream, [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
+    visit_consumer_group_names(stream, [&](std::string_view name) {
+      return consumer_groups.emplace_back(stream, name).exists();
+    });
   }
-  if (groups.empty()) {
+  if (consumer_groups.empty()) {
     stream.erase_oldest(trim_count);
     return trim_count;
   }
@@ -180,9 +181,10 @@ inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const
   stream.visit({0, strategy == Strategy::kMinId ? trim_count : stream.length()},
                Direction::kForward, [&](const StreamId& id, std::string_view) {
                  for (std::size_t i = 0;
-                      reference_policy == ReferencePolicy::kAcked && i < groups.size(); ++i) {
-                   if (id > groups[i].last_delivered_id()) return false;
-                   if (groups[i].find_pending_entry(id)) return true;
+                      reference_policy == ReferencePolicy::kAcked && i < consumer_groups.size();
+                      ++i) {
+                   if (id > consumer_groups[i].last_delivered_id()) return false;
+                   if (consumer_groups[i].find_pending_entry(id)) return true;
                  }
                  trimmed_ids.push_back(id);
                  return trimmed_ids.size() < trim_count;
@@ -190,7 +192,7 @@ inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const
   // Save max_deleted_id and restore it below. erase() updates it, but trimming must not.
   const StreamId saved_max_deleted_id = stream.metadata().max_deleted_id;
   for (std::size_t i = 0; i < trimmed_ids.size() && !stream.failed(); ++i) {
-    for (collections::ConsumerGroup& group : groups) group.acknowledge(trimmed_ids[i]);
+    for (collections::ConsumerGroup& group : consumer_groups) group.acknowledge(trimmed_ids[i]);
     stream.erase(trimmed_ids[i]);
   }
   stream.metadata().max_deleted_id = saved_max_deleted_id;
@@ -245,11 +247,11 @@ class TrimOptionsParser {
     if (options_.max_trim_count.value_or(0) != 0 &&
         options_.strategy == TrimOptions::Strategy::kNone) {
       fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
-    } else if (has_limit && options_.is_exact) {
+    } else if (has_limit && options_.trims_exactly) {
       fail("ERR syntax error, LIMIT cannot be used without the special ~ option");
     }
     if (failed_) return std::nullopt;
-    if (!has_limit && !options_.is_exact) options_.max_trim_count = kDefaultMaxTrimmedEntries;
+    if (!has_limit && !options_.trims_exactly) options_.max_trim_count = kDefaultMaxTrimmedEntries;
     if (options_.max_trim_count == 0) options_.max_trim_count.reset();
     return options_;
   }
@@ -262,9 +264,9 @@ class TrimOptionsParser {
     }
     options_.strategy = is_maxlen ? TrimOptions::Strategy::kMaxLen : TrimOptions::Strategy::kMinId;
     ++arg_index;
-    options_.is_exact = true;
+    options_.trims_exactly = true;
     if (arg_index + 1 < args_.size() && (args_[arg_index] == "~" || args_[arg_index] == "=")) {
-      options_.is_exact = args_[arg_index++] == "=";
+      options_.trims_exactly = args_[arg_index++] == "=";
     }
     const std::string_view threshold = args_[arg_index++];
     if (is_maxlen) {
@@ -478,7 +480,7 @@ inline void begin_per_stream_reply(resp::Writer& reply, std::string_view key) {
 // Parses the optional COUNT of XRANGE; a negative count becomes 0. On failure, writes an error
 // reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Writer& reply) {
-  std::int64_t count = arguments::kMaxInteger;
+  std::int64_t count = arguments::kMaxInt64;
   for (std::size_t i = 0; i < options.size(); i += 2) {
     if (!equals_ignoring_case(options[i], "count") || i + 1 == options.size()) {
       reply.error(arguments::kSyntaxError);
@@ -528,8 +530,8 @@ inline Stream::Range range_after(Stream& stream, const StreamId& id, std::uint64
 
 // Returns the id after which XREAD starts to read. `text` is an explicit id, "$" or "+".
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* stream,
-                                                resp::Writer& reply) {
+inline std::optional<StreamId> resolve_read_after_id(std::string_view text, Stream* stream,
+                                                     resp::Writer& reply) {
   if (text == "+" && stream != nullptr && stream->length() > 0)
     return previous_stream_id(stream->last_entry_id()).value_or(StreamId{});
   if (text == "$" || text == "+")
@@ -542,13 +544,13 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 }
 
 // Returns the arguments for retrying a blocked XREAD. Replaces the request's ids with the resolved
-// `start_ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added
-// while the client waited.
+// `read_after_ids`. Otherwise the retry would resolve "$" again, and miss the entries that were
+// added while the client waited.
 inline std::vector<std::string> xread_retry_args(Args args,
-                                                 const std::vector<StreamId>& start_ids) {
-  std::vector<std::string> retry_args(args.begin(),
-                                      args.end() - static_cast<std::ptrdiff_t>(start_ids.size()));
-  for (const StreamId& id : start_ids) retry_args.push_back(format_stream_id(id));
+                                                 const std::vector<StreamId>& read_after_ids) {
+  std::vector<std::string> retry_args(
+      args.begin(), args.end() - static_cast<std::ptrdiff_t>(read_after_ids.size()));
+  for (const StreamId& id : read_after_ids) retry_args.push_back(format_stream_id(id));
   return retry_args;
 }
 
@@ -565,13 +567,13 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
   const auto xread_arguments = stream_arguments::parse_xread(call.args, false, reply);
   if (!xread_arguments) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
-    struct StreamWithEntries {
+    struct StreamRangeToSend {
       std::string_view key;
       Stream* stream;
       Stream::Range range;
     };
-    std::vector<StreamWithEntries> streams_with_entries;
-    std::vector<StreamId> start_ids;
+    std::vector<StreamRangeToSend> ranges_to_send;
+    std::vector<StreamId> read_after_ids;
     for (std::size_t i = 0; i < xread_arguments->keys.size(); ++i) {
       const std::string_view key = xread_arguments->keys[i];
       // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
@@ -579,20 +581,21 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
           call.is_blocking_retry && reader.type_of(key) != ValueType::kStream;
       Stream* stream = is_no_longer_stream ? nullptr : reader.open<ValueType::kStream>(key);
       if (reader.found_wrong_type_key()) return;
-      const auto start_id = resolve_start_id(xread_arguments->id_args[i], stream, reply);
-      if (!start_id) return;
-      start_ids.push_back(*start_id);
+      const auto read_after_id = resolve_read_after_id(xread_arguments->id_args[i], stream, reply);
+      if (!read_after_id) return;
+      read_after_ids.push_back(*read_after_id);
       if (stream == nullptr) continue;
       const Stream::Range range =
-          range_after(*stream, *start_id, xread_arguments->max_entries_per_stream);
-      if (range.count > 0) streams_with_entries.push_back({key, stream, range});
+          range_after(*stream, *read_after_id, xread_arguments->max_entries_per_stream);
+      if (range.count > 0) ranges_to_send.push_back({key, stream, range});
     }
-    if (streams_with_entries.empty()) {
-      if (call.retry_args != nullptr) *call.retry_args = xread_retry_args(call.args, start_ids);
+    if (ranges_to_send.empty()) {
+      if (call.retry_args != nullptr)
+        *call.retry_args = xread_retry_args(call.args, read_after_ids);
       return reply.null_array();
     }
-    begin_xread_reply(reply, streams_with_entries.size());
-    for (const StreamWithEntries& result : streams_with_entries) {
+    begin_xread_reply(reply, ranges_to_send.size());
+    for (const StreamRangeToSend& result : ranges_to_send) {
       begin_per_stream_reply(reply, result.key);
       if (!reply_entries(reply, *result.stream, result.range, Direction::kForward, reader)) return;
     }

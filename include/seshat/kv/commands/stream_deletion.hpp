@@ -82,8 +82,8 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
       return groups.emplace_back(*stream, name).exists();
     });
   }
-  const std::uint64_t old_length = stream->length();
-  const std::uint64_t old_element_count = stream->collection().size();
+  const std::uint64_t old_entry_count = stream->length();
+  const std::uint64_t old_stored_record_count = stream->collection().size();
   const auto delete_entry = [&](const StreamId& id) {
     if (stream->failed() ||
         (acking_group && !(acking_group->exists() && acking_group->acknowledge(id))))
@@ -97,8 +97,8 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
   };
   call.reply.array(deletion_arguments->ids.size());
   for (const StreamId& id : deletion_arguments->ids) call.reply.integer(delete_entry(id));
-  if (stream->length() != old_length) call.keyspace->set_write_event_names("xdel");
-  if (stream->collection().size() != old_element_count) stream.save();
+  if (stream->length() != old_entry_count) call.keyspace->set_write_event_names("xdel");
+  if (stream->collection().size() != old_stored_record_count) stream.save();
 }
 
 // clang-format off

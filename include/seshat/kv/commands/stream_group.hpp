@@ -80,10 +80,10 @@ inline std::string missing_group_error(std::string_view group, std::string_view 
 
 // Returns the error text for an unknown subcommand or a wrong number of arguments.
 inline std::string subcommand_syntax_error(std::string_view command, std::string_view subcommand) {
-  constexpr std::size_t kMaxQuotedBytes = 128;
+  constexpr std::size_t kMaxQuotedSubcommandBytes = 128;
   return "ERR unknown subcommand or wrong number of arguments for '" +
-         std::string(subcommand.substr(0, kMaxQuotedBytes)) + "'. Try " + std::string(command) +
-         " HELP.";
+         std::string(subcommand.substr(0, kMaxQuotedSubcommandBytes)) + "'. Try " +
+         std::string(command) + " HELP.";
 }
 
 inline std::uint64_t elapsed_ms(std::uint64_t since_ms, std::uint64_t now_ms) {
@@ -101,16 +101,16 @@ inline constexpr std::string_view kKeyMustExistError =
     "the MKSTREAM option to create an empty stream automatically.";
 
 // The options of XGROUP CREATE and SETID.
-struct GroupOptions {
+struct XgroupOptions {
   bool may_create_stream = false;  // true if MKSTREAM was given
   ConsumerGroup::EntriesRead entries_read = {};
 };
 
 // Parses the options of XGROUP CREATE or SETID.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
-                                                       bool allows_mkstream) {
-  GroupOptions options;
+inline std::optional<XgroupOptions> parse_xgroup_options(const WriteCall& call,
+                                                         bool allows_mkstream) {
+  XgroupOptions options;
   for (std::size_t i = 5; i < call.args.size(); ++i) {
     if (allows_mkstream && equals_ignoring_case(call.args[i], "mkstream")) {
       options.may_create_stream = true;
@@ -156,7 +156,7 @@ struct XgroupTarget {
 
 inline void xgroup_create(WriteCall& call) {
   constexpr std::size_t kMaxArguments = 8;
-  const auto options = parse_group_options(call, true);
+  const auto options = parse_xgroup_options(call, true);
   if (!options || call.is_validation_only()) return;
   WritableStream stream(call, call.args[2]);
   if (stream.failed_to_open()) return;
@@ -177,7 +177,7 @@ inline void xgroup_create(WriteCall& call) {
 }
 
 inline void xgroup_setid(WriteCall& call) {
-  const auto options = parse_group_options(call, false);
+  const auto options = parse_xgroup_options(call, false);
   if (!options || call.is_validation_only()) return;
   XgroupTarget target(call);
   if (!target.check_group_exists_or_reply(call)) return;
@@ -272,7 +272,7 @@ inline std::optional<ConsumerGroup> open_group_for_read(
 // Parses an id argument of XREADGROUP, and returns the id after which to redeliver pending entries.
 // Returns nullopt for ">", which requests new entries instead. As in Redis, the highest possible id
 // means the same as ">".
-inline std::optional<StreamId> redelivery_after_id(std::string_view text) {
+inline std::optional<StreamId> parse_redelivery_cursor(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
   return id == kMaxStreamId ? std::nullopt : id;
 }
@@ -313,20 +313,20 @@ inline void deliver_new_entries(WriteCall& call,
   if (!xread_arguments.no_ack) group.record_delivery(ids, consumer_number, now_ms);
 }
 
-// Redelivers the consumer's pending entries with ids above `after_id`, and appends them
-// to `entries_reply`. If an entry was deleted from the stream, the reply has null in
-// place of its fields.
+// Redelivers the consumer's pending entries with ids above `redelivery_cursor`, and appends them
+// to `entries_reply`. If an entry was deleted from the stream, the reply has null in place of its
+// fields.
 inline void redeliver_pending_entries(WriteCall& call,
                                       const stream_arguments::XreadArguments& xread_arguments,
-                                      const StreamId& after_id, Stream& stream,
+                                      const StreamId& redelivery_cursor, Stream& stream,
                                       ConsumerGroup& group, ArrayReplyBuffer& entries_reply) {
   const std::uint64_t now_ms = call.keyspace->now_ms();
   const std::uint32_t consumer_number =
       group.add_or_touch_consumer(xread_arguments.consumer_name, now_ms);
   // A next id always exists, because the caller never passes the highest possible id.
-  const std::optional<StreamId> first_id = next_stream_id(after_id);
+  const std::optional<StreamId> first_id = next_stream_id(redelivery_cursor);
   std::vector<std::pair<StreamId, PendingEntry>> redelivered_entries;
-  const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
+  const auto redeliver_entry = [&](const StreamId& id, const PendingEntry& entry) {
     resp::Writer& element_writer = entries_reply.begin_element();
     if (const auto encoded_fields = stream.find_encoded_fields(id)) {
       reply_entry(element_writer, id, *encoded_fields);
@@ -339,7 +339,8 @@ inline void redeliver_pending_entries(WriteCall& call,
     return entries_reply.count() != xread_arguments.max_entries_per_stream &&
            !entries_reply.is_full();
   };
-  if (first_id) group.visit_pending_entries(*first_id, kMaxStreamId, consumer_number, append_entry);
+  if (first_id)
+    group.visit_pending_entries(*first_id, kMaxStreamId, consumer_number, redeliver_entry);
   for (const auto& [id, entry] : redelivered_entries) {
     group.put_pending_entry(id, {consumer_number, now_ms, entry.delivery_count + 1}, entry);
   }
@@ -362,14 +363,16 @@ inline void xreadgroup(WriteCall& call) {
     if (!group) return;
     ArrayReplyBuffer entries_reply(call.reply);
     add_or_touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer_name);
-    const std::optional<StreamId> after_id = redelivery_after_id(xread_arguments->id_args[i]);
-    if (after_id) {
-      redeliver_pending_entries(call, *xread_arguments, *after_id, *stream, *group, entries_reply);
+    const std::optional<StreamId> redelivery_cursor =
+        parse_redelivery_cursor(xread_arguments->id_args[i]);
+    if (redelivery_cursor) {
+      redeliver_pending_entries(call, *xread_arguments, *redelivery_cursor, *stream, *group,
+                                entries_reply);
     } else {
       deliver_new_entries(call, *xread_arguments, *stream, *group, entries_reply);
     }
     stream.save();
-    if (!after_id && entries_reply.count() == 0) continue;
+    if (!redelivery_cursor && entries_reply.count() == 0) continue;
     resp::Writer stream_reply_writer(encoded_stream_replies, call.reply.protocol());
     stream_commands::begin_per_stream_reply(stream_reply_writer, xread_arguments->keys[i]);
     entries_reply.write_to(stream_reply_writer);
@@ -512,10 +515,11 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& arg_index,
   }
   const auto option_value = resp::parse_integer(call.args[arg_index++]);
   if (!option_value) {
-    const std::string_view option_name = option_name_is("idle")   ? "IDLE"
-                                         : option_name_is("time") ? "TIME"
-                                                                  : "RETRYCOUNT";
-    call.reply.error("ERR Invalid " + std::string(option_name) + " option argument for XCLAIM");
+    const std::string_view uppercase_option_name = option_name_is("idle")   ? "IDLE"
+                                                   : option_name_is("time") ? "TIME"
+                                                                            : "RETRYCOUNT";
+    call.reply.error("ERR Invalid " + std::string(uppercase_option_name) +
+                     " option argument for XCLAIM");
     return false;
   }
   const auto now_ms = static_cast<std::int64_t>(call.keyspace->now_ms());
@@ -555,8 +559,8 @@ inline void xclaim(WriteCall& call) {
   while (arg_index < call.args.size()) {
     if (!parse_xclaim_option(call, arg_index, parsed)) return;
   }
-  const bool advances_last_id = parsed.min_last_delivered_id > group->last_delivered_id();
-  if (advances_last_id)
+  const bool advances_last_delivered_id = parsed.min_last_delivered_id > group->last_delivered_id();
+  if (advances_last_delivered_id)
     group->create_or_update(parsed.min_last_delivered_id, group->entries_read());
   add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed.options);
@@ -619,7 +623,7 @@ inline std::vector<std::pair<StreamId, PendingEntry>> read_pending_entries_from(
 // Implements XAUTOCLAIM. One call examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
   constexpr std::uint64_t kMaxEntriesScannedPerClaim = 10;
-  constexpr std::uint64_t kEntriesPerBatch = 128;
+  constexpr std::uint64_t kPendingEntriesPerBatch = 128;
   const auto parsed = parse_xautoclaim(call);
   if (!parsed || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
@@ -637,12 +641,12 @@ inline void xautoclaim(WriteCall& call) {
   };
   while (start_id && may_continue()) {
     const auto pending_entries = read_pending_entries_from(
-        *group, *start_id, std::min(remaining_claim_attempts, kEntriesPerBatch));
+        *group, *start_id, std::min(remaining_claim_attempts, kPendingEntriesPerBatch));
     start_id.reset();
     for (const auto& [id, entry] : pending_entries) {
       // `pending_entries` may end with one extra entry, which marks where the next batch starts.
       const bool starts_next_batch =
-          &id == &pending_entries.back().first && pending_entries.size() > kEntriesPerBatch;
+          &id == &pending_entries.back().first && pending_entries.size() > kPendingEntriesPerBatch;
       if (starts_next_batch || !may_continue()) {
         start_id = id;
         break;

@@ -44,26 +44,26 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   };
   if (args.size() < 6 || args.size() > 9) return fail_with_syntax_error();
   XpendingQuery query;
-  std::size_t range_arg_index = 3;
+  std::size_t start_id_arg_index = 3;
   if (equals_ignoring_case(args[3], "idle")) {
     const auto min_idle_ms = arguments::parse_integer_or_reply(reply, args[4]);
     if (!min_idle_ms) return std::nullopt;
     if (args.size() < 8) return fail_with_syntax_error();
     query.min_idle_ms = static_cast<std::uint64_t>(std::max<std::int64_t>(*min_idle_ms, 0));
-    range_arg_index = 5;
+    start_id_arg_index = 5;
   }
-  const auto count = arguments::parse_integer_or_reply(reply, args[range_arg_index + 2]);
+  const auto count = arguments::parse_integer_or_reply(reply, args[start_id_arg_index + 2]);
   if (!count) return std::nullopt;
   query.max_entries = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
-  const auto first_id = stream_arguments::parse_range_bound(reply, args[range_arg_index],
+  const auto first_id = stream_arguments::parse_range_bound(reply, args[start_id_arg_index],
                                                             stream_arguments::RangeSide::kFirst);
   if (!first_id) return std::nullopt;
-  const auto last_id = stream_arguments::parse_range_bound(reply, args[range_arg_index + 1],
+  const auto last_id = stream_arguments::parse_range_bound(reply, args[start_id_arg_index + 1],
                                                            stream_arguments::RangeSide::kLast);
   if (!last_id) return std::nullopt;
   query.first_id = *first_id;
   query.last_id = *last_id;
-  if (range_arg_index + 3 < args.size()) query.consumer_name = args[range_arg_index + 3];
+  if (start_id_arg_index + 3 < args.size()) query.consumer_name = args[start_id_arg_index + 3];
   return query;
 }
 
@@ -89,7 +89,7 @@ class ConsumerNameCache {
 inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   reply.array(4);
   reply_count(reply, group.pending_count());
-  const std::size_t ids_start_offset = reply.size();
+  const std::size_t reply_size_before_ids = reply.size();
   for (const Direction direction : {Direction::kForward, Direction::kBackward}) {
     group.visit_pending_entries(
         {}, kMaxStreamId, {},
@@ -99,7 +99,7 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
         },
         direction);
   }
-  if (reply.size() == ids_start_offset) {
+  if (reply.size() == reply_size_before_ids) {
     reply.null();
     reply.null();
     return reply.null_array();
@@ -146,10 +146,10 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
 }
 
 inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
-  const bool is_summary = call.args.size() == 3;
+  const bool is_summary_form = call.args.size() == 3;
   std::optional<XpendingQuery> query;
-  if (!is_summary) query = parse_xpending_query(call.args, reply);
-  if (!is_summary && !query) return Lookup::kFound;
+  if (!is_summary_form) query = parse_xpending_query(call.args, reply);
+  if (!is_summary_form && !query) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     Stream* stream = reader.open<ValueType::kStream>(call.args[1]);
     std::optional<ConsumerGroup> group;
@@ -184,11 +184,11 @@ inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Wr
 // only estimate what Redis would report, because Seshat has no radix tree.
 inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
   const Stream::Metadata& metadata = stream.metadata();
-  const std::uint64_t radix_key_count =
+  const std::uint64_t radix_tree_key_count =
       (metadata.length + Stream::kEntriesPerTrimBlock - 1) / Stream::kEntriesPerTrimBlock;
   reply.field("length", metadata.length);
-  reply.field("radix-tree-keys", radix_key_count);
-  reply.field("radix-tree-nodes", radix_key_count + 1);
+  reply.field("radix-tree-keys", radix_tree_key_count);
+  reply.field("radix-tree-nodes", radix_tree_key_count + 1);
   reply.bulk("last-generated-id");
   reply_id(reply, metadata.last_id);
   reply.bulk("max-deleted-entry-id");
@@ -204,7 +204,7 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
   reply.field("groups", consumer_group_count(stream));
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
-    const std::size_t entry_start_offset = reply.size();
+    const std::size_t reply_size_before_entry = reply.size();
     const Stream::Range single_entry_range{is_first ? 0 : stream.length() - 1,
                                            stream.length() > 0 ? 1U : 0U};
     stream.visit(single_entry_range, Direction::kForward,
@@ -212,7 +212,7 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
                    reply_entry(reply, id, encoded_fields);
                    return false;
                  });
-    if (reply.size() == entry_start_offset) reply.null();
+    if (reply.size() == reply_size_before_entry) reply.null();
   }
 }
 

@@ -40,8 +40,8 @@ class LongestCommonSubsequence {
  public:
   // A contiguous piece of the subsequence: its offset in each string, and its length.
   struct Match {
-    std::size_t offset_in_first;
-    std::size_t offset_in_second;
+    std::size_t first_text_offset;
+    std::size_t second_text_offset;
     std::size_t size;
   };
   // Returns whether the strings are short enough to compute their LCS.
@@ -73,17 +73,17 @@ class LongestCommonSubsequence {
         lcs_table_(first_text.size() * words_per_row_) {
     if (lcs_table_.empty()) return;
     // For each byte value that occurs in `first_text`, a bitmap of its positions in `second_text`.
-    std::array<std::vector<Word>, 256> position_masks;
+    std::array<std::vector<Word>, 256> match_masks_by_byte;
     for (const char c : first_text)
-      position_masks[static_cast<unsigned char>(c)].resize(words_per_row_);
+      match_masks_by_byte[static_cast<unsigned char>(c)].resize(words_per_row_);
     for (std::size_t j = 0; j < second_text.size(); ++j) {
-      std::vector<Word>& mask = position_masks[static_cast<unsigned char>(second_text[j])];
+      std::vector<Word>& mask = match_masks_by_byte[static_cast<unsigned char>(second_text[j])];
       if (!mask.empty()) mask[j / kWordBits] |= Word{1} << j % kWordBits;
     }
     std::vector<Word> row(words_per_row_, ~Word{0});
     for (std::size_t i = 0; i < first_text.size(); ++i) {
       const std::vector<Word>& match_mask =
-          position_masks[static_cast<unsigned char>(first_text[i])];
+          match_masks_by_byte[static_cast<unsigned char>(first_text[i])];
       Word carry = 0;
       for (std::size_t k = 0; k < words_per_row_; ++k) {
         const Word matching_bits = row[k] & match_mask[k];
@@ -104,7 +104,8 @@ class LongestCommonSubsequence {
     std::string text;
     std::vector<Match> pieces = matches();
     std::ranges::reverse(pieces);
-    for (const Match& match : pieces) text += first_text_.substr(match.offset_in_first, match.size);
+    for (const Match& match : pieces)
+      text += first_text_.substr(match.first_text_offset, match.size);
     return text;
   }
   // Returns the contiguous pieces of the subsequence, from last to first.
@@ -181,7 +182,7 @@ enum class SetOrGetex : std::uint8_t { kSet, kGetex };
 // error. Conflicting options, such as NX with XX or EX with KEEPTTL, are a syntax error.
 inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGetex command,
                               SetOptions& options) {
-  const bool is_set = command == SetOrGetex::kSet;
+  const bool is_set_command = command == SetOrGetex::kSet;
   for (std::size_t i = first_option_index; i < args.size(); ++i) {
     const std::string_view option_name = args[i];
     const bool has_option_value = i + 1 < args.size();
@@ -190,22 +191,25 @@ inline bool parse_set_options(Args args, std::size_t first_option_index, SetOrGe
     const bool allows_expire_time = !options.keep_ttl && !options.removes_expiry;
     const std::optional<ExpireTimeArgument::Kind> expire_time_kind =
         parse_expire_option(option_name);
-    if (is_set && equals_ignoring_case(option_name, "nx") && (options.nx || has_no_condition)) {
+    if (is_set_command && equals_ignoring_case(option_name, "nx") &&
+        (options.nx || has_no_condition)) {
       options.nx = true;
-    } else if (is_set && equals_ignoring_case(option_name, "xx") &&
+    } else if (is_set_command && equals_ignoring_case(option_name, "xx") &&
                (options.xx || has_no_condition)) {
       options.xx = true;
-    } else if (is_set && equals_ignoring_case(option_name, "ifeq") && has_no_condition &&
+    } else if (is_set_command && equals_ignoring_case(option_name, "ifeq") && has_no_condition &&
                has_option_value) {
       options.if_equal_to = args[++i];
-    } else if (is_set && equals_ignoring_case(option_name, "ifne") && has_no_condition &&
+    } else if (is_set_command && equals_ignoring_case(option_name, "ifne") && has_no_condition &&
                has_option_value) {
       options.if_not_equal_to = args[++i];
-    } else if (is_set && equals_ignoring_case(option_name, "get")) {
+    } else if (is_set_command && equals_ignoring_case(option_name, "get")) {
       options.returns_old_value = true;
-    } else if (is_set && equals_ignoring_case(option_name, "keepttl") && !options.expire_time) {
+    } else if (is_set_command && equals_ignoring_case(option_name, "keepttl") &&
+               !options.expire_time) {
       options.keep_ttl = true;
-    } else if (!is_set && equals_ignoring_case(option_name, "persist") && !options.expire_time) {
+    } else if (!is_set_command && equals_ignoring_case(option_name, "persist") &&
+               !options.expire_time) {
       options.removes_expiry = true;
     } else if (expire_time_kind && has_option_value && allows_expire_time &&
                (!options.expire_time || options.expire_time->kind == *expire_time_kind)) {
@@ -600,8 +604,8 @@ inline void reply_lcs_matches(const LongestCommonSubsequence& subsequence,
   reply.array(matches.size());
   for (const LongestCommonSubsequence::Match& match : matches) {
     reply.array(options.with_match_lengths ? 3 : 2);
-    reply_range(match.offset_in_first, match.size);
-    reply_range(match.offset_in_second, match.size);
+    reply_range(match.first_text_offset, match.size);
+    reply_range(match.second_text_offset, match.size);
     if (options.with_match_lengths) reply.integer(static_cast<std::int64_t>(match.size));
   }
   reply.bulk("len");

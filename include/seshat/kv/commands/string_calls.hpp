@@ -36,8 +36,8 @@ namespace string_calls_detail {
 
 // Reads the row of a key again. Returns kNotInMemory if the key was changed after log index
 // `mod_index`.
-[[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
-                                              Index mod_index, StoredValue& value) {
+[[nodiscard]] inline Lookup reread_if_unchanged(const ReadCall& call, std::string_view key,
+                                                Index mod_index, StoredValue& value) {
   const Lookup lookup =
       read_value(call.rows, call.database_storage_number, slot_of(key), key, call.scratch, value);
   const bool has_changed =
@@ -53,14 +53,14 @@ namespace string_calls_detail {
   if (stored_string.read_status() != Lookup::kFound || stored_string.bytes_read() == 0)
     return stored_string.read_status();
   StoredValue value;
-  return read_if_unchanged(call, key, mod_index, value);
+  return reread_if_unchanged(call, key, mod_index, value);
 }
 
 // Reads the string at `key` again and assembles it from its pages. `value.data` then points into
 // `call.scratch`.
 [[nodiscard]] inline Lookup read_paged_string(const ReadCall& call, std::string_view key,
                                               Index mod_index, StoredValue& value) {
-  Lookup lookup = read_if_unchanged(call, key, mod_index, value);
+  Lookup lookup = reread_if_unchanged(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
   String paged_string(call.rows, value.data, true);
   std::string bytes = paged_string.read_prefix(paged_string.size());
@@ -110,18 +110,18 @@ template <class Visit>
   // reads and visits the recorded keys.
   std::size_t next_key_index = 0;
   // Each key's mod_index; nullopt: the key is absent.
-  std::vector<std::optional<Index>> deferred_mod_indexes;
+  std::vector<std::optional<Index>> deferred_key_versions;
   Lookup lookup = call.get_many(keys, [&](const StoredValue* value) -> bool {
-    if (deferred_mod_indexes.empty() &&
+    if (deferred_key_versions.empty() &&
         (value == nullptr || value->type != ValueType::kPagedString)) {
       ++next_key_index;
       return visit(value);
     }
-    deferred_mod_indexes.push_back(value != nullptr ? std::optional(value->mod_index)
-                                                    : std::nullopt);
+    deferred_key_versions.push_back(value != nullptr ? std::optional(value->mod_index)
+                                                     : std::nullopt);
     return true;
   });
-  for (const std::optional<Index>& mod_index : deferred_mod_indexes) {
+  for (const std::optional<Index>& mod_index : deferred_key_versions) {
     StoredValue value;
     if (lookup == Lookup::kFound && mod_index)
       lookup =
@@ -144,11 +144,11 @@ class WritableString {
       return;
     }
     expires_at_ms_ = value.expires_at_ms;
-    collections::Collection::IdAllocator id_allocator;
+    collections::Collection::IdAllocator collection_id_allocator;
     if (keyspace_.cluster_version() >= ClusterVersion::k1_1)
-      id_allocator = [this] { return keyspace_.new_collection_id(key_); };
+      collection_id_allocator = [this] { return keyspace_.new_collection_id(key_); };
     string_.emplace(keyspace_.rows(), value.data, value.type == ValueType::kPagedString,
-                    std::move(id_allocator));
+                    std::move(collection_id_allocator));
     original_size_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.
@@ -165,13 +165,13 @@ class WritableString {
 
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
-    const std::uint64_t min_written_bytes =
+    const std::uint64_t written_bytes_with_growth =
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string encoded_value = string_->write_pages_and_encode(keyspace_.rows());
     // Charge all growth of the string to the log entry's memory limit, even pages of zeros. Such
     // pages take no storage, but they do take space in backups. Without the charge, one script
     // could add terabytes to a backup.
-    if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
+    if (string_->is_paged()) keyspace_.raise_written_bytes_to(written_bytes_with_growth);
     keyspace_.put(key_, encoded_value, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }

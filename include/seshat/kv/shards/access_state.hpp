@@ -10,10 +10,11 @@
 // reliable because each change of ownership is an entry in the shard's own log. Every replica thus
 // knows which writes come before the change and which come after it.
 //
-//   row key (hex)      value
-//   7a                 Ownership (format/shard_steps.hpp)
-//   7b  stamp origin   TransactionRow: a prepared transaction, or a commit decision
-//   7c                 max_aborted_stamp, then last_refused_index_by_bucket; 8 bytes per number
+//   row key (hex)         value
+//   7a                    Ownership (format/shard_steps.hpp)
+//   7b  timestamp token   TransactionRow: a prepared transaction, or a commit decision
+//   7c                    max_aborted_timestamp, then last_refused_index_by_bucket;
+//                         8 bytes per number
 //
 // Cost:    no ReadWriteSet is computed while can_skip_key_checks() is true.
 // Threads: a ShardAccessState is immutable once PublishedAccessState shares it between threads.
@@ -36,15 +37,15 @@
 namespace seshat {
 
 // The key of the row that stores which Redis keys the shard owns.
-inline constexpr std::string_view kOwnershipKey = "\x7a";
+inline constexpr std::string_view kOwnershipRowKey = "\x7a";
 // The first key byte of the rows that store multi-shard transactions.
 inline constexpr char kTransactionRowPrefix = '\x7b';
-// The key of the row that stores `max_aborted_stamp` and `last_refused_index_by_bucket`.
+// The key of the row that stores `max_aborted_timestamp` and `last_refused_index_by_bucket`.
 inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_row_key(TransactionId id) {
   std::string key(1, kTransactionRowPrefix);
-  append_big_endian(key, id.stamp, 8);
+  append_big_endian(key, id.timestamp, 8);
   append_big_endian(key, id.coordinator_token, 8);
   return key;
 }
@@ -52,7 +53,7 @@ inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 // Reads the shard's Ownership row, if there is one. Returns false if it can't be read.
 [[nodiscard]] inline bool read_ownership(const OrderedMap& map, Ownership& ownership) {
   std::string row;
-  const Lookup lookup = map.get(kOwnershipKey, row);
+  const Lookup lookup = map.get(kOwnershipRowKey, row);
   return lookup == Lookup::kAbsent ||
          (lookup == Lookup::kFound && protobuf::decode<proto::Ownership>(row, ownership));
 }
@@ -61,8 +62,9 @@ inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 // lock.
 struct ReadWriteSet {
   struct LockId {
-    KeyUnit unit;            // the key's location: a slot of database 0, or another database
-    std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `unit`
+    SlotOrDatabase
+        slot_or_database;    // the key's location: a slot of database 0, or another database
+    std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `slot_or_database`
 
     friend auto operator<=>(const LockId&, const LockId&) = default;
   };
@@ -80,11 +82,13 @@ struct ReadWriteSet {
     if (uses_all_keys || other.uses_all_keys) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
     return std::ranges::any_of(keys, [&](LockId lock_id) {
-      const auto first_lock_in_unit = std::ranges::lower_bound(other.keys, LockId{lock_id.unit});
-      if (first_lock_in_unit == other.keys.end() || first_lock_in_unit->unit != lock_id.unit)
+      const auto first_candidate_lock =
+          std::ranges::lower_bound(other.keys, LockId{lock_id.slot_or_database});
+      if (first_candidate_lock == other.keys.end() ||
+          first_candidate_lock->slot_or_database != lock_id.slot_or_database)
         return false;
-      return lock_id.hash == 0 || first_lock_in_unit->hash == 0 ||
-             std::binary_search(first_lock_in_unit, other.keys.end(), lock_id);
+      return lock_id.hash == 0 || first_candidate_lock->hash == 0 ||
+             std::binary_search(first_candidate_lock, other.keys.end(), lock_id);
     });
   }
 };
@@ -113,8 +117,8 @@ struct ShardAccessState {
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
   Transactions prepared_transactions;   // prepared transactions, which hold locks
   Transactions committed_transactions;  // transactions whose commit decision this shard stores
-  // Transactions whose TransactionId::stamp is at most this value can no longer commit.
-  std::uint64_t max_aborted_stamp = 0;
+  // Transactions whose TransactionId::timestamp is at most this value can no longer commit.
+  std::uint64_t max_aborted_timestamp = 0;
   // The index of the last refused log entry, for each bucket of client connections. After a
   // refusal, the connection's later pipelined writes are refused too, so that they can't overtake
   // the refused write.
@@ -126,7 +130,7 @@ struct ShardAccessState {
   // the shard map that routed the request.
   [[nodiscard]] bool can_skip_key_checks(std::uint64_t routing_epoch) const {
     return version == 0 ||
-           (prepared_transactions.empty() && !ownership->is_closed &&
+           (prepared_transactions.empty() && !ownership->are_keys_closed &&
             ownership->role != Ownership::Role::kReceiving &&
             routing_epoch >= std::max(ownership->keys_changed_epoch, ownership->min_routing_epoch));
   }
@@ -139,11 +143,14 @@ struct ShardAccessState {
     if (routing_epoch < current_ownership.min_routing_epoch ||
         (read_write_set.uses_all_keys && routing_epoch < current_ownership.keys_changed_epoch))
       return AccessDecision::kReroute;
-    if (read_write_set.uses_all_keys && current_ownership.is_closed) return AccessDecision::kWait;
+    if (read_write_set.uses_all_keys && current_ownership.are_keys_closed)
+      return AccessDecision::kWait;
     for (const ReadWriteSet::LockId lock_id : read_write_set.keys) {
-      if (current_ownership.is_closed && current_ownership.keys.contains(lock_id.unit))
+      if (current_ownership.are_keys_closed &&
+          current_ownership.keys.contains(lock_id.slot_or_database))
         return AccessDecision::kWait;
-      if (current_ownership.unowned_keys.contains(lock_id.unit)) return AccessDecision::kReroute;
+      if (current_ownership.unowned_keys.contains(lock_id.slot_or_database))
+        return AccessDecision::kReroute;
     }
     return AccessDecision::kAllowed;
   }
@@ -205,8 +212,8 @@ class PublishedAccessState {
   [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& seen_state,
                                               const ReadWriteSet& read_write_set) const {
     return std::ranges::any_of(read_write_set.keys, [&](ReadWriteSet::LockId lock_id) {
-      return last_lock_version_by_bucket_[lock_id.unit % last_lock_version_by_bucket_.size()] >
-             seen_state.version;
+      return last_lock_version_by_bucket_[lock_id.slot_or_database %
+                                          last_lock_version_by_bucket_.size()] > seen_state.version;
     });
   }
 
@@ -218,7 +225,8 @@ class PublishedAccessState {
   // version.
   void announce_lock_change(const ReadWriteSet& locks, std::uint64_t version) {
     for (const ReadWriteSet::LockId lock_id : locks.keys)
-      last_lock_version_by_bucket_[lock_id.unit % last_lock_version_by_bucket_.size()] = version;
+      last_lock_version_by_bucket_[lock_id.slot_or_database % last_lock_version_by_bucket_.size()] =
+          version;
     last_change_version_ = version;
   }
   // Makes a new state visible to other threads.

@@ -31,7 +31,7 @@ class AccessStateWriter {
       return Error{"the locks and the ownership of a shard can't be read"};
     const bool is_initial_state =
         ownership.move_number == 0 && state.prepared_transactions.empty() &&
-        state.committed_transactions.empty() && state.max_aborted_stamp == 0 &&
+        state.committed_transactions.empty() && state.max_aborted_timestamp == 0 &&
         state.last_refused_index_by_bucket == ShardAccessState{}.last_refused_index_by_bucket;
     if (is_initial_state && last_state_version_ == 0) return {};
     state.ownership = std::make_shared<const Ownership>(std::move(ownership));
@@ -74,8 +74,8 @@ class AccessStateWriter {
   void set_ownership(Ownership new_ownership, Batch& rows) {
     const Ownership& old_ownership = *state_->ownership;
     const bool affects_readers = new_ownership.role != old_ownership.role ||
-                                 new_ownership.is_closed != old_ownership.is_closed;
-    rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(new_ownership));
+                                 new_ownership.are_keys_closed != old_ownership.are_keys_closed;
+    rows.put(kOwnershipRowKey, protobuf::encode<proto::Ownership>(new_ownership));
     mutable_state().ownership = std::make_shared<const Ownership>(std::move(new_ownership));
     if (affects_readers) published_state_.announce_ownership_change(last_state_version_);
   }
@@ -99,10 +99,11 @@ class AccessStateWriter {
     std::erase_if(state.committed_transactions, should_erase);
     for (const TransactionId id : ids) rows.erase(transaction_row_key(id));
   }
-  // Records that transactions with a TransactionId::stamp up to `stamp` can no longer commit.
-  void abort_transactions_up_to(std::uint64_t stamp, Batch& rows) {
-    if (stamp <= state_->max_aborted_stamp) return;
-    mutable_state().max_aborted_stamp = stamp;
+  // Records that transactions whose TransactionId::timestamp is at most `timestamp` can no longer
+  // commit.
+  void abort_transactions_up_to(std::uint64_t timestamp, Batch& rows) {
+    if (timestamp <= state_->max_aborted_timestamp) return;
+    mutable_state().max_aborted_timestamp = timestamp;
     write_abort_and_refusal_row(rows);
   }
 
@@ -127,11 +128,11 @@ class AccessStateWriter {
     return *transactions.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
-  // Persists `max_aborted_stamp` and `last_refused_index_by_bucket`, because they affect how later
-  // log entries are applied.
+  // Persists `max_aborted_timestamp` and `last_refused_index_by_bucket`, because they affect how
+  // later log entries are applied.
   void write_abort_and_refusal_row(Batch& rows) const {
     std::string row;
-    append_big_endian(row, state_->max_aborted_stamp, 8);
+    append_big_endian(row, state_->max_aborted_timestamp, 8);
     for (const Index index : state_->last_refused_index_by_bucket)
       append_big_endian(row, index.value, 8);
     rows.put(kAbortAndRefusalRowKey, row);
@@ -144,7 +145,7 @@ class AccessStateWriter {
     const Lookup lookup = map.get(kAbortAndRefusalRowKey, row);
     if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent;
     if (row.size() != 8 * (1 + state.last_refused_index_by_bucket.size())) return false;
-    state.max_aborted_stamp = read_big_endian(row.substr(0, 8));
+    state.max_aborted_timestamp = read_big_endian(row.substr(0, 8));
     for (std::size_t i = 0; i < ShardAccessState::kConnectionBucketCount; ++i)
       state.last_refused_index_by_bucket[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
     return true;

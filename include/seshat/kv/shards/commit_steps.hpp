@@ -17,7 +17,7 @@
 // Invariants:
 // 1. No two prepared transactions have conflicting locks.
 // 2. After kAbort has replied 0, no kCommit of that transaction succeeds
-//    (ShardAccessState::max_aborted_stamp).
+//    (ShardAccessState::max_aborted_timestamp).
 // 3. A participant applies its commands at most once, because kFinish deletes the stored commands.
 //
 // Threads: the thread that applies entries.
@@ -86,7 +86,8 @@ struct CommitStepApplier {
     if (step->kind == CommitStep::Kind::kFinish) return finish_prepared_transaction(*step);
     if (step->kind == CommitStep::Kind::kAbort) return abort_unless_committed(step->id);
     if (step->kind == CommitStep::Kind::kForget) {
-      access_state_writer.erase_open_transactions(step->forgotten_ids, keyspace.unbudgeted_rows());
+      access_state_writer.erase_open_transactions(step->transactions_to_forget,
+                                                  keyspace.unbudgeted_rows());
       return Outcome{};
     }
     const auto shard_transaction = decode_transaction(Args(operation.arguments).subspan(1));
@@ -130,7 +131,7 @@ struct CommitStepApplier {
     };
     if (!std::ranges::all_of(shard_transaction.watched_keys, is_unchanged)) return false;
     const auto key_exists = [this](std::string_view key) { return keyspace.get(key) != nullptr; };
-    return !step.needs_absent_keys || shard_transaction.commands.empty() ||
+    return !step.only_if_keys_absent || shard_transaction.commands.empty() ||
            std::ranges::none_of(kv::keys_of(shard_transaction.commands[0].args), key_exists);
   }
 
@@ -197,10 +198,10 @@ struct CommitStepApplier {
   [[nodiscard]] Result<Outcome> commit_transaction(const CommitStep& step,
                                                    const Operation& operation,
                                                    const DecodedTransaction& shard_transaction) {
-    if (step.id.stamp <= access_state_writer->max_aborted_stamp)
+    if (step.id.timestamp <= access_state_writer->max_aborted_timestamp)
       return Outcome{
           .kind = Outcome::Kind::kRetry,
-          .detail = Outcome::AbortCutoffTimestamp{access_state_writer->max_aborted_stamp}};
+          .detail = Outcome::AbortCutoffTimestamp{access_state_writer->max_aborted_timestamp}};
     Result<Outcome> outcome = run_commands(operation, shard_transaction, keyspace);
     if (step.is_broadcast && have_commands_succeeded(outcome) &&
         SplitCommand::is_fatal_error_reply(outcome->reply))
@@ -219,7 +220,7 @@ struct CommitStepApplier {
     if (ShardAccessState::find_transaction(access_state_writer->committed_transactions, id) !=
         nullptr)
       return {Outcome::Kind::kInteger, 1};
-    access_state_writer.abort_transactions_up_to(id.stamp, keyspace.unbudgeted_rows());
+    access_state_writer.abort_transactions_up_to(id.timestamp, keyspace.unbudgeted_rows());
     return {Outcome::Kind::kInteger, 0};
   }
 

@@ -52,7 +52,7 @@ class MoveStepApplier {
                       (ownership_.move_number > old_ownership.move_number &&
                        old_ownership.role == Role::kIdle),
                   "a shard has left a move that has not ended");
-    raft::require(!ownership_.is_closed || ownership_.has_undecided_move(),
+    raft::require(!ownership_.are_keys_closed || ownership_.has_undecided_move(),
                   "keys stay closed after their move");
     raft::require(ownership_.keys_changed_epoch == old_ownership.keys_changed_epoch ||
                       step->kind == Kind::kFinish,
@@ -74,9 +74,9 @@ class MoveStepApplier {
     if (is_first_step && step.move_number > ownership_.move_number) return begin_move(step);
     if (step.move_number != ownership_.move_number) return kStepRefused;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge_listed_rows(step);
-    if (step.kind == Kind::kRelease) return start_deleting_retained_rows();
-    const bool is_undecided = ownership_.has_undecided_move();
-    if (!is_undecided || step.sender_token != ownership_.sender_token ||
+    if (step.kind == Kind::kRelease) return start_deleting_kept_rows();
+    const bool is_move_undecided = ownership_.has_undecided_move();
+    if (!is_move_undecided || step.sender_token != ownership_.sender_token ||
         hash_moving_storage_numbers() != ownership_.storage_numbers_hash)
       return kStepRefused;
     if (step.sequence <= ownership_.last_step_sequence) return kStepDone;
@@ -92,7 +92,7 @@ class MoveStepApplier {
         access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.last_step_sequence = step.sequence;
-    ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
+    ownership_.are_keys_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Advance to the source shard's time. Otherwise keys that have expired in the source would
     // reappear.
     applied_state_.time_ms = std::max(applied_state_.time_ms, step.time_ms);
@@ -109,13 +109,13 @@ class MoveStepApplier {
     ownership_.sender_token = step.sender_token;
     ownership_.last_step_sequence = step.sequence;
     ownership_.storage_numbers_hash = hash_moving_storage_numbers();
-    ownership_.counts.clear();
+    ownership_.moved_key_counts.clear();
     ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
     ownership_.min_routing_epoch = std::max(ownership_.min_routing_epoch, step.routing_epoch);
     if (step.kind == Kind::kSend) return kStepDone;
     ownership_.unowned_keys = ownership_.unowned_keys + step.keys;
-    ownership_.collection_id_prefix = step.target.value;
-    if (step.is_new_shard) erase_scripts_and_functions();
+    ownership_.collection_id_prefix = step.target_shard.value;
+    if (step.is_target_shard_new) erase_scripts_and_functions();
     return kStepDone;
   }
   // Returns a hash of the moving databases' storage numbers, to detect a flush during the move.
@@ -145,9 +145,11 @@ class MoveStepApplier {
   }
   // Returns the counter of moved keys in `database`. Creates it if needed.
   [[nodiscard]] KeyCount& moved_key_count_for(std::uint32_t database) {
-    const auto found = std::ranges::find(ownership_.counts, database, &KeyCount::database);
-    return found != ownership_.counts.end() ? *found
-                                            : ownership_.counts.emplace_back(KeyCount{database});
+    const auto found =
+        std::ranges::find(ownership_.moved_key_counts, database, &KeyCount::database);
+    return found != ownership_.moved_key_counts.end()
+               ? *found
+               : ownership_.moved_key_counts.emplace_back(KeyCount{database});
   }
   // Writes or erases a row that the source shard has sent. Shards have different storage numbers
   // for the same database, so the number in the row key is replaced by this shard's.
@@ -185,9 +187,9 @@ class MoveStepApplier {
     if (!row.value) return rows_.erase(row_key);
     if (decode_value_row(*row.value, value) != Lookup::kFound) return keyspace_.mark_read_failed();
     update_counts_and_expiry_index(row_key, value, 1, moved_count);
-    const std::optional<std::string> renumbered_data =
+    const std::optional<std::string> renumbered_collection =
         replace_storage_number(value, storage_number);
-    if (renumbered_data) value.data = *renumbered_data;
+    if (renumbered_collection) value.data = *renumbered_collection;
     value.mod_index = keyspace_.entry_index();
     codec::encode(value, encoded_value_buffer_);
     rows_.put(row_key, encoded_value_buffer_);
@@ -197,7 +199,8 @@ class MoveStepApplier {
   void update_counts_and_expiry_index(std::string_view value_row_key, const StoredValue& value,
                                       std::int64_t count_delta, KeyCount& moved_count) {
     moved_count.key_count += static_cast<std::uint64_t>(count_delta);
-    if (value.expires_at_ms) moved_count.expiring_count += static_cast<std::uint64_t>(count_delta);
+    if (value.expires_at_ms)
+      moved_count.expiring_key_count += static_cast<std::uint64_t>(count_delta);
     if (expiry_index_time_ms(value) == 0) return;
     std::string expiry_row_key;
     build_expiry_row_key(expiry_index_time_ms(value), value_row_key, expiry_row_key);
@@ -208,18 +211,19 @@ class MoveStepApplier {
   [[nodiscard]] static std::optional<std::string> replace_storage_number(
       const StoredValue& value, std::uint32_t storage_number) {
     if (value.type == ValueType::kString) return std::nullopt;
-    std::string_view remaining_data = value.data;
-    std::string metadata(collections::collection_detail::consume_metadata_prefix(remaining_data));
+    std::string_view collection_body = value.data;
+    std::string metadata(collections::collection_detail::consume_metadata_prefix(collection_body));
     if (has_field_expiry_times(value)) {
       collections::FieldExpiryTimes field_expiries = field_expiry_times(value);
-      const std::string sorted_set = collections::replace_header_database_number(
-          field_expiries.encoded_sorted_set, storage_number);
-      field_expiries.encoded_sorted_set = sorted_set;
+      const std::string renumbered_sorted_set = collections::replace_header_database_number(
+          field_expiries.encoded_fields_by_expiry, storage_number);
+      field_expiries.encoded_fields_by_expiry = renumbered_sorted_set;
       metadata = field_expiries.encoded();
     }
-    std::string data;
-    collections::collection_detail::append_metadata(data, metadata);
-    return data + collections::replace_header_database_number(remaining_data, storage_number);
+    std::string prefixed_metadata;
+    collections::collection_detail::append_metadata(prefixed_metadata, metadata);
+    return prefixed_metadata +
+           collections::replace_header_database_number(collection_body, storage_number);
   }
 
   // ---- After the move was committed or cancelled
@@ -227,7 +231,7 @@ class MoveStepApplier {
     // If the move has not begun here, record its number, so that it can't begin later.
     if (step.move_number > ownership_.move_number && ownership_.role == Role::kIdle) {
       ownership_.move_number = step.move_number;
-      ownership_.counts.clear();
+      ownership_.moved_key_counts.clear();
     }
     if (step.move_number > ownership_.move_number && !ownership_.has_undecided_move() &&
         applied_state_.cluster_version >= ClusterVersion::k1_1)
@@ -235,16 +239,17 @@ class MoveStepApplier {
     if (step.move_number != ownership_.move_number) return {kStepRefused};
     if (ownership_.has_undecided_move()) {
       const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
-      ownership_.is_closed = false;
-      if (step.has_moved) transfer_key_ownership(step, is_source);
-      if (step.has_moved == is_source && ownership_.role != Role::kKeeping)
+      ownership_.are_keys_closed = false;
+      if (step.is_move_committed) transfer_key_ownership(step, is_source);
+      if (step.is_move_committed == is_source && ownership_.role != Role::kKeeping)
         start_deleting_unowned_rows();
     }
     const UnownedRowsState unowned_rows_state =
         ownership_.role == Role::kKeeping ? UnownedRowsState::kKept : UnownedRowsState::kPurging;
     return {
         .kind = Outcome::Kind::kReply,
-        .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = ownership_.counts}),
+        .reply = protobuf::encode<proto::MoveStep>(
+            MoveStep{.moved_key_counts = ownership_.moved_key_counts}),
         .detail = ownership_.role == Role::kIdle ? UnownedRowsState::kGone : unowned_rows_state};
   }
 
@@ -253,15 +258,15 @@ class MoveStepApplier {
     ownership_.unowned_keys = is_source ? ownership_.unowned_keys + ownership_.keys
                                         : ownership_.unowned_keys - ownership_.keys;
     ownership_.keys_changed_epoch = step.routing_epoch;
-    if (is_source) ownership_.counts = step.counts;
-    if (step.target != GroupId{} && is_source) {
+    if (is_source) ownership_.moved_key_counts = step.moved_key_counts;
+    if (step.target_shard != GroupId{} && is_source) {
       ownership_.role = Role::kKeeping;
-      ownership_.target_shard = step.target;
-    } else if (step.target != GroupId{}) {
+      ownership_.target_shard = step.target_shard;
+    } else if (step.target_shard != GroupId{}) {
       ownership_.ever_received_keys =
           ownership_.ever_received_keys.value_or(KeySet{}) + ownership_.keys;
     }
-    for (const KeyCount& moved_count : ownership_.counts) {
+    for (const KeyCount& moved_count : ownership_.moved_key_counts) {
       const DatabaseState database_state_before =
           database_state_of(applied_state_, moved_count.database);
       keyspace_.select(moved_count.database);
@@ -270,9 +275,9 @@ class MoveStepApplier {
                                            moved_count.key_count, database_state_before.key_count))
                                      : static_cast<std::int64_t>(moved_count.key_count));
       keyspace_.adjust_expiring_key_count(
-          is_source ? -static_cast<std::int64_t>(std::min(moved_count.expiring_count,
-                                                          database_state_before.expiring_count))
-                    : static_cast<std::int64_t>(moved_count.expiring_count));
+          is_source ? -static_cast<std::int64_t>(std::min(moved_count.expiring_key_count,
+                                                          database_state_before.expiring_key_count))
+                    : static_cast<std::int64_t>(moved_count.expiring_key_count));
     }
     keyspace_.report_all_keys_changed();
     if (is_source) return;
@@ -283,7 +288,7 @@ class MoveStepApplier {
       applied_state_.removal_tracking_start_index = keyspace_.entry_index();
   }
   // Starts deleting the rows that this shard has kept after their keys moved to another shard.
-  [[nodiscard]] Outcome::Kind start_deleting_retained_rows() {
+  [[nodiscard]] Outcome::Kind start_deleting_kept_rows() {
     if (ownership_.role != Role::kKeeping) return kStepDone;
     ownership_.role = Role::kIdle;
     start_deleting_unowned_rows();
@@ -293,7 +298,7 @@ class MoveStepApplier {
   // Starts deleting the rows that the move has left behind in this shard. A database that is now
   // empty is simply flushed. Other databases are purged row by row.
   void start_deleting_unowned_rows() {
-    for (const KeyCount& moved_count : ownership_.counts) {
+    for (const KeyCount& moved_count : ownership_.moved_key_counts) {
       if (database_state_of(applied_state_, moved_count.database).key_count != 0) {
         ownership_.role = Role::kPurging;
         continue;

@@ -90,7 +90,8 @@ inline constexpr std::size_t kStorageNumberOffsetInPageKey = 3;
 // Appends the row key prefixes of the value's pages to `prefixes`.
 inline void append_page_key_prefixes(const StoredValue& value, std::deque<std::string>& prefixes) {
   if (value.type == ValueType::kString) return;
-  for (const std::string_view data : {value.data, field_expiry_times(value).encoded_sorted_set}) {
+  for (const std::string_view data :
+       {value.data, field_expiry_times(value).encoded_fields_by_expiry}) {
     if (const auto header = collections::decode_tree_header(data))
       prefixes.push_back(collections::row_key_prefix(collections::kPageRowPrefix, header->id));
   }
@@ -114,7 +115,7 @@ class MovedRowScanner {
   [[nodiscard]] std::uint32_t progress_percent() const {
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(next_row_key_);
     if (!key_parts) return next_row_key_.empty() ? 0 : 100;
-    const KeyUnitBitset slots = slots_to_scan_.to_bitset();
+    const SlotAndDatabaseBitset slots = slots_to_scan_.to_bitset();
     return static_cast<std::uint32_t>(
         100 - 100 * (slots >> (key_parts->slot_and_hash >> 48)).count() / slots.count());
   }
@@ -148,17 +149,18 @@ class MovedRowScanner {
   // pages that await deletion (collections/page_rows.hpp). Returns false if `map` can't be read.
   [[nodiscard]] bool read_garbage_markers(const OrderedMap& map, const MovedRows& pages,
                                           MovedRows& rows) {
-    std::string last_prefix;
+    std::string last_marker_prefix;
     for (const MovedRow& page : pages) {
       if (!is_page_or_garbage_row(page.key)) continue;
-      const std::string prefix = collections::kGarbageMarkerPrefix +
-                                 page.key.substr(1, collections::kRowKeyPrefixBytes - 1);
-      if (std::exchange(last_prefix, prefix) == prefix) continue;
+      const std::string marker_prefix = collections::kGarbageMarkerPrefix +
+                                        page.key.substr(1, collections::kRowKeyPrefixBytes - 1);
+      if (std::exchange(last_marker_prefix, marker_prefix) == marker_prefix) continue;
       const auto visit = [&](std::string_view row_key, std::string_view value) {
         append_row(row_key, value, page.database, rows);
         return true;
       };
-      if (map.scan(prefix, prefix + std::string(9, '\xff'), visit) != Lookup::kFound) return false;
+      if (map.scan(marker_prefix, marker_prefix + std::string(9, '\xff'), visit) != Lookup::kFound)
+        return false;
     }
     return true;
   }
@@ -175,15 +177,15 @@ class MovedRowScanner {
   // Returns the first row key at or after the given slot and storage number that can belong to a
   // moving key. The rows with storage number 0 come first, sorted by slot. All other rows follow,
   // sorted by slot and then by storage number.
-  [[nodiscard]] std::string first_row_key_to_scan(KeyUnit slot,
+  [[nodiscard]] std::string first_row_key_to_scan(SlotOrDatabase slot,
                                                   std::uint32_t storage_number) const {
-    const SlotRange* range = slots_to_scan_.find_range_at_or_after(slot);
-    if (storage_number == 0 && (range == nullptr || !moving_databases_.contains(0)))
+    const SlotRange* slot_range = slots_to_scan_.find_range_at_or_after(slot);
+    if (storage_number == 0 && (slot_range == nullptr || !moving_databases_.contains(0)))
       return first_row_key_to_scan(0, 1);
-    if (range == nullptr || (storage_number != 0 && moving_databases_.rbegin()->first == 0))
-      return {outbox::kProgressKeyPrefix};
-    if (range->first > slot)
-      return first_row_key_to_scan(range->first, std::min(storage_number, 1U));
+    if (slot_range == nullptr || (storage_number != 0 && moving_databases_.rbegin()->first == 0))
+      return {outbox::kProgressRowPrefix};
+    if (slot_range->first > slot)
+      return first_row_key_to_scan(slot_range->first, std::min(storage_number, 1U));
     const auto next_database = moving_databases_.lower_bound(storage_number);
     return next_database == moving_databases_.end()
                ? first_row_key_to_scan(slot + 1, 1)
@@ -200,7 +202,7 @@ class MovedRowScanner {
       }
       remaining_chunk_bytes_ -= kPerRowOverheadBytes;
       if (const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key)) {
-        const auto slot = static_cast<KeyUnit>(key_parts->slot_and_hash >> 48);
+        const auto slot = static_cast<SlotOrDatabase>(key_parts->slot_and_hash >> 48);
         if (!slots_to_scan_.contains(slot) ||
             !moving_databases_.contains(key_parts->storage_number)) {
           skip_to = first_row_key_to_scan(slot, key_parts->storage_number);
@@ -210,9 +212,9 @@ class MovedRowScanner {
         ok = decode_value_row(encoded_value, value) == Lookup::kFound;
         append_page_key_prefixes(value, unread_collection_prefixes_);
         append_row(row_key, encoded_value, moving_databases_.at(key_parts->storage_number), rows);
-      } else if (row_key[0] != outbox::kProgressKeyPrefix) {
-        skip_to = outbox::kProgressKeyPrefix;
-      } else if (moving_keys_.contains(outbox::key_unit_of_progress_key(row_key))) {
+      } else if (row_key[0] != outbox::kProgressRowPrefix) {
+        skip_to = outbox::kProgressRowPrefix;
+      } else if (moving_keys_.contains(outbox::parse_slot_or_database(row_key))) {
         append_row(row_key, encoded_value, 0, rows);
       }
       return ok;
@@ -222,16 +224,17 @@ class MovedRowScanner {
            ok;
   }
   [[nodiscard]] bool read_pages(const OrderedMap& map, MovedRows& rows) {
-    const std::string prefix = unread_collection_prefixes_.front();
-    const auto database_entry = moving_databases_.find(storage_number_of_page(prefix));
+    const std::string collection_prefix = unread_collection_prefixes_.front();
+    const auto database_entry = moving_databases_.find(storage_number_of_page(collection_prefix));
     if (database_entry == moving_databases_.end()) return false;
     const auto visit = [&](std::string_view row_key, std::string_view page) {
-      remaining_chunk_bytes_ > 0 ? append_row(row_key, page, database_entry->second, rows)
-                                 : void(next_page_key_suffix_ = row_key.substr(prefix.size()));
+      remaining_chunk_bytes_ > 0
+          ? append_row(row_key, page, database_entry->second, rows)
+          : void(next_page_key_suffix_ = row_key.substr(collection_prefix.size()));
       return next_page_key_suffix_.empty();
     };
-    const Lookup lookup = map.scan(prefix + std::exchange(next_page_key_suffix_, {}),
-                                   prefix + std::string(9, '\xff'), visit);
+    const Lookup lookup = map.scan(collection_prefix + std::exchange(next_page_key_suffix_, {}),
+                                   collection_prefix + std::string(9, '\xff'), visit);
     if (next_page_key_suffix_.empty()) unread_collection_prefixes_.pop_front();
     return lookup == Lookup::kFound;
   }
@@ -306,11 +309,11 @@ class ScriptAndFunctionScanner {
     if (!std::exchange(has_listed_rows_, true)) list_rows_to_send(map);
     for (; !remaining_rows_.empty() && target_bytes != 0; remaining_rows_.pop_front()) {
       MovedRow& row = remaining_rows_.front();
-      if (sent_row_ids_.contains({row.key, row.database})) continue;
+      if (sent_key_origin_pairs_.contains({row.key, row.database})) continue;
       row.value = read_row(map, row.key);
       const bool is_library_list_row = row.key.size() == 1;
       if (!is_library_list_row && !row.value) continue;
-      if (!is_library_list_row) sent_row_ids_.emplace(row.key, row.database);
+      if (!is_library_list_row) sent_key_origin_pairs_.emplace(row.key, row.database);
       target_bytes -= std::min(target_bytes, row.size_bytes());
       rows.push_back(std::move(row));
     }
@@ -346,7 +349,7 @@ class ScriptAndFunctionScanner {
 
   const bool includes_functions_;
   MovedRows remaining_rows_;  // rows that this scan has yet to read; their values are not set
-  std::set<std::pair<std::string, std::uint32_t>> sent_row_ids_;
+  std::set<std::pair<std::string, std::uint32_t>> sent_key_origin_pairs_;
   // Whether the current scan has already filled `remaining_rows_`.
   bool has_listed_rows_ = false;
   bool all_reads_ok_ = true;
@@ -438,11 +441,13 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     unpublished_renamed_prefixes_.clear();
   }
   void on_key_access(std::uint32_t database, std::string_view key) override {
-    is_current_key_moving_ = moving_keys_.contains(key_unit_of(database, slot_of(key)));
+    is_last_accessed_key_moving_ =
+        moving_keys_.contains(slot_or_database_of(database, slot_of(key)));
   }
   // Records the page prefixes of a renamed collection, if its key is moving to another shard.
   void on_rename(const StoredValue& value) override {
-    if (is_current_key_moving_) append_page_key_prefixes(value, unpublished_renamed_prefixes_);
+    if (is_last_accessed_key_moving_)
+      append_page_key_prefixes(value, unpublished_renamed_prefixes_);
   }
 
  private:
@@ -465,11 +470,11 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   // because no command may transfer a value between a moving and a non-moving slot.
   [[nodiscard]] std::optional<std::uint32_t> find_database_of_moving_row(
       std::string_view row_key) const {
-    if (row_key[0] == outbox::kProgressKeyPrefix)
-      return moving_keys_.contains(outbox::key_unit_of_progress_key(row_key)) ? std::optional(0U)
-                                                                              : std::nullopt;
+    if (row_key[0] == outbox::kProgressRowPrefix)
+      return moving_keys_.contains(outbox::parse_slot_or_database(row_key)) ? std::optional(0U)
+                                                                            : std::nullopt;
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
-    if (!is_current_key_moving_ || (!key_parts && !is_page_or_garbage_row(row_key)))
+    if (!is_last_accessed_key_moving_ || (!key_parts && !is_page_or_garbage_row(row_key)))
       return std::nullopt;
     const auto found = moving_databases_.find(key_parts ? key_parts->storage_number
                                                         : storage_number_of_page(row_key));
@@ -484,7 +489,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   KeySet moving_keys_;
   DatabaseByStorageNumber moving_databases_;
   // Whether the key that was accessed last is moving to another shard.
-  bool is_current_key_moving_ = false;
+  bool is_last_accessed_key_moving_ = false;
   // The changes that the current batch of log entries has made to moving keys.
   std::vector<MovedRow> unpublished_rows_;
   std::deque<std::string> unpublished_renamed_prefixes_;

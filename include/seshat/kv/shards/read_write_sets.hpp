@@ -32,7 +32,8 @@ namespace seshat {
 
 // Returns the identifier under which `key` is locked: its slot or database, and a nonzero hash.
 [[nodiscard]] inline ReadWriteSet::LockId lock_id_of(std::uint32_t database, std::string_view key) {
-  return {key_unit_of(database, slot_of(key)), static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
+  return {slot_or_database_of(database, slot_of(key)),
+          static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
 }
 
 namespace read_write_set_detail {
@@ -40,7 +41,7 @@ namespace read_write_set_detail {
 // Marks all keys of `database` as used. For database 0, marks all keys of the shard.
 inline void add_whole_database(ReadWriteSet& read_write_set, std::uint32_t database) {
   database == 0 ? void(read_write_set.uses_all_keys = true)
-                : read_write_set.keys.push_back({key_unit_of(database, 0)});
+                : read_write_set.keys.push_back({slot_or_database_of(database, 0)});
 }
 
 // Adds the keys of a command to `read_write_set`. For a script, adds its whole slot, database or
@@ -86,11 +87,11 @@ inline void add_transaction_keys(ReadWriteSet& read_write_set, Args arguments, K
 // Adds the keys of an outbox operation to `read_write_set`. Such an operation holds Redis commands
 // queued by SQL transactions.
 inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& operation) {
-  const outbox::CommandBatch batch =
+  const outbox::CommandBatch outbox_batch =
       outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});
   read_write_set.may_write = true;
-  for (const auto& [id, database, args] : batch.rows) {
-    read_write_set.keys.push_back({outbox::key_unit_of_command(database, args)});
+  for (const auto& [id, database, args] : outbox_batch.rows) {
+    read_write_set.keys.push_back({outbox::slot_or_database_of_command(database, args)});
     add_command_keys(read_write_set, args, database, operation.scope);
   }
 }
@@ -108,7 +109,8 @@ inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& opera
 
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const KeySet& keys) {
   ReadWriteSet read_write_set{.may_write = true};
-  keys.for_each_unit([&](KeyUnit unit) { read_write_set.keys.push_back({unit}); });
+  keys.for_each_slot_or_database(
+      [&](SlotOrDatabase unit) { read_write_set.keys.push_back({unit}); });
   return read_write_set;
 }
 

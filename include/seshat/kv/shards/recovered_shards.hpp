@@ -85,9 +85,9 @@ class ShardReconciler {
     Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
     std::uint64_t log_start_time_ms = 0;
-    KeyUnitBitset stored_units;  // slots and databases that have rows in this shard
-    KeyUnitBitset served_units;  // slots and databases that the shard serves at the end of its log
-    KeyUnitBitset assigned_units;  // slots and databases that the shard gets in the new cluster
+    SlotAndDatabaseBitset stored_slots_and_databases;    // have rows in this shard
+    SlotAndDatabaseBitset served_slots_and_databases;    // as of the end of the log
+    SlotAndDatabaseBitset assigned_slots_and_databases;  // in the new cluster
   };
 
   // What the surviving shards know about one multi-shard transaction.
@@ -111,14 +111,14 @@ class ShardReconciler {
   // shards.
   void record_if_partly_lost(const RecoveredTransaction& transaction);
   // Computes which slots and databases the shard stores, and which it serves.
-  [[nodiscard]] Result<void> find_stored_and_served_units(GroupId id, ShardWorkingCopy& shard);
+  [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, ShardWorkingCopy& shard);
   // Returns the shard with the newest data of a slot or database, or null if there is none.
-  [[nodiscard]] ShardWorkingCopy* shard_with_newest_copy(KeyUnit unit);
+  [[nodiscard]] ShardWorkingCopy* shard_with_newest_copy(SlotOrDatabase unit);
   // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`.
-  [[nodiscard]] bool was_empty_when_moved(GroupId owner, KeyUnit unit) const;
+  [[nodiscard]] bool was_empty_when_moved(GroupId owner, SlotOrDatabase unit) const;
   // Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
-  [[nodiscard]] Result<void> rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
-                                               const KeyUnitBitset& lost_units);
+  [[nodiscard]] Result<void> rewrite_ownership(
+      GroupId id, ShardWorkingCopy& shard, const SlotAndDatabaseBitset& lost_slots_and_databases);
   // Recounts the keys that are assigned to the shard, and stores the counts in the shard's state.
   [[nodiscard]] static Result<void> recount_keys(ShardWorkingCopy& shard);
 
@@ -158,7 +158,7 @@ inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
 inline void ShardReconciler::record_commit_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = decode_commit_step(operation);
   if (!step) return;
-  for (const TransactionId forgotten : step->forgotten_ids)
+  for (const TransactionId forgotten : step->transactions_to_forget)
     transactions_[forgotten].is_committed = true;
   RecoveredTransaction& transaction = transactions_[step->id];
   if (step->kind == CommitStep::Kind::kFinish && transaction.finished_shards.insert(id).second) {
@@ -172,9 +172,9 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
       {id, step->decision_shard == GroupId{} ? id : step->decision_shard});
   transaction.participating_shards.insert(step->other_shards.begin(), step->other_shards.end());
   std::vector<std::string>& first_key = transaction.first_key_by_surviving_shard[id];
-  const auto shard_transaction = decode_transaction(Args(operation.arguments).subspan(1));
-  if (!shard_transaction || !read_write_set_of(operation).may_write) return;
-  for (const auto& command : shard_transaction->commands) {
+  const auto transaction_part = decode_transaction(Args(operation.arguments).subspan(1));
+  if (!transaction_part || !read_write_set_of(operation).may_write) return;
+  for (const auto& command : transaction_part->commands) {
     const std::vector<std::string_view> command_keys = kv::keys_of(command.args);
     if (first_key.empty() && !command_keys.empty()) first_key.emplace_back(command_keys.front());
   }
@@ -205,8 +205,8 @@ inline Result<void> ShardReconciler::resolve_transactions() {
                          .is_committed = transaction.is_committed});
     }
     for (const auto& committed_transaction : access_state->committed_transactions)
-      append_step_entry(
-          {.kind = CommitStep::Kind::kForget, .forgotten_ids = {committed_transaction->step.id}});
+      append_step_entry({.kind = CommitStep::Kind::kForget,
+                         .transactions_to_forget = {committed_transaction->step.id}});
     if (Result<void> applied = shard.apply(entries); !applied) return applied;
   }
   for (const auto& [id, transaction] : transactions_) record_if_partly_lost(transaction);
@@ -234,15 +234,15 @@ inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& t
 
 // Computes which slots and databases the shard stores and serves. The rows must be scanned, because
 // before version 1.1 a shard did not record which keys it had received.
-inline Result<void> ShardReconciler::find_stored_and_served_units(GroupId id,
-                                                                  ShardWorkingCopy& shard) {
+inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
+                                                                 ShardWorkingCopy& shard) {
   const auto visit = [&](std::string_view row_key, std::string_view, std::string& skip_to) {
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row_key);
     if (!key_parts) return true;
     const std::uint64_t slot = key_parts->slot_and_hash >> 48;
     if (const auto database =
             shard.state.databases.find_by_storage_number(key_parts->storage_number))
-      shard.stored_units.set(key_unit_of(*database, static_cast<Slot>(slot)));
+      shard.stored_slots_and_databases.set(slot_or_database_of(*database, static_cast<Slot>(slot)));
     skip_to = key_parts->storage_number == 0
                   ? value_row_key_lower_bound(0, (slot + 1) << 48)
                   : value_row_key_lower_bound(key_parts->storage_number + 1, slot << 48);
@@ -253,38 +253,46 @@ inline Result<void> ShardReconciler::find_stored_and_served_units(GroupId id,
                                  visit) != Lookup::kFound)
     return unreadable_keys_error();
   const Ownership& ownership = shard.ownership;
-  KeyUnitBitset ever_owned_units = shard.stored_units | ownership.keys.to_bitset() |
-                                   ownership.ever_received_keys.value_or(KeySet{}).to_bitset();
+  SlotAndDatabaseBitset ever_owned_slots_and_databases =
+      shard.stored_slots_and_databases | ownership.keys.to_bitset() |
+      ownership.ever_received_keys.value_or(KeySet{}).to_bitset();
   const RoutingTable initial_routing(
       initial_shard_map(initial_shard_count(routing_before_recovery_.shard_map())));
-  for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
-    if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned_units.set(unit);
+  for (SlotOrDatabase unit = 0; unit < kSlotAndDatabaseCount; ++unit) {
+    if (initial_routing.shard_of(unit) == id && unit != kSlotCount)
+      ever_owned_slots_and_databases.set(unit);
   }
-  shard.served_units = ever_owned_units & ~ownership.unowned_keys.to_bitset();
-  const bool awaits_move_decision =
-      shard_map_.move && shard_map_.move->number == ownership.move_number && ownership.is_closed;
+  shard.served_slots_and_databases =
+      ever_owned_slots_and_databases & ~ownership.unowned_keys.to_bitset();
+  const bool awaits_move_decision = shard_map_.move &&
+                                    shard_map_.move->number == ownership.move_number &&
+                                    ownership.are_keys_closed;
   const GroupInfo& info = *routing_before_recovery_.find_group(id);
   const bool disagrees_with_map =
       ownership.keys_changed_epoch < info.keys_changed_epoch ||
       (ownership.unowned_keys.to_bitset() & info.owned_keys().to_bitset()).any() ||
-      (shard.served_units & shard.stored_units & ~info.owned_keys().to_bitset()).any();
-  if (disagrees_with_map && !awaits_move_decision) recovery_plan_.lagging_shards.push_back(id);
+      (shard.served_slots_and_databases & shard.stored_slots_and_databases &
+       ~info.owned_keys().to_bitset())
+          .any();
+  if (disagrees_with_map && !awaits_move_decision)
+    recovery_plan_.shards_behind_shard_map.push_back(id);
   return {};
 }
 
 // Returns the shard with the newest data for a slot or database, or null if no shard has any. If a
 // key move was interrupted, the move's target wins only if it has received all rows and the source
 // has not recorded a cancellation.
-inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
+inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(
+    SlotOrDatabase unit) {
   enum CopyFreshness : std::uint8_t { kSourceCopy, kFullyReceivedCopy, kServedCopy };
   ShardWorkingCopy* newest_shard = nullptr;
   std::pair<std::uint64_t, CopyFreshness> newest_move_and_freshness;
   for (auto& [id, shard] : shards_) {
     const Role role = shard.ownership.keys.contains(unit) ? shard.ownership.role : Role::kIdle;
     std::optional<CopyFreshness> freshness;
-    if (shard.served_units[unit]) freshness = kServedCopy;
+    if (shard.served_slots_and_databases[unit]) freshness = kServedCopy;
     if (role == Role::kSending || role == Role::kKeeping) freshness = kSourceCopy;
-    if (role == Role::kReceiving && shard.ownership.is_closed) freshness = kFullyReceivedCopy;
+    if (role == Role::kReceiving && shard.ownership.are_keys_closed) freshness = kFullyReceivedCopy;
     if (!freshness ||
         (newest_shard != nullptr &&
          std::pair(shard.ownership.move_number, *freshness) <= newest_move_and_freshness))
@@ -298,7 +306,7 @@ inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_cop
 // Returns whether a slot or database without rows is really empty, rather than lost. The answer
 // must be inferred from the shards' latest moves, because in version 1.0 a shard did not record
 // what was moved to it.
-inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) const {
+inline bool ShardReconciler::was_empty_when_moved(GroupId owner, SlotOrDatabase unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;
   if (ownership.unowned_keys.contains(unit) || ownership.move_number == 0 ||
@@ -312,31 +320,33 @@ inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) c
 
 inline Result<void> ShardReconciler::assign_keys_to_shards() {
   for (auto& [id, shard] : shards_) {
-    if (Result<void> scanned = find_stored_and_served_units(id, shard); !scanned) return scanned;
+    if (Result<void> scanned = find_stored_and_served_keys(id, shard); !scanned) return scanned;
     shard_map_.epoch =
         std::max({shard_map_.epoch, shard.ownership.move_number + 1,
                   shard.ownership.keys_changed_epoch + 1, shard.ownership.min_routing_epoch + 1});
   }
-  KeyUnitBitset lost_units;
+  SlotAndDatabaseBitset lost_slots_and_databases;
   for (const GroupInfo& owner : routing_before_recovery_.shard_map().shards) {
-    owner.owned_keys().for_each_unit([&](KeyUnit unit) {
+    owner.owned_keys().for_each_slot_or_database([&](SlotOrDatabase unit) {
       ShardWorkingCopy* shard = shard_with_newest_copy(unit);
       if (shard == nullptr && was_empty_when_moved(owner.id, unit)) shard = &shards_.at(owner.id);
-      (shard != nullptr ? shard->assigned_units : lost_units).set(unit);
+      (shard != nullptr ? shard->assigned_slots_and_databases : lost_slots_and_databases).set(unit);
     });
-    if (!shards_.contains(owner.id) && (lost_units & owner.owned_keys().to_bitset()).any())
+    if (!shards_.contains(owner.id) &&
+        (lost_slots_and_databases & owner.owned_keys().to_bitset()).any())
       recovery_plan_.losses.missing_shards.push_back(owner.id);
   }
-  recovery_plan_.losses.lost_keys = KeySet::from_bitset(lost_units);
+  recovery_plan_.losses.lost_keys = KeySet::from_bitset(lost_slots_and_databases);
   std::ranges::max_element(shards_, {}, [](const auto& shard_entry) {
-    return shard_entry.second.assigned_units.count();
-  })->second.assigned_units |= lost_units;
+    return shard_entry.second.assigned_slots_and_databases.count();
+  })->second.assigned_slots_and_databases |= lost_slots_and_databases;
   for (const auto& [id, shard] : shards_) {
     if (routing_before_recovery_.find_group(id)->is_abandoned)
-      recovery_plan_.losses.outdated_keys = recovery_plan_.losses.outdated_keys +
-                                            KeySet::from_bitset(shard.assigned_units & ~lost_units);
+      recovery_plan_.losses.outdated_keys =
+          recovery_plan_.losses.outdated_keys +
+          KeySet::from_bitset(shard.assigned_slots_and_databases & ~lost_slots_and_databases);
   }
-  const bool must_rewrite_ownership = shard_map_.plan || lost_units.any() ||
+  const bool must_rewrite_ownership = shard_map_.plan || lost_slots_and_databases.any() ||
                                       std::ranges::any_of(shards_, [](const auto& shard_entry) {
                                         return shard_entry.second.ownership.move_number != 0;
                                       });
@@ -345,8 +355,9 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
     shard_map_.routing_epoch = shard_map_.key_scope_epoch = shard_map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
-    if (Result<void> rewritten =
-            must_rewrite_ownership ? rewrite_ownership(id, shard, lost_units) : Result<void>();
+    if (Result<void> rewritten = must_rewrite_ownership
+                                     ? rewrite_ownership(id, shard, lost_slots_and_databases)
+                                     : Result<void>();
         !rewritten)
       return rewritten;
     recovery_plan_.recovered_groups[id] = {shard.state, shard.rows.take_changes()};
@@ -355,12 +366,14 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
 }
 
 // Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
-// Deletes the leftover rows of the slots in `lost_units`. Rows of slots assigned to another shard
-// stay until the restarted node purges them.
-inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
-                                                       const KeyUnitBitset& lost_units) {
-  const KeySet leftover_keys{
-      KeySet::from_bitset(shard.stored_units & shard.assigned_units & lost_units).slots};
+// Deletes the leftover rows of the slots in `lost_slots_and_databases`. Rows of slots assigned to
+// another shard stay until the restarted node purges them.
+inline Result<void> ShardReconciler::rewrite_ownership(
+    GroupId id, ShardWorkingCopy& shard, const SlotAndDatabaseBitset& lost_slots_and_databases) {
+  const KeySet leftover_keys{KeySet::from_bitset(shard.stored_slots_and_databases &
+                                                 shard.assigned_slots_and_databases &
+                                                 lost_slots_and_databases)
+                                 .slots};
   for (LeftoverRowScanner scanner(leftover_keys);
        !leftover_keys.empty() && !scanner.is_finished();) {
     MovedRows rows;
@@ -369,24 +382,31 @@ inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingC
   }
   AppliedState& state = shard.state;
   for (const std::uint32_t database :
-       KeySet::from_bitset(shard.stored_units & (~shard.assigned_units | lost_units)).databases)
+       KeySet::from_bitset(shard.stored_slots_and_databases &
+                           (~shard.assigned_slots_and_databases | lost_slots_and_databases))
+           .databases)
     state.databases[database].storage_number = state.next_storage_number++;
-  if ((shard.stored_units & (shard.served_units ^ shard.assigned_units)).any()) {
+  if ((shard.stored_slots_and_databases &
+       (shard.served_slots_and_databases ^ shard.assigned_slots_and_databases))
+          .any()) {
     if (Result<void> counted = recount_keys(shard); !counted) return counted;
   }
   Ownership ownership;
   ownership.unowned_keys = KeySet::from_bitset(
-      (shard.ownership.unowned_keys.to_bitset() | shard.served_units) & ~shard.assigned_units);
+      (shard.ownership.unowned_keys.to_bitset() | shard.served_slots_and_databases) &
+      ~shard.assigned_slots_and_databases);
   ownership.move_number = ownership.keys_changed_epoch = ownership.min_routing_epoch =
       shard_map_.epoch;
   ownership.collection_id_prefix = id.value;
-  ownership.keys.slots = KeySet::from_bitset(shard.stored_units & ~shard.assigned_units).slots;
+  ownership.keys.slots =
+      KeySet::from_bitset(shard.stored_slots_and_databases & ~shard.assigned_slots_and_databases)
+          .slots;
   if (!ownership.keys.empty()) ownership.role = Role::kPurging;
   if (state.cluster_version >= ClusterVersion::k1_1)
-    ownership.ever_received_keys = KeySet::from_bitset(shard.assigned_units);
-  shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(ownership));
-  move_plans::set_shard_keys(shard_map_, id, KeySet::from_bitset(shard.assigned_units),
-                             shard_map_.epoch);
+    ownership.ever_received_keys = KeySet::from_bitset(shard.assigned_slots_and_databases);
+  shard.rows.put(kOwnershipRowKey, protobuf::encode<proto::Ownership>(ownership));
+  move_plans::set_shard_keys(
+      shard_map_, id, KeySet::from_bitset(shard.assigned_slots_and_databases), shard_map_.epoch);
   return {};
 }
 
@@ -402,23 +422,25 @@ inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
     ok = key_parts && decode_value_row(encoded_value, value) == Lookup::kFound;
     const auto database =
         ok ? state.databases.find_by_storage_number(key_parts->storage_number) : std::nullopt;
-    if (!database || !shard.assigned_units[key_unit_of(*database, slot_of(key_parts->key))])
+    if (!database ||
+        !shard
+             .assigned_slots_and_databases[slot_or_database_of(*database, slot_of(key_parts->key))])
       return ok;
     ++counts_by_database[*database].key_count;
-    if (value.expires_at_ms) ++counts_by_database[*database].expiring_count;
+    if (value.expires_at_ms) ++counts_by_database[*database].expiring_key_count;
     return true;
   };
   if (shard.rows.scan(std::string(1, kValueRowPrefix), std::string(1, kDatabaseValueRowPrefix + 1),
                       visit) != Lookup::kFound ||
       !ok)
     return unreadable_keys_error();
-  state.key_count = state.expiring_count = 0;
+  state.key_count = state.expiring_key_count = 0;
   for (const auto& [database, count] : counts_by_database) {
     state.key_count += count.key_count;
-    state.expiring_count += count.expiring_count;
+    state.expiring_key_count += count.expiring_key_count;
     if (database != 0)
       state.databases[database] = {state.databases.storage_number(database), count.key_count,
-                                   count.expiring_count};
+                                   count.expiring_key_count};
   }
   return {};
 }

@@ -140,12 +140,13 @@ class SplitCommand {
   // Merges the shards' replies to RANDOMKEY: writes one of the returned keys at random, or null if
   // there is none.
   static void pick_random_reply(const Replies& replies, resp::Writer& out) {
-    std::vector<std::string_view> key_replies;
+    std::vector<std::string_view> random_key_candidates;
     for (const auto& [shard, reply] : replies) {
-      if (reply.starts_with('$') && !reply.starts_with("$-")) key_replies.push_back(reply);
+      if (reply.starts_with('$') && !reply.starts_with("$-"))
+        random_key_candidates.push_back(reply);
     }
-    if (key_replies.empty()) return out.null();
-    out.raw(key_replies[system_random() % key_replies.size()]);
+    if (random_key_candidates.empty()) return out.null();
+    out.raw(random_key_candidates[system_random() % random_key_candidates.size()]);
   }
 
   ReplyMergePolicy merge_policy_;

@@ -70,14 +70,15 @@ class SplitTransaction {
   }
   // Returns the merged replies of all commands. Every shard must have replied.
   [[nodiscard]] Outcome merged_outcome() const {
-    std::map<GroupId, std::string_view> unread_replies;
-    for (const auto& [shard, part] : parts_by_shard_) unread_replies[shard] = part.encoded_replies;
+    std::map<GroupId, std::string_view> unmerged_replies_by_shard;
+    for (const auto& [shard, part] : parts_by_shard_)
+      unmerged_replies_by_shard[shard] = part.encoded_replies;
     Outcome outcome{Outcome::Kind::kReply};
     resp::Writer out(outcome.reply, resp::Protocol::kResp3);
     for (const SplitCommand& command : split_commands_) {
       SplitCommand::Replies replies;
       for (const auto& [shard, words] : command.commands_by_shard())
-        replies[shard] = take_first_reply(unread_replies[shard]);
+        replies[shard] = take_first_reply(unmerged_replies_by_shard[shard]);
       command.merge_replies(std::move(replies), out);
     }
     if (is_msetnx_ && outcome.reply.starts_with('+')) return {Outcome::Kind::kInteger, 1};

@@ -65,11 +65,11 @@ inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   const bool is_per_key_read = command != nullptr &&
                                command->access_scope == AccessScope::kIndependentKeys &&
                                command->is_read();
-  const std::size_t reply_start_offset = reply.size();
+  const std::size_t reply_size_before = reply.size();
   reply.array(is_per_key_read ? 2 : 1);
   reply.integer(static_cast<std::int64_t>(version));
   const Lookup lookup = is_per_key_read ? command->read(wrapped_call, reply) : Lookup::kFound;
-  if (lookup != Lookup::kFound) reply.cut_back(reply_start_offset);
+  if (lookup != Lookup::kFound) reply.cut_back(reply_size_before);
   return lookup;
 }
 

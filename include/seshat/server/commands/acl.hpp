@@ -66,12 +66,12 @@ inline std::string build_user_change_args(Args args, const Users& users, Command
     log_entry_args.insert(log_entry_args.end(), user_args.begin(), user_args.end());
     return {};
   }
-  std::size_t unmatched_index = 0;
+  std::size_t unmatched_parenthesis_index = 0;
   const std::optional<std::vector<std::string>> rules =
-      acl::merge_selector_arguments(user_args.subspan(1), unmatched_index);
+      acl::merge_selector_arguments(user_args.subspan(1), unmatched_parenthesis_index);
   if (!rules) {
     return "ERR Unmatched parenthesis in acl selector starting at " +
-           quote_for_error(user_args[1 + unmatched_index]) + ".";
+           quote_for_error(user_args[1 + unmatched_parenthesis_index]) + ".";
   }
   const Account* account = users.find(user_args[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
@@ -175,7 +175,7 @@ inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
 // Implements ACL GENPASS [bits].
 inline void gen_pass(const LocalCall& call) {
   constexpr std::int64_t kMaxPasswordBits = 4096;
-  if (call.args.size() > 3) return call.reply_arity_error();
+  if (call.args.size() > 3) return call.reply_subcommand_arity_error();
   const std::optional<std::int64_t> bit_count =
       call.args.size() == 3 ? resp::parse_integer(call.args[2]) : 256;
   if (!bit_count) return call.reply().error("ERR value is not an integer or out of range");
@@ -191,10 +191,10 @@ inline void gen_pass(const LocalCall& call) {
 // ---- LOG ----------------------------------------------------------------------------------------
 
 // Implements ACL LOG [count | RESET].
-inline void show_log(const LocalCall& call) {
+inline void show_or_reset_log(const LocalCall& call) {
   AclLog& acl_log = call.server.access.acl_log;
   resp::Writer reply = call.reply();
-  if (call.args.size() > 3) return call.reply_arity_error();
+  if (call.args.size() > 3) return call.reply_subcommand_arity_error();
   std::int64_t max_entry_count = 10;
   if (call.args.size() == 3) {
     if (equals_ignoring_case(call.args[2], "reset")) {
@@ -231,11 +231,11 @@ inline void show_log(const LocalCall& call) {
 // ---- CAT, DRYRUN --------------------------------------------------------------------------------
 
 // Implements ACL CAT [category].
-inline void list_categories(const LocalCall& call) {
+inline void list_categories_or_commands(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
   std::vector<std::string_view> names;
-  if (args.size() > 3) return call.reply_arity_error();
+  if (args.size() > 3) return call.reply_subcommand_arity_error();
   if (args.size() == 2) {
     for (const std::string_view category : kAclCategories) names.push_back(category.substr(1));
   } else {
@@ -330,8 +330,9 @@ inline std::string format_noperm_error(const Session& session, const AclCheckRes
 
 // clang-format off
 inline constexpr auto kAclSubcommands = std::to_array<Command>({
-    {.name = "acl|cat", .local = &list_categories, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
-     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
+    {.name = "acl|cat", .local = &list_categories_or_commands, .arity = -2,
+     .flags = kNoScriptLoadingStaleFlags, .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
      .syntax = "[categoryname]"},
     {.name = "acl|deluser", .local = &reject_user_change, .arity = -3,
@@ -358,8 +359,9 @@ inline constexpr auto kAclSubcommands = std::to_array<Command>({
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users in the file",
      .summary = "Reads client.acl_file of this node again"},
-    {.name = "acl|log", .local = &show_log, .arity = -2, .flags = kNoScript | kAdminCommandFlags,
-     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of entries",
+    {.name = "acl|log", .local = &show_or_reset_log, .arity = -2,
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of entries",
      .summary = "Lists what clients of this node were refused",
      .syntax = "[operation: count | RESET]"},
     {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kAdminCommandFlags,

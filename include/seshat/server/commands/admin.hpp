@@ -171,7 +171,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
                              resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
-  const auto status_field_if_reported = [&](auto get_field) {
+  const auto value_if_reported = [&](auto get_field) {
     return status ? std::optional<std::uint64_t>(get_field(*status)) : std::nullopt;
   };
   reply.map(16);
@@ -180,26 +180,24 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
   reply.field("group", row.group.value);
   reply.field("role", row.role);
+  write_optional_number_field(reply, "term",
+                              value_if_reported([](const GroupStatus& s) { return s.term.value; }));
   write_optional_number_field(
-      reply, "term", status_field_if_reported([](const GroupStatus& s) { return s.term.value; }));
-  write_optional_number_field(reply, "leader", status_field_if_reported([](const GroupStatus& s) {
-                                return s.leader.value;
-                              }));
-  write_optional_number_field(reply, "commit", status_field_if_reported([](const GroupStatus& s) {
+      reply, "leader", value_if_reported([](const GroupStatus& s) { return s.leader.value; }));
+  write_optional_number_field(reply, "commit", value_if_reported([](const GroupStatus& s) {
                                 return s.commit_index.value;
                               }));
-  write_optional_number_field(reply, "applied", status_field_if_reported([](const GroupStatus& s) {
+  write_optional_number_field(reply, "applied", value_if_reported([](const GroupStatus& s) {
                                 return s.applied_index.value;
                               }));
   write_optional_number_field(reply, "lag", row.apply_lag_entries);
   write_optional_number_field(
-      reply, "log-entries", status_field_if_reported([](const GroupStatus& s) {
+      reply, "log-entries", value_if_reported([](const GroupStatus& s) {
         return s.last_index < s.first_index ? 0 : s.last_index.value - s.first_index.value + 1;
       }));
   write_optional_number_field(
-      reply, "log-bytes",
-      status_field_if_reported([](const GroupStatus& s) { return s.log_size_bytes; }));
-  write_optional_number_field(reply, "snapshot", status_field_if_reported([](const GroupStatus& s) {
+      reply, "log-bytes", value_if_reported([](const GroupStatus& s) { return s.log_size_bytes; }));
+  write_optional_number_field(reply, "snapshot", value_if_reported([](const GroupStatus& s) {
                                 return s.snapshot_index.value;
                               }));
   reply.field("state", row.state);
@@ -304,13 +302,13 @@ inline void list_shards(const LocalCall& call) {
   }
 }
 
-// Replies with the progress of the last SESHAT.RESHARD or SESHAT.MOVE; see MoveStatus.
-inline void show_moves(const LocalCall& call) {
-  const MoveStatus status = call.server.topology().move_status;
+// Replies with the progress of the last SESHAT.RESHARD or SESHAT.MOVE; see KeyMoveStatus.
+inline void show_move_progress(const LocalCall& call) {
+  const KeyMoveStatus status = call.server.topology().move_status;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("plan", status.plan_number);
-  reply.field("goal", status.goal);
+  reply.field("goal", status.request_description);
   reply.field("state", status.is_active ? "active" : status.is_cancelled ? "cancelled" : "done");
   reply.field("percent", status.percent_done);
   reply.field("step", status.current_step);
@@ -331,8 +329,8 @@ namespace detail {
 
 // Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `allows_force` is set. Returns
 // an error text, or nullopt on success.
-inline std::optional<std::string> parse_node_request(Args args, AdminAction action,
-                                                     bool allows_force, AdminRequest& request) {
+inline std::optional<std::string> parse_node_id_command(Args args, AdminAction action,
+                                                        bool allows_force, AdminRequest& request) {
   request.action = action;
   const auto id = resp::parse_integer(args[1]);
   if (!id || *id < 1) {
@@ -355,21 +353,21 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
 // Each function below parses one command, such as SESHAT.LEAVE, into `request`. Each returns an
 // error text, or nullopt on success.
 inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
-  return detail::parse_node_request(args, AdminAction::kLeave, true, request);
+  return detail::parse_node_id_command(args, AdminAction::kLeave, true, request);
 }
 
 inline std::optional<std::string> parse_promote(Args args, AdminRequest& request) {
-  return detail::parse_node_request(args, AdminAction::kPromote, true, request);
+  return detail::parse_node_id_command(args, AdminAction::kPromote, true, request);
 }
 
 inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
-    return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
+    return detail::parse_node_id_command(args, AdminAction::kTransferLeader, false, request);
   const bool has_shard_option = args.size() == 4 && equals_ignoring_case(args[2], "shard");
   const auto shard = has_shard_option ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
   if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
   request.shard = GroupId{*shard};
-  return detail::parse_node_request(args.first(2), AdminAction::kPreferLeader, false, request);
+  return detail::parse_node_id_command(args.first(2), AdminAction::kPreferLeader, false, request);
 }
 
 inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request) {
@@ -382,7 +380,7 @@ inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request
     const bool is_force_option = equals_ignoring_case(option, "force");
     if (!is_force_option && !equals_ignoring_case(option, "keepdb0"))
       return "ERR syntax error: SESHAT.RESHARD shards [KEEPDB0] [FORCE] | CANCEL";
-    (is_force_option ? request.force : request.keeps_database_0) = true;
+    (is_force_option ? request.force : request.keeps_database_0_unsharded) = true;
   }
   return std::nullopt;
 }
@@ -451,11 +449,11 @@ inline void reply_backup_syntax_error(const LocalCall& call) {
 
 // Writes a backup's metadata as a RESP map.
 inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& reply,
-                              bool has_sql = false) {
-  reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
+                              bool has_sql_database = false) {
+  reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql_database ? 1 : 0) +
             (info.has_databases_above_15 ? 1 : 0));
   if (info.has_databases_above_15) detail::write_boolean_field(reply, "high-databases", true);
-  if (has_sql) detail::write_boolean_field(reply, "sql", true);
+  if (has_sql_database) detail::write_boolean_field(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.last_included_index);
   reply.field("term", info.last_included_term);
@@ -518,7 +516,7 @@ inline void write_trace_span(const TraceSpan& span, resp::Writer& reply) {
   reply.field("node", span.node.value);
   reply.field("depth", span.depth);
   reply.field("begin-us", span.begin_us);
-  reply.field("took-us", span.took_us);
+  reply.field("took-us", span.duration_us);
 }
 
 inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
@@ -606,7 +604,7 @@ inline constexpr auto kCommands = std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to move slots or a database to another shard",
      .syntax = "(keys: SLOTS range | DATABASE db) (to: shard=integer | NEW) [FORCE]"},
-    {.name = "seshat.moves", .local = &show_moves, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.moves", .local = &show_move_progress, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the progress of the last SESHAT.RESHARD or SESHAT.MOVE"},
     {.name = "seshat.promote", .admin = &parse_promote, .arity = -2, .flags = kClusterAdminFlags,

@@ -195,7 +195,7 @@ inline void set_reply_mode(const LocalCall& call) {
 }
 
 // Accepts and ignores CLIENT CAPA: replies do not depend on a client's capabilities.
-inline void capa(const LocalCall& call) { call.reply().simple_string("OK"); }
+inline void ignore_capabilities(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 // Handles CLIENT NO-EVICT and CLIENT NO-TOUCH: turns the session's flag `kFlag` on or off.
 template <bool Session::* kFlag>
@@ -212,7 +212,7 @@ void set_session_flag(const LocalCall& call) {
 
 // Handles CLIENT PAUSE ms [WRITE | ALL].
 inline void pause(const LocalCall& call) {
-  if (call.args.size() > 4) return call.reply_arity_error();
+  if (call.args.size() > 4) return call.reply_subcommand_arity_error();
   AccessControl::PauseMode mode = AccessControl::PauseMode::kAll;
   if (call.args.size() == 4 && equals_ignoring_case(call.args[3], "write")) {
     mode = AccessControl::PauseMode::kWrites;
@@ -242,7 +242,7 @@ inline void unpause(const LocalCall& call) {
 
 // Handles CLIENT UNBLOCK id [TIMEOUT | ERROR].
 inline void unblock(const LocalCall& call) {
-  if (call.args.size() > 4) return call.reply_arity_error();
+  if (call.args.size() > 4) return call.reply_subcommand_arity_error();
   if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "timeout") &&
       !equals_ignoring_case(call.args[3], "error")) {
     return call.reply().error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
@@ -287,8 +287,8 @@ inline void set_info(const LocalCall& call) {
     return call.reply().error("ERR Unrecognized option '" + std::string(attribute.substr(0, 128)) +
                               "'");
   }
-  const std::string_view canonical_attribute = is_lib_name ? "lib-name" : "lib-ver";
-  if (const auto error = connection_commands::check_client_name(canonical_attribute, call.args[3]);
+  const std::string_view lowercase_attribute = is_lib_name ? "lib-name" : "lib-ver";
+  if (const auto error = connection_commands::check_client_name(lowercase_attribute, call.args[3]);
       !error.empty()) {
     return call.reply().error(error);
   }
@@ -392,7 +392,7 @@ inline std::string_view check_tracking_options(const TrackingOptions& options,
 }  // namespace detail
 
 // Handles CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX p ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP].
-inline void tracking(const LocalCall& call) {
+inline void set_tracking(const LocalCall& call) {
   detail::TrackingOptions options;
   const std::string problem = detail::parse_tracking_options(call, options);
   if (!problem.empty()) return call.reply().error(problem);
@@ -424,7 +424,7 @@ inline void tracking(const LocalCall& call) {
 }
 
 // Handles CLIENT CACHING YES | NO.
-inline void caching(const LocalCall& call) {
+inline void set_caching(const LocalCall& call) {
   using Mode = ClientTracking::Mode;
   const Mode mode = call.session.tracking.mode;
   if (mode == Mode::kOff) {
@@ -448,8 +448,8 @@ inline void caching(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-inline void get_redir(const LocalCall& call) {
-  call.reply().integer(reported_redirect_id(call.session.tracking));
+inline void get_tracking_redirect(const LocalCall& call) {
+  call.reply().integer(redirect_id_for_reply(call.session.tracking));
 }
 
 // Handles CLIENT TRACKINGINFO.
@@ -470,7 +470,7 @@ inline void tracking_info(const LocalCall& call) {
   reply.bulk("flags");
   reply.set(flags.size());
   for (const std::string_view flag : flags) reply.bulk(flag);
-  reply.field("redirect", reported_redirect_id(tracking));
+  reply.field("redirect", redirect_id_for_reply(tracking));
   reply.bulk("prefixes");
   reply.array(tracking.prefixes.size());
   for (const std::string& prefix : tracking.prefixes) reply.bulk(prefix);
@@ -482,18 +482,18 @@ inline constexpr std::uint32_t kClientCommandFlags = kNoScript | kConnectionComm
 
 // clang-format off
 inline constexpr auto kClientSubcommands = std::to_array<Command>({
-    {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClientCommandFlags,
+    {.name = "client|caching", .local = &set_caching, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Says whether the client caches what its next command reads",
      .syntax = "(mode: YES | NO)"},
-    {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClientCommandFlags,
-     .group = "connection", .since = "8.0.0", .complexity = "O(1)",
+    {.name = "client|capa", .local = &ignore_capabilities, .arity = -3,
+     .flags = kClientCommandFlags, .group = "connection", .since = "8.0.0", .complexity = "O(1)",
      .summary = "Has no effect; clients of Valkey send it", .syntax = "capability ..."},
     {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClientCommandFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Gets the name of the connection"},
-    {.name = "client|getredir", .local = &get_redir, .arity = 2, .flags = kClientCommandFlags,
-     .group = "connection", .since = "6.0.0", .complexity = "O(1)",
+    {.name = "client|getredir", .local = &get_tracking_redirect, .arity = 2,
+     .flags = kClientCommandFlags, .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Returns which client gets the messages of CLIENT TRACKING"},
     {.name = "client|id", .local = &id, .arity = 2, .flags = kClientCommandFlags,
      .group = "connection", .since = "5.0.0", .complexity = "O(1)",
@@ -538,7 +538,7 @@ inline constexpr auto kClientSubcommands = std::to_array<Command>({
     {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Sets the name of the connection", .syntax = "connection-name"},
-    {.name = "client|tracking", .local = &tracking, .arity = -3,
+    {.name = "client|tracking", .local = &set_tracking, .arity = -3,
      .flags = kClientCommandFlags | kNoMulti | kNeedsChangeReports, .group = "connection",
      .since = "6.0.0", .complexity = "O(1)",
      .summary = "Tells the client when keys have changed that it caches",

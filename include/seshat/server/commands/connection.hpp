@@ -71,7 +71,7 @@ inline std::string format_client_list_line(const Session& session, std::uint64_t
          " multi=-1 watch=" + std::to_string(session.transaction.watched_keys().size()) +
          " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
          " events=r cmd=" + std::string(session.last_command_name) + " user=" + session.user +
-         " redir=" + std::to_string(reported_redirect_id(session.tracking)) +
+         " redir=" + std::to_string(redirect_id_for_reply(session.tracking)) +
          " resp=" + (session.protocol == resp::Protocol::kResp3 ? "3" : "2") +
          " lib-name=" + session.lib_name + " lib-ver=" + session.lib_version + "\n";
 }
@@ -113,12 +113,12 @@ inline bool try_refresh_permissions(Session& session, const AccessControl& acces
 // client.requirepass.
 inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
-  const bool has_sent_requirepass = session.has_sent_correct_password &&
-                                    !access.default_user_password.empty() &&
-                                    access.users.default_account().user.is_enabled;
+  const bool has_sent_default_user_password = session.has_sent_correct_password &&
+                                              !access.default_user_password.empty() &&
+                                              access.users.default_account().user.is_enabled;
   reset_to_default_user(session, access);
-  session.authenticated = session.authenticated || has_sent_requirepass;
-  session.has_sent_correct_password = has_sent_requirepass;
+  session.authenticated = session.authenticated || has_sent_default_user_password;
+  session.has_sent_correct_password = has_sent_default_user_password;
 }
 
 // ---- AUTH, HELLO --------------------------------------------------------------------------------
@@ -173,8 +173,8 @@ inline constexpr std::size_t kMaxClientNameBytes = 1024;
 // `error_subject` is a label for the error text, such as "lib-name". As in Redis, names must be
 // printable and have no spaces.
 inline std::string check_client_name(std::string_view error_subject, std::string_view name) {
-  const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
-  if (!std::all_of(name.begin(), name.end(), is_printable)) {
+  const auto is_printable_non_space = [](char c) { return c >= '!' && c <= '~'; };
+  if (!std::all_of(name.begin(), name.end(), is_printable_non_space)) {
     return "ERR " + std::string(error_subject) +
            " cannot contain spaces, newlines or special characters.";
   }
@@ -334,7 +334,7 @@ inline void multi(const LocalCall& call) {
 
 // Handles an EXEC that has nothing to run: MULTI was not sent, no command was queued, or the
 // transaction was aborted. server/requests/transaction.hpp runs transactions with keys.
-inline void exec(const LocalCall& call) {
+inline void exec_empty_or_aborted(const LocalCall& call) {
   const TransactionQueue& transaction = call.session.transaction;
   if (!transaction.is_in_multi()) return call.reply().error("ERR EXEC without MULTI");
   const bool is_aborted = transaction.must_abort();
@@ -377,7 +377,7 @@ inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionCommandFlags | kFast,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns its argument", .syntax = "message"},
-    {.name = "exec", .local = &exec, .arity = 1,
+    {.name = "exec", .local = &exec_empty_or_aborted, .arity = 1,
      .flags = kNoScriptLoadingStaleFlags | kSkipSlowlog | kNotQueuedInMulti,
      .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
      .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},

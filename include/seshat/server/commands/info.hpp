@@ -65,8 +65,8 @@ inline void append_version_and_mode(const LocalCall& call, std::string_view sect
 }  // namespace detail
 
 // Appends the lines of INFO server that describe the process and its operating system.
-inline void append_server_section(std::string_view run_id, std::uint16_t port, bool has_io_threads,
-                                  std::uint64_t uptime_secs, std::string& out) {
+inline void append_process_info(std::string_view run_id, std::uint16_t port, bool has_io_threads,
+                                std::uint64_t uptime_secs, std::string& out) {
   using node_info::append_field;
   process_info::append_os_line(out);
   append_field(out, "arch_bits", sizeof(void*) * 8);
@@ -127,7 +127,7 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t expi
   append_field(out, "instantaneous_output_kbps",
                process_info::format_kilobytes(
                    stats.output_byte_rate.rate_per_sec(now_ms, stats.bytes_written)));
-  append_field(out, "eventloop_max_duration_us", stats.longest_iteration_us);
+  append_field(out, "eventloop_max_duration_us", stats.longest_loop_iteration_us);
 }
 
 // Handles INFO [section ...].

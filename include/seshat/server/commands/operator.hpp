@@ -73,7 +73,7 @@ inline void config_rewrite(const LocalCall& call) {
 // and -1 selects all entries.
 inline void slow_log_get(const LocalCall& call) {
   std::int64_t max_entry_count = 10;
-  if (call.args.size() > 3) return call.reply_arity_error();
+  if (call.args.size() > 3) return call.reply_subcommand_arity_error();
   if (call.args.size() == 3) {
     const auto requested_count = resp::parse_integer(call.args[2]);
     if (!requested_count || *requested_count < -1) {
@@ -122,7 +122,7 @@ inline void latency_latest(const LocalCall& call) {
     reply.bulk(name);
     reply.integer(history.samples.back().at_secs);
     reply.integer(history.samples.back().took_ms);
-    reply.integer(history.max_ms);
+    reply.integer(history.max_latency_ms);
   }
 }
 
@@ -142,14 +142,15 @@ inline void latency_history(const LocalCall& call) {
 // Handles LATENCY HISTOGRAM [command ...]. For each command that was called, the reply says how
 // many calls took less than 1, 2, 4, ... µs. As in Redis, empty buckets are left out.
 inline void latency_histogram(const LocalCall& call) {
-  const Args requested_names = call.args.subspan(2);
+  const Args requested_command_names = call.args.subspan(2);
   const auto is_requested = [&](std::string_view name) {
-    const std::string_view parent_name = name.substr(0, std::min(name.find('|'), name.size()));
-    return requested_names.empty() ||
-           std::any_of(requested_names.begin(), requested_names.end(),
+    const std::string_view parent_command_name =
+        name.substr(0, std::min(name.find('|'), name.size()));
+    return requested_command_names.empty() ||
+           std::any_of(requested_command_names.begin(), requested_command_names.end(),
                        [&](std::string_view requested_name) {
                          return equals_ignoring_case(requested_name, name) ||
-                                equals_ignoring_case(requested_name, parent_name);
+                                equals_ignoring_case(requested_name, parent_command_name);
                        });
   };
   std::vector<std::pair<std::string_view, const Histogram*>> histograms;
@@ -210,7 +211,7 @@ inline void latency_doctor(const LocalCall& call) {
     for (const LatencyMonitor::Sample& sample : history.samples) sum_ms += sample.took_ms;
     text += name + ": " + std::to_string(history.samples.size()) + " seconds with a spike, mean " +
             std::to_string(sum_ms / history.samples.size()) + " ms, longest ever " +
-            std::to_string(history.max_ms) + " ms.\n";
+            std::to_string(history.max_latency_ms) + " ms.\n";
   }
   call.reply().verbatim("txt", text);
 }
@@ -228,11 +229,11 @@ inline void monitor(const LocalCall& call) {
 }
 
 inline void time(const LocalCall& call) {
-  const std::uint64_t now_us = call.server.unix_time_us();
+  const std::uint64_t unix_time_us = call.server.unix_time_us();
   resp::Writer reply = call.reply();
   reply.array(2);
-  reply.bulk(std::to_string(now_us / 1'000'000));
-  reply.bulk(std::to_string(now_us % 1'000'000));
+  reply.bulk(std::to_string(unix_time_us / 1'000'000));
+  reply.bulk(std::to_string(unix_time_us % 1'000'000));
 }
 
 // Returns how many followers have all committed entries, for WAIT. With several shards, returns the
@@ -282,9 +283,9 @@ inline void wait(const LocalCall& call) {
 // disk), followed by the number of other voters that have every committed entry on disk.
 inline void wait_aof(const LocalCall& call) {
   resp::Writer reply = call.reply();
-  const auto required_local_count = arguments::parse_integer_or_reply(reply, call.args[1]);
-  if (!required_local_count) return;
-  if (*required_local_count < 0 || *required_local_count > 1)
+  const auto required_local_fsyncs = arguments::parse_integer_or_reply(reply, call.args[1]);
+  if (!required_local_fsyncs) return;
+  if (*required_local_fsyncs < 0 || *required_local_fsyncs > 1)
     return reply.error("ERR value is out of range, value must between 0 and 1");
   if (!arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositiveError))
     return;
@@ -371,7 +372,7 @@ inline void replconf(const LocalCall& call) {
 // Refuses SYNC from a Redis replica. A replica expects a full copy of the data, followed by a
 // stream of writes. Seshat sends no such stream, so the replica would keep requesting full copies.
 // After REPLCONF rdb-only 1, RequestExecutor handles SYNC instead.
-inline void sync(const LocalCall& call) {
+inline void reject_replica_sync(const LocalCall& call) {
   call.reply().error(
       "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
       "use redis-cli --rdb FILE of Redis 7, or seshat backup FILE.rdb");
@@ -464,7 +465,7 @@ inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about the slow log", .subcommands = kSlowLogSubcommands},
-    {.name = "sync", .local = &sync, .arity = 1,
+    {.name = "sync", .local = &reject_replica_sync, .arity = 1,
      .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForEarlierReplies, .group = "server",
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Sends all keys as an RDB file, to redis-cli --rdb", .kind = CommandKind::kRdbSync},

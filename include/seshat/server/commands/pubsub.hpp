@@ -43,8 +43,8 @@ namespace detail {
 
 // Returns the subscription count for a reply to SUBSCRIBE or UNSUBSCRIBE. Channels and patterns are
 // counted together, shard channels separately.
-inline std::int64_t reported_subscription_count(const Subscriber& subscriber,
-                                                SubscriptionKind kind) {
+inline std::int64_t subscription_count_for_reply(const Subscriber& subscriber,
+                                                 SubscriptionKind kind) {
   const std::size_t count = kind == SubscriptionKind::kShardChannel
                                 ? subscriber.subscription_count(SubscriptionKind::kShardChannel)
                                 : subscriber.subscription_count(SubscriptionKind::kChannel) +
@@ -60,7 +60,7 @@ inline void write_subscription_reply(const LocalCall& call, SubscriptionKind kin
   reply.push(3);
   reply.bulk(call.command.name);
   channel_or_pattern ? reply.bulk(*channel_or_pattern) : reply.null();
-  reply.integer(reported_subscription_count(call.session.subscriber, kind));
+  reply.integer(subscription_count_for_reply(call.session.subscriber, kind));
 }
 
 // Returns whether all names hash to the same slot, as Redis Cluster requires within a request.
@@ -123,22 +123,22 @@ inline void publish(const LocalCall& call, bool is_shard_channel) {
 
 // A subcommand of PUBSUB. If `takes_glob_pattern` is set, an optional glob pattern selects the
 // channels. Otherwise, the request lists the channels by name.
-struct PubSubSubcommand {
+struct SubcommandSpec {
   std::string_view name;
   SubscriptionKind kind;
   bool takes_glob_pattern;
 };
 
 inline constexpr std::array kSubcommandSpecs = {
-    PubSubSubcommand{"channels", SubscriptionKind::kChannel, true},
-    PubSubSubcommand{"numpat", SubscriptionKind::kPattern, true},
-    PubSubSubcommand{"numsub", SubscriptionKind::kChannel, false},
-    PubSubSubcommand{"shardchannels", SubscriptionKind::kShardChannel, true},
-    PubSubSubcommand{"shardnumsub", SubscriptionKind::kShardChannel, false},
+    SubcommandSpec{"channels", SubscriptionKind::kChannel, true},
+    SubcommandSpec{"numpat", SubscriptionKind::kPattern, true},
+    SubcommandSpec{"numsub", SubscriptionKind::kChannel, false},
+    SubcommandSpec{"shardchannels", SubscriptionKind::kShardChannel, true},
+    SubcommandSpec{"shardnumsub", SubscriptionKind::kShardChannel, false},
 };
 
-inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
-  const auto found = std::ranges::find_if(kSubcommandSpecs, [&](const PubSubSubcommand& candidate) {
+inline const SubcommandSpec* find_pubsub_subcommand(Args args) {
+  const auto found = std::ranges::find_if(kSubcommandSpecs, [&](const SubcommandSpec& candidate) {
     return args.size() > 1 && equals_ignoring_case(args[1], candidate.name);
   });
   return found == kSubcommandSpecs.end() ? nullptr : &*found;
@@ -187,7 +187,7 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 
 // Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
 inline bool is_subscriber_count_query(Args args) {
-  const detail::PubSubSubcommand* subcommand = detail::find_pubsub_subcommand(args);
+  const detail::SubcommandSpec* subcommand = detail::find_pubsub_subcommand(args);
   return subcommand != nullptr && !(subcommand->takes_glob_pattern && args.size() > 3);
 }
 
@@ -196,7 +196,7 @@ inline bool is_subscriber_count_query(Args args) {
 inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptions& subscriptions,
                                                                Args args) {
   SubscriberCounts counts;
-  const detail::PubSubSubcommand* subcommand = detail::find_pubsub_subcommand(args);
+  const detail::SubcommandSpec* subcommand = detail::find_pubsub_subcommand(args);
   if (subcommand == nullptr) return counts;
   const auto add_subscriber_count = [&](std::string_view name) {
     counts.emplace(name, subscriptions.subscriber_count(subcommand->kind, name));
@@ -227,7 +227,7 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
   SubscriberCounts& counts = *local_counts;
   for (const std::string& remote_reply : remote_replies)
     detail::add_remote_subscriber_counts(remote_reply, counts);
-  const detail::PubSubSubcommand& subcommand = *detail::find_pubsub_subcommand(args);
+  const detail::SubcommandSpec& subcommand = *detail::find_pubsub_subcommand(args);
   if (subcommand.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
   }
@@ -245,8 +245,9 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
 
 // Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
-  const detail::PubSubSubcommand& subcommand = *detail::find_pubsub_subcommand(call.args);
-  if (subcommand.takes_glob_pattern && call.args.size() > 3) return call.reply_arity_error();
+  const detail::SubcommandSpec& subcommand = *detail::find_pubsub_subcommand(call.args);
+  if (subcommand.takes_glob_pattern && call.args.size() > 3)
+    return call.reply_subcommand_arity_error();
   reply_subscriber_counts(call.args, count_local_subscribers(call.server.subscriptions, call.args),
                           {}, call.reply());
 }

@@ -182,17 +182,17 @@ inline void get_master_address(const LocalCall& call) {
 }
 
 // Handles SENTINEL MASTER name.
-inline void master(const LocalCall& call) {
+inline void describe_master(const LocalCall& call) {
   resp::Writer reply = call.reply();
   detail::write_master_info(call, call.server.topology(), call.args[2], reply);
 }
 
 // Handles SENTINEL MASTERS.
-inline void masters(const LocalCall& call) {
+inline void list_masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const std::vector<std::string_view> configured_names =
+  const std::vector<std::string_view> configured_master_names =
       split(call.server.sentinel_master_names, ", ");
-  std::vector<std::string> names(configured_names.begin(), configured_names.end());
+  std::vector<std::string> names(configured_master_names.begin(), configured_master_names.end());
   for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
     if (call.server.routing().key_scope_in_database(i) == KeyScope::Kind::kDatabase)
       names.push_back("db" + std::to_string(i));
@@ -204,7 +204,7 @@ inline void masters(const LocalCall& call) {
 }
 
 // Handles SENTINEL REPLICAS: lists all nodes except the shard's leader.
-inline void replicas(const LocalCall& call) {
+inline void list_replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
   const ClusterShard& shard = detail::shard_for_master_name(call, topology, call.args[2]);
@@ -237,7 +237,7 @@ inline void replicas(const LocalCall& call) {
 }
 
 // Handles SENTINEL SENTINELS: lists the other nodes. Clients add them to their list of Sentinels.
-inline void sentinels(const LocalCall& call) {
+inline void list_sentinels(const LocalCall& call) {
   call.server.switch_master_announcer.add_master_name(call.args[2]);
   const Topology topology = call.server.topology();
   const auto nodes = detail::addressable_nodes_except(topology, topology.self);
@@ -287,27 +287,30 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Gets the address of the leader", .syntax = "master-name"},
-    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
-     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
-     .summary = "Describes the leader", .syntax = "master-name"},
-    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
-     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+    {.name = "sentinel|master", .local = &describe_master, .arity = 3,
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
+     .complexity = "O(N) where N is the number of nodes", .summary = "Describes the leader",
+     .syntax = "master-name"},
+    {.name = "sentinel|masters", .local = &list_masters, .arity = 2,
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
+     .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
     {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Gets the id of this node"},
-    {.name = "sentinel|replicas", .local = &replicas, .arity = 3,
+    {.name = "sentinel|replicas", .local = &list_replicas, .arity = 3,
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "5.0.0",
      .complexity = "O(N) where N is the number of nodes", .summary = "Lists the followers",
      .syntax = "master-name"},
-    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3,
+    {.name = "sentinel|sentinels", .local = &list_sentinels, .arity = 3,
      .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the other nodes, because each node is a Sentinel",
      .syntax = "master-name"},
-    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
-     .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
-     .summary = "Lists the followers", .syntax = "master-name"},
+    {.name = "sentinel|slaves", .local = &list_replicas, .arity = 3,
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.0",
+     .complexity = "O(N) where N is the number of nodes", .summary = "Lists the followers",
+     .syntax = "master-name"},
 });
 inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "role", .local = &role, .arity = 1,

@@ -190,11 +190,11 @@ class AdmissionControl {
   [[nodiscard]] DelayReason enforce_publish_order(const Command& command) {
     if (requests_.replies.empty()) pending_publish_stages_ = {};
     const PublishStages command_stages = publish_stages_of(command);
-    const bool would_overtake =
+    const bool could_reorder_messages =
         (command_stages.publishes_on_start && (pending_publish_stages_.publishes_on_apply ||
                                                pending_publish_stages_.publishes_on_reply)) ||
         (command_stages.publishes_on_apply && pending_publish_stages_.publishes_on_reply);
-    if (would_overtake) return DelayReason::kEarlierReplies;
+    if (could_reorder_messages) return DelayReason::kEarlierReplies;
     pending_publish_stages_.publishes_on_apply =
         pending_publish_stages_.publishes_on_apply || command_stages.publishes_on_apply;
     pending_publish_stages_.publishes_on_reply =

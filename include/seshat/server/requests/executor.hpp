@@ -276,10 +276,10 @@ class RequestExecutor {
       return requests_.add_complete_reply([&](std::string& out) { out += error_reply; });
     }
     if (!route) return run_multi_shard(command, args);
-    run_routed_write(command, args, *route);
+    run_write_or_script(command, args, *route);
   }
   // Runs a write command or a script.
-  void run_routed_write(const Command& command, Args args, const Route& route) {
+  void run_write_or_script(const Command& command, Args args, const Route& route) {
     command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, route)
                                  : write_executor_.run(command, args, route);
   }
@@ -289,7 +289,7 @@ class RequestExecutor {
     const auto run_sub_request = [this](const Command& sub_command, Args sub_args,
                                         const Route& route) {
       sub_command.is_read() ? read_executor_.run(sub_command, sub_args, route)
-                            : run_routed_write(sub_command, sub_args, route);
+                            : run_write_or_script(sub_command, sub_args, route);
     };
     requests_
         .add<MultiShardRequest>(&command, TransactionQueue::command_size_bytes(args), 0,
@@ -338,12 +338,12 @@ class RequestExecutor {
       return requests_.reply_error(*access_error);
     }
     Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
-    requests_.host.control().run_sql_admin_command(args.subspan(1),
-                                                   [&request](const std::string& reply) {
-                                                     resp::Writer writer = request.writer();
-                                                     kv::reply_resp3(reply, nullptr, writer);
-                                                     request.requests.finish(request);
-                                                   });
+    requests_.host.control().run_sql_admin_command(
+        args.subspan(1), [&request](const std::string& reply) {
+          resp::Writer writer = request.writer();
+          kv::reply_in_client_protocol(reply, nullptr, writer);
+          request.requests.finish(request);
+        });
   }
   void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;

@@ -145,9 +145,9 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   }
   // Returns the Raft groups to which the request is broadcast.
   [[nodiscard]] std::vector<GroupId> broadcast_groups() const;
-  [[nodiscard]] std::vector<GroupId> remaining_groups() const;
+  [[nodiscard]] std::vector<GroupId> groups_left_to_run() const;
   [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
-  [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit first_slot) const;
+  [[nodiscard]] std::optional<Slot> next_slot_to_scan(SlotOrDatabase first_slot) const;
   // Drops the keys beyond the current slot range from a SCAN reply, and corrects its cursor.
   void clamp_scan_to_slot_range();
 
@@ -176,10 +176,11 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
   // The keys that each shard owned when it executed this write.
-  std::map<GroupId, KeySet> covered_keys_by_shard_;
+  std::map<GroupId, KeySet> written_keys_by_shard_;
   std::size_t pending_sub_request_count_ = 0;
   std::size_t total_shard_reply_bytes_ = 0;
-  KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
+  SlotOrDatabase scan_range_end_slot_ =
+      kSlotCount;  // first slot after the range that SCAN is reading
 };
 
 // =================================================================================================
@@ -218,7 +219,7 @@ inline void MultiShardRequest::run() {
   } else {
     const std::vector<GroupId> groups = command->reply_merge_policy == ReplyMergePolicy::kCursor
                                             ? choose_shard_to_scan()
-                                            : remaining_groups();
+                                            : groups_left_to_run();
     split_command_.emplace(*command, make_arg_views(), groups);
   }
   for (const auto& [group, shard_args] : split_command_->commands_by_shard()) {
@@ -255,12 +256,12 @@ inline void MultiShardRequest::run_sub_requests() {
 
 // Returns the shards that still have to execute the request. A retried write skips the shards that
 // have already executed it, unless keys have moved into such a shard since then.
-inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
+inline std::vector<GroupId> MultiShardRequest::groups_left_to_run() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
-    return covered_keys_by_shard_.contains(group) &&
+    return written_keys_by_shard_.contains(group) &&
            (command->has_flag(kScripting) ||
-            (routing().find_group(group)->owned_keys() - covered_keys_by_shard_.at(group)).empty());
+            (routing().find_group(group)->owned_keys() - written_keys_by_shard_.at(group)).empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -274,19 +275,19 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   std::vector<GroupId> shards = routing().shards();
   if (!targets_only_shards_we_lead()) return shards;
   const ReplicatedStore& store = requests.host.store();
-  const std::uint64_t slot_map_age_ms =
+  const std::uint64_t client_slot_map_age_ms =
       requests.host.control().now_ms() -
       std::max(requests.session.connected_at_ms, requests.session.topology_sent_at_ms);
   std::erase_if(shards, [&](GroupId shard) {
     return store.is_leader_of(shard) != true &&
            !(command->reply_merge_policy == ReplyMergePolicy::kCursor &&
-             store.may_have_led_within(shard, slot_map_age_ms));
+             store.may_have_led_within(shard, client_slot_map_age_ms));
   });
   return shards;
 }
 
-// Returns the shard in which SCAN continues, and sets scan_end_slot_. The result is empty if no
-// slot is left. SCAN finishes a slot range that it has begun, even if the shard's leader has
+// Returns the shard in which SCAN continues, and sets scan_range_end_slot_. The result is empty if
+// no slot is left. SCAN finishes a slot range that it has begun, even if the shard's leader has
 // changed. The cursor is validated later, by the shard.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> cursor = parse_number<std::uint64_t>(args[1]);
@@ -298,16 +299,16 @@ inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   if (!slot) return {};
   if (cursor == 0U) args[1] = std::to_string(key_commands::cursor_at_slot(*slot));
   const GroupId shard = routing().shard_of(0, *slot);
-  scan_end_slot_ =
+  scan_range_end_slot_ =
       KeySet{routing().find_group(shard)->slots}.find_range_at_or_after(*slot)->last + 1U;
   return {shard};
 }
 
-inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit first_slot) const {
+inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(SlotOrDatabase first_slot) const {
   std::uint64_t shard_mask = 0;
   for (const GroupId shard : broadcast_groups()) shard_mask |= std::uint64_t{1} << shard.value;
-  const KeyUnitBitset moved_slots = requests.host.store().recently_moved_slots();
-  for (KeyUnit slot = first_slot; slot < kSlotCount; ++slot) {
+  const SlotAndDatabaseBitset moved_slots = requests.host.store().recently_moved_slots();
+  for (SlotOrDatabase slot = first_slot; slot < kSlotCount; ++slot) {
     if (moved_slots[slot] || (shard_mask >> routing().shard_of(slot).value & 1) != 0)
       return static_cast<Slot>(slot);
   }
@@ -324,11 +325,12 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
   resp::Value scan_reply = parser.take();
   const std::uint64_t cursor = parse_number<std::uint64_t>(scan_reply.elements[0].text).value_or(0);
   if (cursor != 0 && key_commands::decode_cursor(cursor).scan_position >>
-                         key_commands::kKeyHashBits < scan_end_slot_)
+                         key_commands::kKeyHashBits < scan_range_end_slot_)
     return;
-  std::erase_if(scan_reply.elements[1].elements,
-                [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_slot_; });
-  const std::optional<Slot> next_slot = next_slot_to_scan(scan_end_slot_);
+  std::erase_if(scan_reply.elements[1].elements, [this](const resp::Value& key) {
+    return slot_of(key.text) >= scan_range_end_slot_;
+  });
+  const std::optional<Slot> next_slot = next_slot_to_scan(scan_range_end_slot_);
   scan_reply.elements[0].text =
       std::to_string(next_slot ? key_commands::cursor_at_slot(*next_slot) : 0);
   reply.clear();
@@ -341,7 +343,7 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 inline void MultiShardRequest::record_shard_reply(SubRequest& sub_request,
                                                   std::string shard_reply) {
   if (command->is_write() && !shard_reply.starts_with('-'))
-    covered_keys_by_shard_[sub_request.group] = sub_request.owned_keys;
+    written_keys_by_shard_[sub_request.group] = sub_request.owned_keys;
   total_shard_reply_bytes_ += shard_reply.size();
   if (total_shard_reply_bytes_ <= requests.host.max_reply_bytes()) {
     sub_request.reply = std::move(shard_reply);
@@ -385,7 +387,7 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_sub_reque
   if (worst_sub_request.refusal == Refusal::kNotLeader &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
-  refuse(covered_keys_by_shard_.empty() ? *worst_sub_request.refusal : Refusal::kOutcomeUnknown);
+  refuse(written_keys_by_shard_.empty() ? *worst_sub_request.refusal : Refusal::kOutcomeUnknown);
 }
 
 // Continues a read such as MGET after all shards have replied. The read has two rounds:
@@ -431,9 +433,9 @@ inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
     clamp_scan_to_slot_range();
   if (command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
       SplitCommand::is_library_not_found_reply(reply) &&
-      (!requests.should_forward() || !covered_keys_by_shard_.empty()))
+      (!requests.should_forward() || !written_keys_by_shard_.empty()))
     reply = "+OK\r\n";
-  if (reply.starts_with('-') && !covered_keys_by_shard_.empty())
+  if (reply.starts_with('-') && !written_keys_by_shard_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();

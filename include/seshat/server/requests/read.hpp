@@ -106,17 +106,18 @@ class ReadExecutor {
   void run(const Command& command, Args args, const Route& route);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because running it on the event loop would delay heartbeats.
-  //   retry_args               may receive the arguments for the next attempt of a blocking command
-  //   is_blocking_retry        true if the command has already blocked
-  //   has_clock_advanced       true if a log entry has advanced the shard's clock since the request
-  //                            arrived
-  //   max_relevant_lock_index  the read ignores locks that were taken after this log index
-  //   call_report              receives the commands that a script calls, and their keys
+  //   retry_args                may receive the arguments for the next attempt of a blocking
+  //                             command
+  //   is_blocking_retry         true if the command has already blocked
+  //   has_shard_clock_advanced  true if a log entry has advanced the shard's clock since the
+  //                             request arrived
+  //   ignore_locks_after_index  the read ignores locks that were taken after this log index
+  //   call_report               receives the commands that a script calls, and their keys
   [[nodiscard]] Lookup try_read_from_memory(
       const Command& command, const Route& route, Args args, resp::Writer& reply,
       std::vector<std::string>* retry_args = nullptr, bool is_blocking_retry = false,
-      bool has_clock_advanced = false,
-      Index max_relevant_lock_index = ShardAccessState::kMaxLogIndex,
+      bool has_shard_clock_advanced = false,
+      Index ignore_locks_after_index = ShardAccessState::kMaxLogIndex,
       std::string* call_report = nullptr);
   // Calls try_read_from_memory() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
@@ -165,7 +166,7 @@ class ReadRequest : public Request {
   // out, a follower asks the leader for a read index. A node without a replica forwards the read
   // instead.
   void wait_until_readable() {
-    leader_read_count_baseline_ = requests.leader_served_read_count(route.group);
+    last_seen_leader_read_count_ = requests.leader_served_read_count(route.group);
     if (replica_generation() == 0) return read_remotely();
     const bool allows_follower_read =
         requests.session.read_only ||
@@ -231,7 +232,7 @@ class ReadRequest : public Request {
   };
 
   [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
-  [[nodiscard]] Budget budget_for(DiskReadKind read_kind) const;
+  [[nodiscard]] Budget disk_read_budget(DiskReadKind read_kind) const;
   [[nodiscard]] std::uint64_t replica_generation() const {
     return requests.host.store().replica_generation(route.group);
   }
@@ -245,7 +246,7 @@ class ReadRequest : public Request {
   }
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
-  [[nodiscard]] bool check_keys_or_retry();
+  [[nodiscard]] bool check_key_access_or_retry();
   // Handles a read whose keys are locked or moving: retries it later, or runs it through the Raft
   // log.
   void wait_for_available_keys();
@@ -297,9 +298,9 @@ class ReadRequest : public Request {
   std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
   // Detects whether the local replica was replaced during a disk read. Holds the value of
   // replica_generation() from the start of that read.
-  std::uint64_t replica_generation_at_read_ = 0;
+  std::uint64_t replica_generation_before_read_ = 0;
   // InFlightRequests::leader_served_read_count(), as this read has last seen it.
-  std::uint64_t leader_read_count_baseline_ = 0;
+  std::uint64_t last_seen_leader_read_count_ = 0;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
@@ -309,7 +310,7 @@ class ReadRequest : public Request {
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
   // The read ignores locks taken after this log index.
-  Index max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
+  Index ignore_locks_after_index_ = ShardAccessState::kMaxLogIndex;
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
   // Whether a log entry has advanced the shard's clock since the request arrived.
@@ -354,13 +355,13 @@ inline bool needs_atomic_read(const Command& command, const ReadWriteSet& read_w
 
 // Returns whether a read must be repeated because keys were moved or locked while it ran.
 // `access_state_before` holds the shard's key ownership and locks from before the read.
-inline bool is_read_outdated(const PublishedAccessState& published_access,
+inline bool is_read_outdated(const PublishedAccessState& published_access_state,
                              const ShardAccessState& access_state_before, const Command& command,
                              Args args, const Route& route) {
-  if (published_access.have_keys_moved_since(access_state_before)) return true;
+  if (published_access_state.have_keys_moved_since(access_state_before)) return true;
   const ReadWriteSet read_write_set = read_write_set_of(command, args, route.database, route.scope);
   return needs_atomic_read(command, read_write_set) &&
-         published_access.was_any_key_locked_since(access_state_before, read_write_set);
+         published_access_state.was_any_key_locked_since(access_state_before, read_write_set);
 }
 
 }  // namespace read_detail
@@ -435,15 +436,13 @@ inline bool ReadExecutor::check_watch_or_reply_error(std::size_t new_key_count) 
   return false;
 }
 
-inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const Route& route,
-                                                 Args args, resp::Writer& reply,
-                                                 std::vector<std::string>* retry_args,
-                                                 bool is_blocking_retry, bool has_clock_advanced,
-                                                 Index max_relevant_lock_index,
-                                                 std::string* call_report) {
+inline Lookup ReadExecutor::try_read_from_memory(
+    const Command& command, const Route& route, Args args, resp::Writer& reply,
+    std::vector<std::string>* retry_args, bool is_blocking_retry, bool has_shard_clock_advanced,
+    Index ignore_locks_after_index, std::string* call_report) {
   ConnectionHost& host = requests_.host;
   const LazyExpiryCheckTimes expiry_times{host.store(), route.group, requests_.session.read_only,
-                                          has_clock_advanced};
+                                          has_shard_clock_advanced};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_budget_exceeded = false;
   const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
@@ -453,13 +452,13 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   if (!access_state_before.can_skip_key_checks(route.routing_epoch) &&
       access_state_before.check_access(
           read_write_set_of(command, args, route.database, route.scope), route.routing_epoch,
-          max_relevant_lock_index) != ShardAccessState::AccessDecision::kAllowed)
+          ignore_locks_after_index) != ShardAccessState::AccessDecision::kAllowed)
     return Lookup::kLockedOrMoved;
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
   if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     record_key_accesses(key_access_times_, command, args, storage_number);
-  const std::size_t reply_start_offset = reply.size();
+  const std::size_t reply_size_before_command = reply.size();
   constexpr std::size_t kMaxReadBytes = read_detail::kMaxEventLoopReadBytes;
   const BudgetedMap budgeted_rows(host.store().cached_rows(route.group), kMaxReadBytes);
   ReadCall call{budgeted_rows, args, route.slot, scratch_, expiry_times};
@@ -484,11 +483,11 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   if (published_access_state_->has_changed_since(access_state_before) &&
       read_detail::is_read_outdated(*published_access_state_, access_state_before, command, args,
                                     route)) {
-    reply.cut_back(reply_start_offset);
+    reply.cut_back(reply_size_before_command);
     lookup = Lookup::kLockedOrMoved;
   } else if (scratch_.is_budget_exceeded ||
              (lookup == Lookup::kFound && !storage_numbers.is_unchanged_since(seqlock_version))) {
-    reply.cut_back(reply_start_offset);
+    reply.cut_back(reply_size_before_command);
     lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
   }
   if (lookup == Lookup::kFound) {
@@ -560,20 +559,20 @@ inline void ReadRequest::on_read_allowed() {
   if (replica_generation() == 0) return read_remotely();
   // The leader may have shown an earlier read newer data than the local replica has. So ask the
   // leader again how recent the replica must be.
-  if (leader_read_count_baseline_ != requests.leader_served_read_count(route.group))
+  if (last_seen_leader_read_count_ != requests.leader_served_read_count(route.group))
     return wait_until_readable();
   if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
-  if (!check_keys_or_retry()) return;
+  if (!check_key_access_or_retry()) return;
   if (command->kind == CommandKind::kScan) return read_from_disk(DiskReadKind::kSnapshotScan);
   requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> arg_views(args.begin(), args.end());
   resp::Writer reply_writer = writer();
   switch (read_executor_.try_read_from_memory(
       *command, route, arg_views, reply_writer, is_blocking_command() ? &retry_args_ : nullptr,
-      has_ever_blocked(), has_shard_clock_advanced_, max_relevant_lock_index_,
+      has_ever_blocked(), has_shard_clock_advanced_, ignore_locks_after_index_,
       script_tracking_epoch ? &script_call_report_ : nullptr)) {
     case Lookup::kLockedOrMoved:
       retry_args_.clear();
@@ -594,7 +593,7 @@ inline void ReadRequest::on_read_allowed() {
 // Returns whether the read may run now. Its keys must be available, and no earlier request of the
 // connection may be waiting for a retry. The second rule keeps the read from overtaking a write
 // that was refused, for example during a leadership transfer.
-inline bool ReadRequest::check_keys_or_retry() {
+inline bool ReadRequest::check_key_access_or_retry() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
     retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
@@ -605,9 +604,9 @@ inline bool ReadRequest::check_keys_or_retry() {
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
   if (lock_wait_count_ == 0 && !read_detail::needs_atomic_read(*command, read_write_set))
-    max_relevant_lock_index_ = access_state_->last_prepare_log_index();
+    ignore_locks_after_index_ = access_state_->last_prepare_log_index();
   const ShardAccessState::AccessDecision access_decision =
-      access_state_->check_access(read_write_set, route.routing_epoch, max_relevant_lock_index_);
+      access_state_->check_access(read_write_set, route.routing_epoch, ignore_locks_after_index_);
   if (access_decision == ShardAccessState::AccessDecision::kAllowed) return true;
   if (access_decision == ShardAccessState::AccessDecision::kReroute ||
       route.routing_epoch < requests.routing.routing_epoch()) {
@@ -628,9 +627,9 @@ inline bool ReadRequest::check_keys_or_retry() {
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& read_write_set) {
   const Ownership& ownership = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId lock_id) {
-    return ownership.keys.contains(lock_id.unit);
+    return ownership.keys.contains(lock_id.slot_or_database);
   };
-  if (!is_blocking_command() || has_ever_blocked() || !ownership.is_closed ||
+  if (!is_blocking_command() || has_ever_blocked() || !ownership.are_keys_closed ||
       !std::ranges::all_of(read_write_set.keys, is_moving))
     return false;
   const bool is_move_target = ownership.role == Ownership::Role::kReceiving;
@@ -679,8 +678,8 @@ inline void ReadRequest::restart() {
   RouteBuilder route_builder(requests.routing, requests.session, route.database);
   if (!try_reroute(route_builder.add(*command, arg_views))) return;
   lock_wait_count_ = clock_advance_count_ = 0;
-  max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
-  replica_generation_at_read_ = 0;
+  ignore_locks_after_index_ = ShardAccessState::kMaxLogIndex;
+  replica_generation_before_read_ = 0;
   has_shard_clock_advanced_ = false;
   if (route.multi_shard_mask != 0 ||
       RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
@@ -692,7 +691,7 @@ inline void ReadRequest::restart() {
   wait_until_readable();
 }
 
-inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
+inline Budget ReadRequest::disk_read_budget(DiskReadKind read_kind) const {
   const std::uint64_t max_reply_bytes = requests.host.max_reply_bytes();
   if (read_kind != DiskReadKind::kFewLookups)
     return {max_reply_bytes,
@@ -710,14 +709,14 @@ inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
 //  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   if (replica_generation() == 0) return read_remotely();
-  if (access_state_ == nullptr && !check_keys_or_retry()) return;
-  if (replica_generation_at_read_ == 0) replica_generation_at_read_ = replica_generation();
+  if (access_state_ == nullptr && !check_key_access_or_retry()) return;
+  if (replica_generation_before_read_ == 0) replica_generation_before_read_ = replica_generation();
   requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
   const DatabaseStorageNumbers& storage_numbers =
       read_executor_.select_shard_and_get_storage_numbers(route.group);
-  const Budget budget = budget_for(read_kind);
+  const Budget budget = disk_read_budget(read_kind);
   auto read_task =
       [this, &store, read_kind, is_scan, budget, &storage_numbers,
        seqlock_version = storage_numbers.seqlock_version(),
@@ -728,7 +727,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
        acl_rules = std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
           const OrderedMap& stored_rows) {
         resp::Writer reply_writer = writer();
-        const std::size_t reply_start_offset = reply_writer.size();
+        const std::size_t reply_size_before_command = reply_writer.size();
         const std::vector<std::string_view> arg_views(args.begin(), args.end());
         ReadScratch scratch;
         const BudgetedMap budgeted_rows(stored_rows, budget.max_work_units);
@@ -754,13 +753,13 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
         call.unowned_keys = &access_state_->ownership->unowned_keys;
         const Lookup lookup = command->read(call, reply_writer);
         if (!is_scan && !storage_numbers.is_unchanged_since(seqlock_version)) {
-          reply_writer.cut_back(reply_start_offset);
+          reply_writer.cut_back(reply_size_before_command);
           std::this_thread::yield();
           return store.post([this, read_kind] { read_from_disk(read_kind); });
         }
         if (read_kind == DiskReadKind::kFewLookups &&
             (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
-          reply_writer.cut_back(reply_start_offset);
+          reply_writer.cut_back(reply_size_before_command);
           return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
         }
         if (lookup == Lookup::kExpiryPending)
@@ -781,12 +780,14 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
 
 // Returns whether the result of a disk read is still valid. If not, restarts the read.
 inline bool ReadRequest::validate_disk_read_or_restart() {
-  const PublishedAccessState& published_access = requests.host.store().access_state(route.group);
+  const PublishedAccessState& published_access_state =
+      requests.host.store().access_state(route.group);
   const bool is_read_outdated =
-      published_access.has_changed_since(*access_state_) &&
-      read_detail::is_read_outdated(published_access, *access_state_, *command,
+      published_access_state.has_changed_since(*access_state_) &&
+      read_detail::is_read_outdated(published_access_state, *access_state_, *command,
                                     std::vector<std::string_view>(args.begin(), args.end()), route);
-  if (std::exchange(replica_generation_at_read_, 0) == replica_generation() && !is_read_outdated)
+  if (std::exchange(replica_generation_before_read_, 0) == replica_generation() &&
+      !is_read_outdated)
     return true;
   reply.clear();
   retry_args_.clear();
@@ -818,9 +819,10 @@ inline void ReadRequest::read_remotely() {
 inline void ReadRequest::handle_remote_reply(std::string_view encoded_reply) {
   // Replies arrive in the order in which the leader has executed the reads. So an earlier read that
   // is still running may see newer data than this one has. A leader of 1.0 keeps no such order.
-  const bool has_overtaken_read = requests.host.store().cluster_version() >= ClusterVersion::k1_1 &&
-                                  requests.has_earlier_running_read(*this);
-  if (has_overtaken_read || requests.has_earlier_queued_request(*this))
+  const bool has_overtaken_earlier_read =
+      requests.host.store().cluster_version() >= ClusterVersion::k1_1 &&
+      requests.has_earlier_running_read(*this);
+  if (has_overtaken_earlier_read || requests.has_earlier_queued_request(*this))
     return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   RemoteReply remote_reply;
   if (!protobuf::decode<proto::RemoteReply>(encoded_reply, remote_reply))

@@ -35,7 +35,7 @@ inline void propose_read_through_log(Request& request) {
                       .max_transaction_size_bytes = std::min<std::uint64_t>(
                           host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
                       .routing_epoch = request.route.routing_epoch,
-                      .awaits_locks = true};
+                      .may_wait_for_locks = true};
   request.route.must_forward = true;
   if (request.route.multi_shard_mask != 0)
     return host.store().propose_multi_shard(operation, request.retry_wait_ms(), request);

@@ -2,7 +2,7 @@
 // seshat/server/requests/remote_reads.hpp - executes reads for nodes that have no replica.
 //
 //   the client's node                this node
-//   ReadRequest ─── RemoteRead ────> execute_read() ──> ForwardedReadRequest
+//   ReadRequest ─── RemoteRead ────> execute_read() ──> RemoteReadRequest
 //   the reply   <── RemoteReply ────────────────────────────────┘
 //
 // The client's node checks the permissions, stores the watched keys, and blocks the client if a
@@ -52,7 +52,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     const std::uint64_t id = ++last_client_id_;
     RemoteClientProxy& client =
         client_proxies_.try_emplace(id, host, id, std::move(read), waiter).first->second;
-    auto& request = client.requests.add<ForwardedReadRequest>(command, 0, 0, client);
+    auto& request = client.requests.add<RemoteReadRequest>(command, 0, 0, client);
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
@@ -86,10 +86,10 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
   };
 
   // A read that this node executes for a client of another node.
-  class ForwardedReadRequest final : public ReadRequest {
+  class RemoteReadRequest final : public ReadRequest {
    public:
-    ForwardedReadRequest(InFlightRequests& client_requests, const Command* request_command,
-                         RemoteClientProxy& client)
+    RemoteReadRequest(InFlightRequests& client_requests, const Command* request_command,
+                      RemoteClientProxy& client)
         : ReadRequest(client_requests, request_command, client.read_executor), client_(client) {}
 
     [[nodiscard]] bool is_blocking_command() const override {

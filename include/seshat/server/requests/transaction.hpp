@@ -56,7 +56,7 @@ class TransactionRequest final : public ReplicatedRequest {
   // because versions from different shards can't be compared.
   void record_watched_key_shards(const std::vector<WatchedKey>& watched_keys) {
     for (const auto& [key, token, group] : watched_keys)
-      watched_key_shards_.emplace_back(key_unit_of(token.database, slot_of(key)), group);
+      watched_key_shards_.emplace_back(slot_or_database_of(token.database, slot_of(key)), group);
   }
   [[nodiscard]] bool has_watched_key_moved() const {
     return std::ranges::any_of(watched_key_shards_, [this](const auto& key_unit_and_shard) {
@@ -106,7 +106,7 @@ class TransactionRequest final : public ReplicatedRequest {
   void build_exec_reply(std::string_view key_command_replies) {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
-    constexpr std::size_t kMaxLocalCommandReplyBytes = 8 << 20;
+    constexpr std::size_t kMaxLocalCommandCostBytes = 8 << 20;
     // Each slow command counts as this many extra bytes, so that the size limit also limits time.
     // CONFIG GET, for example, can take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
@@ -118,8 +118,9 @@ class TransactionRequest final : public ReplicatedRequest {
       const std::size_t reply_start_offset = reply.size();
       resp::Writer reply_writer = writer();
       if (queued_command->accesses_keys()) {
-        kv::reply_resp3(take_first_reply(key_command_replies), queued_command, reply_writer);
-      } else if (local_command_cost_bytes > kMaxLocalCommandReplyBytes) {
+        kv::reply_in_client_protocol(take_first_reply(key_command_replies), queued_command,
+                                     reply_writer);
+      } else if (local_command_cost_bytes > kMaxLocalCommandCostBytes) {
         reply_writer.error("ERR transaction too large: this command was not run");
       } else {
         run_local_command(*queued_command, queued_args);
@@ -155,7 +156,7 @@ class TransactionRequest final : public ReplicatedRequest {
   }
 
   Commands commands_;
-  std::vector<std::pair<KeyUnit, GroupId>> watched_key_shards_;
+  std::vector<std::pair<SlotOrDatabase, GroupId>> watched_key_shards_;
   // Whether the transaction may change the database, user, protocol or subscriptions of the
   // session.
   const bool may_change_session_;
@@ -205,7 +206,7 @@ class TransactionExecutor {
     TransactionQueue transaction = std::exchange(session.transaction, {});
     const std::optional<Route> route = requests_.route_or_reply_error(transaction);
     if (!route) return;
-    const std::string permission_error = permission_error_for(transaction);
+    const std::string permission_error = find_permission_error(transaction);
     if (!permission_error.empty()) return requests_.reply_error(permission_error);
     const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
     const bool needs_log_entry = !transaction.watched_keys().empty() ||
@@ -216,9 +217,9 @@ class TransactionExecutor {
     const std::size_t queued_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
     // Must precede take_commands().
-    const std::size_t value_count = max_values_in_replies(transaction);
-    auto& request = requests_.add<TransactionRequest>(&exec_command, queued_bytes, value_count,
-                                                      transaction.take_commands());
+    const std::size_t reply_value_count = max_values_in_replies(transaction);
+    auto& request = requests_.add<TransactionRequest>(
+        &exec_command, queued_bytes, reply_value_count, transaction.take_commands());
     requests_.replies.set_memory_usage(request, memory_bytes);
     request.route = *route;
     if (!needs_log_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
@@ -258,7 +259,7 @@ class TransactionExecutor {
  private:
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
-  [[nodiscard]] std::string permission_error_for(const TransactionQueue& transaction) const {
+  [[nodiscard]] std::string find_permission_error(const TransactionQueue& transaction) const {
     const Session& session = requests_.session;
     if (!session.permissions) return {};
     for (const auto& [command, queued_args] : transaction.commands()) {
@@ -301,8 +302,8 @@ class TransactionExecutor {
       operation.permissions = requests_.acl_rules_text();
       operation.scope = route.scope;
       operation.is_monitored = requests_.host.control().monitor_feed.has_clients();
-      operation.tracks_keys = requests_.session.tracking.should_track_read_keys() &&
-                              requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
+      operation.tracks_read_keys = requests_.session.tracking.should_track_read_keys() &&
+                                   requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
     }
     operation.arguments =
         encode_transaction(transaction.watched_keys(), commands, number_arg_storage);

@@ -44,7 +44,7 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
     const std::vector<std::string_view> arg_views(args.begin(), args.end());
     WaitSpec wait_spec{route.group, route.database, keys_to_block_on(*command, arg_views)};
     if (timeout_ms != 0) wait_spec.deadline_ms = requests.host.control().now_ms() + timeout_ms;
-    wait_spec.takes_elements = !this->is_read();
+    wait_spec.consumes_elements = !this->is_read();
     wait_spec.wait_queue_name = command->group;
     if (command->consumer_group_of != nullptr)
       wait_spec.wait_queue_name += command->consumer_group_of(arg_views);

@@ -185,11 +185,11 @@ class ReplicatedRequest : public Request {
         (route.multi_shard_mask != 0 && !is_first_in_pipeline))
       return false;
     operation.routing_epoch = route.routing_epoch;
-    operation.awaits_locks = is_retried_alone() || sub_request_receiver != nullptr;
+    operation.may_wait_for_locks = is_retried_alone() || sub_request_receiver != nullptr;
     operation.order_check_from_index =
-        is_first_in_pipeline ? Index{} : requests.last_refused_index_by_shard[route.group] + 1;
+        is_first_in_pipeline ? Index{} : requests.last_refused_write_by_shard[route.group] + 1;
     operation.connection_bucket =
-        operation.awaits_locks || route.multi_shard_mask != 0
+        operation.may_wait_for_locks || route.multi_shard_mask != 0
             ? 0
             : 1 + static_cast<std::uint32_t>(requests.session.id %
                                              ShardAccessState::kConnectionBucketCount);
@@ -201,7 +201,7 @@ class ReplicatedRequest : public Request {
   }
   void retry_after_shard_refusal(const Outcome& outcome) {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
-    Index& last_refused_index = requests.last_refused_index_by_shard[route.group];
+    Index& last_refused_index = requests.last_refused_write_by_shard[route.group];
     last_refused_index = std::max(last_refused_index, outcome.detail_as<Index>());
     retry_operation_later(outcome.reply, RetryWaitReason::kKeyLockedOrMoved);
   }
@@ -243,7 +243,7 @@ class WriteRequest : public ReplicatedRequest {
     const std::vector<std::string_view> arg_views(args.begin(), args.end());
     Operation operation =
         kv::operation_of(*command, arg_views, requests.host.limits(), route.database);
-    operation.has_waited = has_ever_blocked();
+    operation.is_blocking_retry = has_ever_blocked();
     reroute_and_propose(std::move(operation));
   }
   void on_finish() override {
@@ -283,18 +283,18 @@ class WriteExecutor {
   void run(const Command& command, Args args, const Route& route) {
     Operation operation = kv::operation_of(command, args, requests_.host.limits(), route.database);
     const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
-    const std::size_t value_count = max_values_in_reply(command, args);
+    const std::size_t reply_value_count = max_values_in_reply(command, args);
     if (const std::optional<std::uint64_t> block_timeout_ms =
             blocking_timeout_ms(requests_, command, args)) {
       auto& request =
-          requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, value_count);
+          requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, reply_value_count);
       request.route = route;
       request.args.assign(args.begin(), args.end());
       request.register_awaited_keys(*block_timeout_ms);
       if (can_block_without_log_entry(request)) return request.block_on_keys();
       request.propose(std::move(operation));
     } else {
-      auto& request = requests_.add<WriteRequest>(&command, args_bytes, value_count);
+      auto& request = requests_.add<WriteRequest>(&command, args_bytes, reply_value_count);
       request.route = route;
       requests_.hold_invalidations_behind(request);
       request.propose(std::move(operation));

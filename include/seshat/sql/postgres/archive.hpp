@@ -51,7 +51,7 @@ class WalArchiver {
 
   void archive_new_wal() {
     const sql::RaftGroupView view = group_.view();
-    if (!view.wal_metadata.is_established || !view.recovery_id ||
+    if (!view.wal_metadata.is_database_established || !view.recovery_id ||
         view.wal_metadata.next_piece_number <= next_piece_to_archive_)
       return;
     if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();

@@ -75,7 +75,7 @@ class WalArchiveReader {
   [[nodiscard]] std::string assemble_segment(Lsn start_lsn);
   // Returns the files that are damaged between `begin_lsn` and `end_lsn`. Each file is compared
   // with the valid records that read_record() found.
-  [[nodiscard]] std::set<std::string> damaged_files(Lsn begin_lsn, Lsn end_lsn);
+  [[nodiscard]] std::set<std::string> find_damaged_files(Lsn begin_lsn, Lsn end_lsn);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
     const auto found = std::ranges::find_if(timeline_switch_points_, [&](const auto& switch_point) {
@@ -117,7 +117,7 @@ class WalArchiveReader {
   // damaged.
   [[nodiscard]] std::optional<Record> read_record_from(SourceFolder& source, Lsn position);
   [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn page_lsn) const;
-  static void parse_record_head(std::string_view head, Record& record);
+  static void parse_record_prefix(std::string_view record_prefix, Record& record);
   [[nodiscard]] static std::uint64_t read_uint(std::string_view bytes, std::size_t offset,
                                                std::size_t size_bytes) {
     return read_little_endian(bytes.substr(std::min(offset, bytes.size()), size_bytes));
@@ -150,11 +150,11 @@ class WalArchiveReader {
 // common one wins. These files have no checksum that could identify a damaged copy.
 inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::string>& folders) {
   WalArchiveReader reader;
-  std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> history_votes;
+  std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> history_votes_by_timeline;
   std::set<std::uint32_t> timelines;
   for (const std::string& folder : folders) {
-    const std::string end_file_text = read_file_or_empty(folder + "/end");
-    if (const auto words = split(end_file_text, " "); words.size() == 2)
+    const std::string end_marker_text = read_file_or_empty(folder + "/end");
+    if (const auto words = split(end_marker_text, " "); words.size() == 2)
       reader.archive_end_position_ = std::max(reader.archive_end_position_,
                                               {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
     const auto file_names = backup::list_folder(folder);
@@ -169,18 +169,18 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
           name == history_file_name(timeline)
               ? parse_timeline_history(read_file_or_empty(backup::join_path(folder, name)))
               : TimelineSwitchPoints();
-      if (!switch_points.empty()) ++history_votes[timeline][switch_points];
+      if (!switch_points.empty()) ++history_votes_by_timeline[timeline][switch_points];
     }
     reader.source_folders_.push_back({folder});
   }
   reader.source_folders_.push_back({});
   if (!timelines.empty()) reader.latest_timeline_ = *timelines.begin();
-  if (history_votes.empty()) return reader;
-  reader.latest_timeline_ = history_votes.rbegin()->first;
+  if (history_votes_by_timeline.empty()) return reader;
+  reader.latest_timeline_ = history_votes_by_timeline.rbegin()->first;
   reader.timeline_switch_points_ =
-      std::ranges::max_element(history_votes.rbegin()->second, {}, [](const auto& candidate) {
-        return candidate.second;
-      })->first;
+      std::ranges::max_element(history_votes_by_timeline.rbegin()->second, {},
+                               [](const auto& candidate) { return candidate.second; })
+          ->first;
   return reader;
 }
 
@@ -210,13 +210,13 @@ inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn po
 
 inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn page_lsn) const {
   constexpr std::uint64_t kLongHeaderFlag = 2;
-  const bool is_first_page = page_lsn % kWalSegmentBytes == 0;
-  if (is_first_page &&
+  const bool is_segment_start = page_lsn % kWalSegmentBytes == 0;
+  if (is_segment_start &&
       (read_uint(page, 32, 4) != kWalSegmentBytes || read_uint(page, 36, 4) != kWalPageBytes))
     return false;
   return read_uint(page, 8, 8) == page_lsn && read_uint(page, 4, 4) == timeline_at(page_lsn) &&
          read_uint(page, 2, 2) < 16 &&
-         ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_first_page &&
+         ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_segment_start &&
          (page_magic_ == 0 || read_uint(page, 0, 2) == page_magic_);
 }
 
@@ -225,47 +225,48 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
   constexpr std::uint64_t kContinuationFlag = 1;
   // Page flag: a crash left the previous record unfinished.
   constexpr std::uint64_t kAbortedRecordFlag = 8;
-  constexpr std::size_t kRecordBytesToParse = 64;
+  constexpr std::size_t kRecordPrefixBytes = 64;
   const std::uint64_t record_length =
       read_uint(read_page(source, position), skip_page_header(position) % kWalPageBytes, 4);
   if (record_length < kRecordHeaderBytes) return std::nullopt;
-  std::string head;
+  std::string record_prefix;
   std::uint32_t checksum = 0;
   Lsn lsn = position;
   for (std::uint64_t bytes_read = 0; bytes_read < record_length;) {
-    std::string_view bytes = read_page(source, lsn);
+    std::string_view page_bytes = read_page(source, lsn);
     if (lsn % kWalPageBytes == 0) {
-      const std::uint64_t flags = read_uint(bytes, 2, 2);
-      if (!has_valid_page_header(bytes, lsn)) return std::nullopt;
+      const std::uint64_t page_flags = read_uint(page_bytes, 2, 2);
+      if (!has_valid_page_header(page_bytes, lsn)) return std::nullopt;
       if (bytes_read != 0 &&
-          (flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
+          (page_flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
         return Record{skip_page_header(position), lsn};
-      if (((flags & kContinuationFlag) != 0) != (bytes_read != 0) ||
-          (bytes_read != 0 && read_uint(bytes, 16, 4) != record_length - bytes_read))
+      if (((page_flags & kContinuationFlag) != 0) != (bytes_read != 0) ||
+          (bytes_read != 0 && read_uint(page_bytes, 16, 4) != record_length - bytes_read))
         return std::nullopt;
       lsn = skip_page_header(lsn);
     }
-    bytes = bytes.substr(lsn % kWalPageBytes, record_length - bytes_read);
-    head += bytes.substr(0, kRecordBytesToParse - head.size());
-    checksum = crc32c(
-        bytes.substr(bytes_read < kRecordHeaderBytes
-                         ? std::min<std::size_t>(kRecordHeaderBytes - bytes_read, bytes.size())
-                         : 0),
-        checksum);
-    bytes_read += bytes.size();
-    lsn += bytes.size();
+    page_bytes = page_bytes.substr(lsn % kWalPageBytes, record_length - bytes_read);
+    record_prefix += page_bytes.substr(0, kRecordPrefixBytes - record_prefix.size());
+    checksum = crc32c(page_bytes.substr(bytes_read < kRecordHeaderBytes
+                                            ? std::min<std::size_t>(kRecordHeaderBytes - bytes_read,
+                                                                    page_bytes.size())
+                                            : 0),
+                      checksum);
+    bytes_read += page_bytes.size();
+    lsn += page_bytes.size();
   }
-  if (crc32c(std::string_view(head).substr(0, 20), checksum) != read_uint(head, 20, 4))
+  if (crc32c(std::string_view(record_prefix).substr(0, 20), checksum) !=
+      read_uint(record_prefix, 20, 4))
     return std::nullopt;
   if (page_magic_ == 0) page_magic_ = read_uint(source.cached_page, 0, 2);
   Record record{skip_page_header(position), align_up(lsn)};
-  parse_record_head(head, record);
+  parse_record_prefix(record_prefix, record);
   return record;
 }
 
-// Sets the fields of `record` that depend on its type. `head` holds the first bytes of the WAL
-// record. For a commit record, they include the commit time.
-inline void WalArchiveReader::parse_record_head(std::string_view head, Record& record) {
+// Sets the fields of `record` that depend on its type. `record_prefix` holds the first bytes of the
+// WAL record. For a commit record, they include the commit time.
+inline void WalArchiveReader::parse_record_prefix(std::string_view record_prefix, Record& record) {
   constexpr std::uint64_t kPostgresEpochUs = 946'684'800'000'000;
   enum : std::uint8_t { kXlogResourceManager = 0, kXactResourceManager = 1 };
   enum : std::uint8_t {
@@ -275,18 +276,20 @@ inline void WalArchiveReader::parse_record_head(std::string_view head, Record& r
     kSegmentSwitch = 0x40
   };
   enum : std::uint8_t { kTopLevelXidBlock = 252, kOriginBlock = 253, kShortDataBlock = 255 };
-  const std::uint64_t info_flags = read_uint(head, 16, 1);
-  if (read_uint(head, 17, 1) == kXlogResourceManager && (info_flags & 0xf0) == kSegmentSwitch)
+  const std::uint64_t info_flags = read_uint(record_prefix, 16, 1);
+  if (read_uint(record_prefix, 17, 1) == kXlogResourceManager &&
+      (info_flags & 0xf0) == kSegmentSwitch)
     record.next_record_lsn = align_up(record.next_record_lsn, kWalSegmentBytes);
-  if (read_uint(head, 17, 1) != kXactResourceManager) return;
+  if (read_uint(record_prefix, 17, 1) != kXactResourceManager) return;
   record.is_prepare = (info_flags & 0x70) == kPrepare;
   if ((info_flags & 0x70) != kCommit && (info_flags & 0x70) != kCommitPrepared) return;
   std::size_t offset = kRecordHeaderBytes;
-  if (read_uint(head, offset, 1) == kOriginBlock) offset += 3;
-  if (read_uint(head, offset, 1) == kTopLevelXidBlock) offset += 5;
+  if (read_uint(record_prefix, offset, 1) == kOriginBlock) offset += 3;
+  if (read_uint(record_prefix, offset, 1) == kTopLevelXidBlock) offset += 5;
   record.committed_at_us =
       kPostgresEpochUs +
-      read_uint(head, offset + (read_uint(head, offset, 1) == kShortDataBlock ? 2 : 5), 8);
+      read_uint(record_prefix,
+                offset + (read_uint(record_prefix, offset, 1) == kShortDataBlock ? 2 : 5), 8);
 }
 
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn position) {
@@ -345,39 +348,40 @@ inline std::string WalArchiveReader::assemble_segment(Lsn start_lsn) {
   std::string segment;
   segment.reserve(kWalSegmentBytes);
   for (Lsn lsn = start_lsn; lsn < start_lsn + kWalSegmentBytes; lsn = start_lsn + segment.size()) {
-    const auto next_range = source_index_by_start_lsn_.upper_bound(lsn);
-    Lsn range_end_lsn =
-        next_range == source_index_by_start_lsn_.end() ? lsn + kWalPageBytes : next_range->first;
+    const auto next_source_range = source_index_by_start_lsn_.upper_bound(lsn);
+    Lsn range_end_lsn = next_source_range == source_index_by_start_lsn_.end()
+                            ? lsn + kWalPageBytes
+                            : next_source_range->first;
     if (const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
         switch_point != timeline_switch_points_.end())
       range_end_lsn = std::min(range_end_lsn, switch_point->second);
-    segment += read_page(source_folders_[std::prev(next_range)->second], lsn)
+    segment += read_page(source_folders_[std::prev(next_source_range)->second], lsn)
                    .substr(lsn % kWalPageBytes, range_end_lsn - lsn);
   }
   return segment;
 }
 
-inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin_lsn, Lsn end_lsn) {
+inline std::set<std::string> WalArchiveReader::find_damaged_files(Lsn begin_lsn, Lsn end_lsn) {
   std::set<std::string> damaged_paths;
-  std::string good_segment;
+  std::string reference_segment;
   for (Lsn lsn = begin_lsn; lsn < end_lsn && source_folders_.size() > 2;) {
-    if (good_segment.empty() || lsn % kWalSegmentBytes == 0)
-      good_segment = assemble_segment(lsn - lsn % kWalSegmentBytes);
+    if (reference_segment.empty() || lsn % kWalSegmentBytes == 0)
+      reference_segment = assemble_segment(lsn - lsn % kWalSegmentBytes);
     const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
-    const Lsn range_bytes =
+    const Lsn bytes_to_compare =
         std::min({end_lsn, align_up(lsn + 1, kWalPageBytes),
                   switch_point == timeline_switch_points_.end() ? end_lsn : switch_point->second}) -
         lsn;
     const std::string_view expected =
-        std::string_view(good_segment).substr(lsn % kWalSegmentBytes, range_bytes);
+        std::string_view(reference_segment).substr(lsn % kWalSegmentBytes, bytes_to_compare);
     for (SourceFolder& source : std::span(source_folders_).first(source_folders_.size() - 1)) {
       const std::string_view actual =
-          read_page(source, lsn).substr(lsn % kWalPageBytes, range_bytes);
+          read_page(source, lsn).substr(lsn % kWalPageBytes, bytes_to_compare);
       if (actual != expected &&
           !std::ranges::equal(actual, expected, [](char a, char b) { return a == 0 || a == b; }))
         damaged_paths.insert(source.path + "/" + segment_name_at(lsn));
     }
-    lsn += range_bytes;
+    lsn += bytes_to_compare;
   }
   return damaged_paths;
 }

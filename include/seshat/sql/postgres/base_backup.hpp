@@ -49,23 +49,24 @@ class BaseBackup {
                                                                  const std::string& history_id) {
     auto primary_connection = Connection::open(home, {UnixSocketPort::kPrimary});
     if (!primary_connection) return primary_connection.error();
-    const auto slot_row = (*primary_connection)
-                              ->query_row(
-                                  "SELECT pg_current_wal_flush_lsn(), "
-                                  "pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
-                                  "pg_create_physical_replication_slot('backup_" +
-                                      backup_name + "', true, true)",
-                                  2);
-    if (!slot_row) return slot_row.error();
+    const auto start_position_row = (*primary_connection)
+                                        ->query_row(
+                                            "SELECT pg_current_wal_flush_lsn(), "
+                                            "pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
+                                            "pg_create_physical_replication_slot('backup_" +
+                                                backup_name + "', true, true)",
+                                            2);
+    if (!start_position_row) return start_position_row.error();
     std::array<int, 2> socket_fds{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return error_from_errno("no backup can begin");
     auto backup =
         std::make_unique<BaseBackup>(*std::move(primary_connection), FileHandle(socket_fds[0]));
     const FileHandle child_socket(socket_fds[1]);
-    backup->timeline_ = static_cast<std::uint32_t>(parse_leading_hex((*slot_row)[1].substr(0, 8)));
+    backup->timeline_ =
+        static_cast<std::uint32_t>(parse_leading_hex((*start_position_row)[1].substr(0, 8)));
     backup->next_segment_start_lsn_ =
-        parse_lsn((*slot_row)[0]) / kWalSegmentBytes * kWalSegmentBytes;
+        parse_lsn((*start_position_row)[0]) / kWalSegmentBytes * kWalSegmentBytes;
     backup->set_pending_output(backup::encode_tar_member(
         backup::kWalOriginFileName,
         history_id + " " + format_lsn(backup->next_segment_start_lsn_) + "\n"));
@@ -88,7 +89,8 @@ class BaseBackup {
   [[nodiscard]] Result<std::string> read_next_chunk() {
     constexpr std::size_t kChunkBytes = 1 << 20;
     Result<void> refill_result;
-    if (pending_output_.empty() && pg_basebackup_) refill_result = read_tar_stream(kChunkBytes);
+    if (pending_output_.empty() && pg_basebackup_)
+      refill_result = read_basebackup_output(kChunkBytes);
     if (pending_output_.empty() && refill_result) refill_result = read_next_wal_segment();
     if (!refill_result) return refill_result.error();
     std::string chunk = pending_output_.substr(output_read_offset_, kChunkBytes);
@@ -128,15 +130,15 @@ class BaseBackup {
 
   // Reads from pg_basebackup until `pending_output_` holds at least `min_size_bytes` or the tar
   // stream ends.
-  [[nodiscard]] Result<void> read_tar_stream(std::size_t min_size_bytes) {
+  [[nodiscard]] Result<void> read_basebackup_output(std::size_t min_size_bytes) {
     while (pending_output_.size() < min_size_bytes) {
       const std::string_view bytes = tar_socket_.read();
-      if (bytes.empty()) return finish_tar_stream();
+      if (bytes.empty()) return finish_basebackup_output();
       pending_output_ += bytes;
     }
     return {};
   }
-  [[nodiscard]] Result<void> finish_tar_stream() {
+  [[nodiscard]] Result<void> finish_basebackup_output() {
     Result<void> exit_result = pg_basebackup_->wait_for_exit(std::chrono::seconds(10))
                                    .value_or(Error{"pg_basebackup does not end"});
     if (!exit_result) return exit_result;
@@ -163,9 +165,9 @@ class BaseBackup {
           segment_name, std::min(read_end_lsn - next_segment_start_lsn_, kWalSegmentBytes));
       if (!bytes) return bytes.error();
       next_segment_start_lsn_ += kWalSegmentBytes;
-      if (bytes->empty() && !has_read_wal_segment_) continue;
+      if (bytes->empty() && !has_found_first_segment_) continue;
       if (bytes->empty()) return Error{"the primary does not have the WAL file " + segment_name};
-      has_read_wal_segment_ = true;
+      has_found_first_segment_ = true;
       bytes->resize(kWalSegmentBytes);
       set_pending_output(backup::encode_tar_member("pg_wal/" + segment_name, *bytes));
     }
@@ -180,7 +182,7 @@ class BaseBackup {
   Lsn next_segment_start_lsn_ = 0;  // the next WAL file begins here
   // End of the backup; set by pause_outbox_and_mark_end().
   std::optional<Lsn> end_lsn_;
-  bool has_read_wal_segment_ = false;
+  bool has_found_first_segment_ = false;
   std::string pending_output_;
   // Offset of the first unread byte in pending_output_.
   std::size_t output_read_offset_ = 0;

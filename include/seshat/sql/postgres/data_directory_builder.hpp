@@ -131,7 +131,7 @@ class DataDirectoryBuilder {
     }
     if (!end_lsn) return end_lsn;
     if (Result<void> wal_result =
-            copy_plan_.is_from_replica ? fetch_wal_from_standby() : await_wal_in_raft_log();
+            copy_plan_.is_source_standby ? fetch_wal_from_standby() : await_wal_in_raft_log();
         !wal_result)
       return wal_result.error();
     const Result<void> written =
@@ -185,7 +185,7 @@ class DataDirectoryBuilder {
                                              .append(kCreateRolesSql)
                                              .append(schema_sql)
                                              .append(kCreateInitialDatabasesSql)
-                                             .append(finish_global_upgrade_sql()));
+                                             .append(finish_global_objects_upgrade_sql()));
     return result ? run_single_user_sql("template0", schema_sql) : result;
   }
   [[nodiscard]] Result<void> run_single_user_sql(const std::string& database,
@@ -211,7 +211,7 @@ class DataDirectoryBuilder {
       if (is_cancelled_) return Error{"it was cancelled"};
       source_connection_ = *std::move(connection);
     }
-    if (copy_plan_.is_from_replica) return {};
+    if (copy_plan_.is_source_standby) return {};
     const auto row = source_connection_->query_row(
         "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
     if (!row) return row.error();
@@ -239,16 +239,16 @@ class DataDirectoryBuilder {
   // the files instead of streaming them. Streaming sends only complete WAL records, but the Raft
   // log may end in the middle of one.
   [[nodiscard]] Result<void> fetch_wal_from_standby() {
-    const auto segment_suffix = [](Lsn position) {
+    const auto quoted_segment_suffix = [](Lsn position) {
       return quote_sql(segment_file_name(0, position).substr(8));
     };
-    const auto name_rows = source_connection_->query(
+    const auto wal_file_rows = source_connection_->query(
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
-        segment_suffix(read_recovery_start_lsn()) + " AND " +
-        segment_suffix(environment_.group.view().wal_metadata.end_lsn) + ")");
-    if (!name_rows) return name_rows.error();
-    for (const Connection::Row& row : *name_rows) {
+        quoted_segment_suffix(read_recovery_start_lsn()) + " AND " +
+        quoted_segment_suffix(environment_.group.view().wal_metadata.end_lsn) + ")");
+    if (!wal_file_rows) return wal_file_rows.error();
+    for (const Connection::Row& row : *wal_file_rows) {
       const Result<std::string> bytes = source_connection_->read_wal_file(row.at(0));
       if (!bytes || bytes->empty()) return Error{"the leader did not send the WAL file " + row[0]};
       if (Result<void> written = home_.write_file_atomically("next/pg_wal/" + row[0], *bytes,
@@ -299,10 +299,11 @@ class DataDirectoryBuilder {
   [[nodiscard]] Result<Lsn> clone_with_basebackup() {
     home_.remove_all("next");
     if (Result<void> space_check = ensure_disk_space(); !space_check) return space_check.error();
-    const Result<void> result = run_program(
-        "pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
-                          copy_plan_.is_from_replica ? "--wal-method=none" : "--wal-method=stream",
-                          "--manifest-checksums=NONE"});
+    const Result<void> result =
+        run_program("pg_basebackup",
+                    {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
+                     copy_plan_.is_source_standby ? "--wal-method=none" : "--wal-method=stream",
+                     "--manifest-checksums=NONE"});
     if (!result) return result.error();
     const Lsn end_lsn =
         parse_lsn_after_label(home_.read_file_or_empty("next/backup_manifest"), "\"End-LSN\": \"");

@@ -91,7 +91,8 @@ namespace seshat::postgres {
   if (Result<void> result = control_connection.execute(kCreateRolesSql); !result) return result;
   const auto connection = open_and_upgrade_database(home, control_connection,
                                                     parse_uint_or_zero((*row)[1]), major_version);
-  return connection ? control_connection.execute(finish_global_upgrade_sql()) : connection.error();
+  return connection ? control_connection.execute(finish_global_objects_upgrade_sql())
+                    : connection.error();
 }
 
 }  // namespace seshat::postgres

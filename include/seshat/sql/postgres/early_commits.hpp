@@ -28,13 +28,13 @@ class EarlyCommitCounter {
  public:
   // Sets the PostgreSQL process whose log is watched; pass null if none runs. After this call, the
   // previous process object may be destroyed.
-  void watch_server_log(Subprocess* server_process) {
+  void set_server_process(Subprocess* server_process) {
     const std::lock_guard lock(mutex_);
     server_process_ = server_process;
   }
   // Counts the log line if it reports a commit that has stopped waiting for replication.
   void count_if_early_commit(const LogLine& line) {
-    if (line.reports_canceled_sync_wait()) ++early_commit_count_;
+    if (line.reports_early_commit()) ++early_commit_count_;
   }
 
   // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns

@@ -106,29 +106,30 @@ namespace detail {
 // wrapper for the real binary.
 [[nodiscard]] inline bool has_sync_rep_cancel_warnings(const std::string& bin_dir) {
   const std::string binary_contents = read_file_or_empty(bin_dir + "/postgres");
-  const auto contains = [&](std::string_view text) {
+  const auto binary_contains = [&](std::string_view text) {
     return binary_contents.find(text) != std::string::npos;
   };
   return binary_contents.size() < (1 << 20) ||
-         std::ranges::all_of(kSyncRepCancelWarnings, contains);
+         std::ranges::all_of(kSyncRepCancelWarnings, binary_contains);
 }
 
 // Returns why Seshat can't use the given installation, or "" if the installation is usable. A
 // `required_major_version` of 0 accepts any major version.
 [[nodiscard]] inline std::string unsupported_reason(const Installation& installation,
                                                     std::uint32_t required_major_version) {
-  const std::string found_version_text =
+  const std::string installation_description =
       installation.bin_dir + " has PostgreSQL " + installation.version;
-  const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
+  const std::string postgres_dir_hint =
+      ", or set sql.postgres_dir to the directory with its programs";
   if (required_major_version != 0 && installation.major_version != required_major_version) {
     const std::string required_version_text =
         "PostgreSQL " + std::to_string(required_major_version);
-    return found_version_text + ", but the database was made with " + required_version_text +
-           ": install " + required_version_text + advice;
+    return installation_description + ", but the database was made with " + required_version_text +
+           ": install " + required_version_text + postgres_dir_hint;
   }
   if (installation.major_version < kMinSupportedMajorVersion) {
-    return found_version_text + ", which is too old: install " +
-           std::to_string(kMinSupportedMajorVersion) + " or newer" + advice;
+    return installation_description + ", which is too old: install " +
+           std::to_string(kMinSupportedMajorVersion) + " or newer" + postgres_dir_hint;
   }
   constexpr std::array kRequiredPrograms = {"initdb", "pg_basebackup", "pg_controldata",
                                             "pg_rewind", "pg_waldump"};
@@ -137,13 +138,13 @@ namespace detail {
   });
   if (missing_program == kRequiredPrograms.end()) {
     if (has_sync_rep_cancel_warnings(installation.bin_dir)) return {};
-    return found_version_text +
+    return installation_description +
            ", which reports cancelled commits in a way that Seshat does not know: install a "
            "version from 15 to 18" +
-           advice;
+           postgres_dir_hint;
   }
-  return found_version_text + ", but not its program " + *missing_program + ": install that" +
-         advice;
+  return installation_description + ", but not its program " + *missing_program + ": install that" +
+         postgres_dir_hint;
 }
 
 }  // namespace detail

@@ -40,7 +40,7 @@ struct LogLine {
   std::string_view backend_type = {};  // the type of the process, such as "client backend"
 
   // Returns whether the line warns that a commit has stopped waiting for replication.
-  [[nodiscard]] bool reports_canceled_sync_wait() const {
+  [[nodiscard]] bool reports_early_commit() const {
     constexpr std::string_view kWarningPrefix = "WARNING:  ";
     return !pid.empty() && text.starts_with(kWarningPrefix) &&
            std::ranges::count(kSyncRepCancelWarnings, text.substr(kWarningPrefix.size())) != 0;
@@ -112,12 +112,13 @@ struct LogLine {
                                        "logical replication launcher",
                                        "backup recovery",
                                        "If this has occurred more than once"});
-  const auto contains = [&](std::string_view part) {
+  const auto line_contains = [&](std::string_view part) {
     return line.find(part) != std::string_view::npos;
   };
   if (line.starts_with("PANIC:")) return LogLevel::kError;
-  if (line.starts_with("FATAL:") && !contains("the database system is")) return LogLevel::kWarn;
-  return std::ranges::any_of(kRoutineMessages, contains) ? LogLevel::kDebug : LogLevel::kInfo;
+  if (line.starts_with("FATAL:") && !line_contains("the database system is"))
+    return LogLevel::kWarn;
+  return std::ranges::any_of(kRoutineMessages, line_contains) ? LogLevel::kDebug : LogLevel::kInfo;
 }
 
 }  // namespace seshat::postgres

@@ -75,7 +75,7 @@ class Outbox {
     Xid xid = 0;
     Pid pid = 0;
     // Whether COMMIT waits for the command (the setting seshat.wait).
-    bool delays_commit_reply = true;
+    bool should_commit_wait = true;
   };
 
   Outbox(Environment environment, const std::set<Oid>& database_oids)
@@ -219,7 +219,7 @@ class Outbox {
   // Finds the SQL transactions that have ended, and queues their outbox rows for delivery.
   [[nodiscard]] Result<void> queue_ended_transactions(Lock& lock, Worker& worker,
                                                       OutboxDelivery& delivery);
-  void record_progress(Worker& worker, const OutboxDelivery::Progress& progress);
+  void record_delivery_progress(Worker& worker, const OutboxDelivery::Progress& progress);
   template <class Work>
   static auto run_unlocked(Lock& lock, Work work) {
     lock.unlock();
@@ -316,7 +316,7 @@ inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid database_oid
     worker->last_used_at_ms = clock_.now_ms();
     worker->open_xids.insert(call->xid);
     SessionState& session = worker->sessions[call->pid];
-    session.should_wait_by_xid[call->xid] |= call->delays_commit_reply;
+    session.should_wait_by_xid[call->xid] |= call->should_commit_wait;
   }
   const std::uint64_t failure_count = worker->failure_count;
   state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
@@ -344,14 +344,14 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
   }
   worker->wakeup->wake();
   const std::uint64_t snapshot_count_at_call = worker->requested_snapshot_count;
-  const auto is_pending = [&](const auto& entry) {
+  const auto must_wait_for = [&](const auto& entry) {
     return entry.second && (worker->undelivered_xids.contains(entry.first) ||
                             (worker->processed_snapshot_count <= snapshot_count_at_call &&
                              worker->open_xids.contains(entry.first)));
   };
   std::string warning;
   for (std::uint64_t latest_progress_at_ms = clock_.now_ms();
-       warning.empty() && std::ranges::any_of(awaited_session.should_wait_by_xid, is_pending);) {
+       warning.empty() && std::ranges::any_of(awaited_session.should_wait_by_xid, must_wait_for);) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
     for (const auto& [xid, should_wait] : awaited_session.should_wait_by_xid)
@@ -419,13 +419,13 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
                            environment_.database_history_id + "/" + std::to_string(database_oid),
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
-  const bool may_have_had_batch = std::exchange(worker.may_have_batch_in_flight, true);
+  const bool saved_in_flight_flag = std::exchange(worker.may_have_batch_in_flight, true);
   unscanned_databases_.erase(database_oid);
   errors_by_database_.erase(database_oid);
   state_changed_.notify_all();
   Result<std::set<Xid>> pending_xids =
       run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
-  if (!pending_xids) worker.may_have_batch_in_flight = may_have_had_batch;
+  if (!pending_xids) worker.may_have_batch_in_flight = saved_in_flight_flag;
   if (!pending_xids) return pending_xids.error();
   worker.open_xids.merge(*pending_xids);
   worker.open_xids.insert(worker.undelivered_xids.begin(), worker.undelivered_xids.end());
@@ -438,7 +438,7 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
         run_unlocked(lock, [&] { return delivery.advance_batches(may_claim_batches); });
     if (!progress) return progress.error();
     worker.may_have_batch_in_flight = delivery.has_unfinished_batch();
-    record_progress(worker, *progress);
+    record_delivery_progress(worker, *progress);
     state_changed_.notify_all();
     if (worker.open_xids.empty() && worker.undelivered_xids.empty() &&
         clock_.now_ms() > worker.last_used_at_ms + kWorkerIdleTimeoutMs)
@@ -470,7 +470,8 @@ inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
   return run_unlocked(lock, [&] { return delivery.enqueue_transactions(ended_xids); });
 }
 
-inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progress& progress) {
+inline void Outbox::record_delivery_progress(Worker& worker,
+                                             const OutboxDelivery::Progress& progress) {
   environment_.command_counts.executed_count +=
       progress.completed_row_count - progress.errors.size();
   environment_.command_counts.failed_count += progress.errors.size();

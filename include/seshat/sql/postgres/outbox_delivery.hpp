@@ -108,7 +108,7 @@ class OutboxDelivery {
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
   [[nodiscard]] bool has_unfinished_batch() const {
     return std::ranges::any_of(deliveries_by_shard_, [](const auto& entry) {
-      return !entry.second.rows_by_position.empty();
+      return !entry.second.batch_rows_by_position.empty();
     });
   }
 
@@ -141,9 +141,10 @@ class OutboxDelivery {
   // The state of the delivery to one shard.
   struct ShardDelivery {
     std::deque<QueuedRowGroup> queue;
-    std::uint64_t batch_number = 0;                        // number of the current batch
-    std::map<std::uint64_t, ClaimedRow> rows_by_position;  // rows of the current batch, by position
-    // Rows of `rows_by_position` that have not run yet.
+    std::uint64_t batch_number = 0;  // number of the current batch
+    std::map<std::uint64_t, ClaimedRow>
+        batch_rows_by_position;  // rows of the current batch, by position
+    // Rows of `batch_rows_by_position` that have not run yet.
     std::deque<std::uint64_t> unexecuted_positions;
     std::size_t rows_per_request = kMaxBatchRows;
     // The promise behind `pending_reply`. Holding it here prevents a broken_promise error when a
@@ -164,7 +165,7 @@ class OutboxDelivery {
   }
   // Returns a WHERE clause for the pending rows of `xid` and `shard`. The clause ends with "id ",
   // so the caller must append a comparison.
-  [[nodiscard]] static std::string pending_rows_filter_sql(Xid xid, raft::GroupId shard) {
+  [[nodiscard]] static std::string pending_rows_where_prefix(Xid xid, raft::GroupId shard) {
     return " WHERE xid = " + std::to_string(xid) + " AND shard = " + std::to_string(shard.value) +
            " AND error IS NULL AND id ";
   }
@@ -249,7 +250,7 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
           environment_.redis_bridge.validate_outbox_command(decode_command(row));
       if (!shard || *shard == parse_shard_id(row[0])) continue;
       statements += "UPDATE seshat.outbox SET shard = " + std::to_string(shard->value) +
-                    pending_rows_filter_sql(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) +
+                    pending_rows_where_prefix(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) +
                     "= " + row[3] + "; ";
     }
   }
@@ -257,13 +258,13 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
 
 inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended_xids) {
   if (ended_xids.empty()) return {};
-  const auto summary_rows = connection_.query(
+  const auto row_group_summaries = connection_.query(
       "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
       sql_array_of(ended_xids) +
       " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
       "xid = o.xid) NULLS FIRST, xid");
-  if (!summary_rows) return summary_rows.error();
-  for (const Connection::Row& row : *summary_rows) {
+  if (!row_group_summaries) return row_group_summaries.error();
+  for (const Connection::Row& row : *row_group_summaries) {
     const QueuedRowGroup row_group{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
                                    parse_uint_or_zero(row.at(3)) + 1};
     deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(row_group);
@@ -283,7 +284,7 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
   std::string deletion_sql;
   for (auto& [shard_id, delivery] : deliveries_by_shard_) {
     receive_reply(delivery);
-    if (!delivery.rows_by_position.empty() && delivery.unexecuted_positions.empty())
+    if (!delivery.batch_rows_by_position.empty() && delivery.unexecuted_positions.empty())
       deletion_sql += complete_batch(shard_id, delivery);
   }
   Result<void> result;
@@ -310,25 +311,25 @@ inline Result<void> OutboxDelivery::claim_batches() {
   for (auto& [shard_id, delivery] : deliveries_by_shard_) {
     std::uint64_t batch_row_count = 0;
     std::uint64_t batch_size_bytes = 0;
-    while (delivery.rows_by_position.empty() && !delivery.queue.empty() &&
+    while (delivery.batch_rows_by_position.empty() && !delivery.queue.empty() &&
            batch_row_count < kMaxBatchRows && batch_size_bytes < kTargetBatchBytes) {
       QueuedRowGroup& row_group = delivery.queue.front();
-      const std::uint64_t claim_count =
+      const std::uint64_t rows_to_claim =
           std::min({row_group.row_count, kMaxBatchRows - batch_row_count,
                     (kTargetBatchBytes - batch_size_bytes) / row_group.largest_row_bytes + 1});
-      const std::string unclaimed_filter_sql =
-          pending_rows_filter_sql(row_group.xid, shard_id) + "> " +
+      const std::string unclaimed_rows_where_clause =
+          pending_rows_where_prefix(row_group.xid, shard_id) + "> " +
           std::to_string(row_group.last_claimed_row_id) + " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
-                    std::to_string(batch_row_count) + unclaimed_filter_sql;
-      if (claim_count < row_group.row_count) {
-        statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_filter_sql +
-                      " ORDER BY id LIMIT 1 OFFSET " + std::to_string(claim_count) + ")";
+                    std::to_string(batch_row_count) + unclaimed_rows_where_clause;
+      if (rows_to_claim < row_group.row_count) {
+        statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_rows_where_clause +
+                      " ORDER BY id LIMIT 1 OFFSET " + std::to_string(rows_to_claim) + ")";
       }
       statements.append(" RETURNING").append(kOutboxColumnsSql).append("; ");
-      batch_row_count += claim_count;
-      batch_size_bytes += claim_count * row_group.largest_row_bytes;
-      row_group.row_count -= claim_count;
+      batch_row_count += rows_to_claim;
+      batch_size_bytes += rows_to_claim * row_group.largest_row_bytes;
+      row_group.row_count -= rows_to_claim;
       if (row_group.row_count == 0) delivery.queue.pop_front();
     }
   }
@@ -360,7 +361,7 @@ inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
       claimed_row.error = validation.error().text;
     }
     delivery.batch_number = parse_uint_or_zero(row[1]);
-    delivery.rows_by_position.emplace(position, std::move(claimed_row));
+    delivery.batch_rows_by_position.emplace(position, std::move(claimed_row));
   }
 }
 
@@ -373,8 +374,9 @@ inline void OutboxDelivery::send_batch(raft::GroupId shard_id, ShardDelivery& de
   sql::RedisBridge::OutboxBatch batch{
       shard_id, environment_.source_table_id, delivery.batch_number, {}};
   for (std::size_t i = 0; i < delivery.rows_per_request; ++i) {
-    batch.rows.push_back({delivery.unexecuted_positions[i],
-                          delivery.rows_by_position.at(delivery.unexecuted_positions[i]).command});
+    batch.rows.push_back(
+        {delivery.unexecuted_positions[i],
+         delivery.batch_rows_by_position.at(delivery.unexecuted_positions[i]).command});
   }
   delivery.promise = std::make_shared<std::promise<BatchResult>>();
   delivery.pending_reply = delivery.promise->get_future();
@@ -404,8 +406,8 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& delivery) {
         "ERR command too large; nothing was done";
   }
   for (auto& [position, error] : result.errors_by_row_id) {
-    if (delivery.rows_by_position.contains(position))
-      delivery.rows_by_position.at(position).error = std::move(error);
+    if (delivery.batch_rows_by_position.contains(position))
+      delivery.batch_rows_by_position.at(position).error = std::move(error);
   }
   for (std::size_t i = 0; i < delivery.rows_per_request; ++i)
     delivery.unexecuted_positions.pop_front();
@@ -416,7 +418,7 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& delivery) {
 inline std::string OutboxDelivery::complete_batch(raft::GroupId shard_id, ShardDelivery& delivery) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> row_ids_by_xid;
-  for (auto& [position, row] : std::exchange(delivery.rows_by_position, {})) {
+  for (auto& [position, row] : std::exchange(delivery.batch_rows_by_position, {})) {
     ++unreported_progress_.completed_row_count;
     row_ids_by_xid[row.xid].push_back(row.id);
     if (--pending_row_count_by_xid_[row.xid] == 0) {
@@ -426,13 +428,14 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId shard_id, ShardD
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
     statements += "UPDATE seshat.outbox SET error = " + quote_sql(row.error) +
-                  pending_rows_filter_sql(row.xid, shard_id) + "= " + std::to_string(row.id) + "; ";
+                  pending_rows_where_prefix(row.xid, shard_id) + "= " + std::to_string(row.id) +
+                  "; ";
     unreported_progress_.errors.emplace_back(row.xid, row.error);
   }
   for (const auto& [xid, row_ids] : row_ids_by_xid) {
     if (delivery.queue.empty() || delivery.queue.front().xid != xid)
       unreported_progress_.finished_xid_shard_pairs.emplace_back(xid, shard_id);
-    statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, shard_id) +
+    statements += "DELETE FROM seshat.outbox" + pending_rows_where_prefix(xid, shard_id) +
                   "BETWEEN " + std::to_string(row_ids.front()) + " AND " +
                   std::to_string(row_ids.back()) + "; ";
   }

@@ -50,7 +50,7 @@ class HealthProbe {
     void record_progress(std::uint64_t now_ms) {
       waiting_since_ms = is_in_postgres_call ? now_ms : 0;
     }
-    [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
+    [[nodiscard]] std::uint64_t waited_ms(std::uint64_t now_ms) const {
       return waiting_since_ms == 0 ? 0 : now_ms - waiting_since_ms;
     }
 
@@ -107,10 +107,10 @@ class HealthProbe {
     if (raft_log_wal_end > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
     replicated_wal_end_ = std::max(replicated_wal_end_, raft_log_wal_end);
     const std::uint64_t now_ms = clock_.now_ms();
-    const HangTimer& longest_timer = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
-                                         ? connect_timer_
-                                         : commit_timer_;
-    return {longest_timer.age_ms(now_ms), longest_timer.reason};
+    const HangTimer& longest_timer =
+        connect_timer_.waited_ms(now_ms) > commit_timer_.waited_ms(now_ms) ? connect_timer_
+                                                                           : commit_timer_;
+    return {longest_timer.waited_ms(now_ms), longest_timer.reason};
   }
 
  private:

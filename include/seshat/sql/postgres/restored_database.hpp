@@ -79,7 +79,7 @@ class DatabaseRestorer {
   [[nodiscard]] Result<void> verify_databases(bool force);
   // Runs `query` in `database` with PostgreSQL in single-user mode.
   // Passes each line of output to `on_output_line`.
-  [[nodiscard]] Result<void> run_single_user(
+  [[nodiscard]] Result<void> run_single_user_sql(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_output_line = {}) const {
     if (Result<void> written =
@@ -185,19 +185,20 @@ inline Result<void> DatabaseRestorer::open_archive() {
   if (folders->empty())
     return Error{history_folder + ", the archive of this backup's database, is missing"};
   folders->insert(folders->begin(), home_.absolute_path("data/pg_wal"));
-  Result<WalArchiveReader> backup_wal = WalArchiveReader::open({folders->front()});
-  Result<WalArchiveReader> combined_wal = WalArchiveReader::open(*folders);
-  if (!backup_wal || !combined_wal) return backup_wal ? combined_wal.error() : backup_wal.error();
+  Result<WalArchiveReader> backup_wal_reader = WalArchiveReader::open({folders->front()});
+  Result<WalArchiveReader> combined_wal_reader = WalArchiveReader::open(*folders);
+  if (!backup_wal_reader || !combined_wal_reader)
+    return backup_wal_reader ? combined_wal_reader.error() : backup_wal_reader.error();
   // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
   const std::string backup_label = home_.read_file_or_empty("data/backup_label");
   backup_end_lsn_ =
       parse_lsn(std::string_view(backup_label)
                     .substr(std::min(backup_label.find(": ") + 2, backup_label.size())));
-  while (const auto record = backup_wal->read_record(backup_end_lsn_)) {
+  while (const auto record = backup_wal_reader->read_record(backup_end_lsn_)) {
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
     backup_end_lsn_ = record->next_record_lsn;
   }
-  archive_reader_.emplace(*std::move(combined_wal));
+  archive_reader_.emplace(*std::move(combined_wal_reader));
   return {};
 }
 
@@ -254,20 +255,21 @@ inline Result<void> DatabaseRestorer::replay_wal() {
   if (result)
     result = home_.write_file_atomically("data/postgresql.conf", settings, PostgresHome::Sync::kNo);
   if (!result) return result;
-  const FileHandle answer_pipe = home_.open_file("answers", O_RDWR);
-  const auto answer_wal_request = [&](std::string_view line) {
+  const FileHandle restore_command_fifo = home_.open_file("answers", O_RDWR);
+  const auto answer_restore_command = [&](std::string_view line) {
     if (!archive_reader_ || !line.starts_with(kWalRequestPrefix)) return;
     const Result<bool> is_fetched =
         fetch_wal_file(std::string(line.substr(kWalRequestPrefix.size())));
     if (!is_fetched) result = is_fetched.error();
-    (void)backup::write_all(answer_pipe.fd(), is_fetched && *is_fetched ? "yes\n" : "no\n", {});
+    (void)backup::write_all(restore_command_fifo.fd(), is_fetched && *is_fetched ? "yes\n" : "no\n",
+                            {});
   };
-  const Result<void> replay_result = run_single_user(
+  const Result<void> replay_result = run_single_user_sql(
       "postgres",
       "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
       "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
           quote_sql(home_.path_for_subprocess("databases")),
-      answer_wal_request);
+      answer_restore_command);
   return replay_result || !result
              ? result
              : Error{"the SQL database does not start: " + replay_result.error().text};
@@ -280,11 +282,11 @@ inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
   if (!start_lsn || *start_lsn + kWalSegmentBytes <= backup_end_lsn_ ||
       *start_lsn >= target_commit_.next_record_lsn)
     return false;
-  for (const std::string& old_name : home_.list(kWalDirectory)) {
-    const Lsn old_start_lsn = parse_segment_start_lsn(old_name).value_or(0);
-    if (!must_keep_replayed_wal_ && old_start_lsn > backup_end_lsn_ &&
-        old_start_lsn + kWalSegmentBytes < *start_lsn)
-      home_.remove_all(std::string(kWalDirectory) + old_name);
+  for (const std::string& existing_name : home_.list(kWalDirectory)) {
+    const Lsn existing_start_lsn = parse_segment_start_lsn(existing_name).value_or(0);
+    if (!must_keep_replayed_wal_ && existing_start_lsn > backup_end_lsn_ &&
+        existing_start_lsn + kWalSegmentBytes < *start_lsn)
+      home_.remove_all(std::string(kWalDirectory) + existing_name);
   }
   if (Result<void> written = home_.write_file_atomically(
           "fetched", archive_reader_->assemble_segment(*start_lsn), PostgresHome::Sync::kNo);
@@ -304,7 +306,7 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string error_detail;  // PostgreSQL's DETAIL line, which names a missing locale
     const Result<void> open_result =
-        run_single_user(name, "SELECT", [&](std::string_view output_line) {
+        run_single_user_sql(name, "SELECT", [&](std::string_view output_line) {
           if (output_line.starts_with("DETAIL:")) error_detail = output_line;
         });
     if (open_result) continue;

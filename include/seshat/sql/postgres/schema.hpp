@@ -240,7 +240,7 @@ inline constexpr std::string_view kStandInRolesQuery = R"sql((
 }
 
 // Subquery for the oids of the roles that `seshat sql` has created, including seshat_local.
-inline constexpr std::string_view kManagedRolesQuery =
+inline constexpr std::string_view kSeshatCreatedRolesQuery =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
@@ -254,7 +254,7 @@ inline constexpr std::string_view kManagedRolesQuery =
   return login_role_oid_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
-         std::string(kManagedRolesQuery) +
+         std::string(kSeshatCreatedRolesQuery) +
          ") UNION SELECT roleid FROM pg_auth_members, admitted WHERE member = admitted.oid AND "
          "admin_option AND grantor = 10) SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) "
          "WHERE rolcanlogin)";
@@ -284,7 +284,7 @@ inline constexpr std::string_view kGlobalObjectsVersionQuery =
 //  - The placeholder database `keys` refuses connections, so that tools skip it.
 //  - Users may create nothing in the database `postgres`. Operators have their full privileges
 //    there, and a malicious object could run code with those privileges.
-[[nodiscard]] inline std::string finish_global_upgrade_sql() {
+[[nodiscard]] inline std::string finish_global_objects_upgrade_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
          "'" +

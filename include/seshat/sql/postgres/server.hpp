@@ -53,7 +53,7 @@ class Server final : public sql::Postgres {
         logger_(std::move(logger)) {}
   // Stops PostgreSQL. Tries a clean shutdown first, so that the next start needs no crash recovery.
   ~Server() override {
-    early_commit_counter_.watch_server_log(nullptr);
+    early_commit_counter_.set_server_process(nullptr);
     data_dir_builder_.reset();
     wal_stream_.reset();
     control_connection_.reset();
@@ -102,7 +102,7 @@ class Server final : public sql::Postgres {
   }
   // Returns whether the stopped server is still a replica. A replica has the file standby.signal.
   // A promotion removes that file before writing any WAL.
-  [[nodiscard]] bool is_still_replica() override {
+  [[nodiscard]] bool is_still_standby() override {
     if (!home_.contains("data/standby.signal")) return false;
     wal_files_.remove_aborted_timelines();
     return true;
@@ -121,9 +121,9 @@ class Server final : public sql::Postgres {
   [[nodiscard]] Result<void> install_database_copy(
       const sql::LocalCopyMetadata& metadata) override {
     (void)wal_files_.sync_and_close_segment();  // the open WAL file is about to be replaced
-    const Result<void> marker_write_result =
+    const Result<void> metadata_write_result =
         home_.write_file_atomically("next-copy", sql::encode(metadata), PostgresHome::Sync::kYes);
-    return marker_write_result ? swap_in_new_data_dir() : marker_write_result;
+    return metadata_write_result ? swap_in_new_data_dir() : metadata_write_result;
   }
   void try_demote_to_standby(const sql::WalMetadata& wal_metadata) override;
   void start(sql::LocalCopyMetadata::Kind role) override;
@@ -219,7 +219,7 @@ class Server final : public sql::Postgres {
   // the Raft log does not specify one yet, for example after a restore.
   const std::uint32_t initial_major_version_ =
       detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION"));
-  std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()
+  std::uint32_t last_searched_major_version_ = 0;  // version passed to the last find_installation()
   std::uint64_t installation_search_due_at_ms_ = 0;
   // Writes the WAL from the Raft log to PostgreSQL's WAL files.
   WalFiles wal_files_{home_};
@@ -230,8 +230,8 @@ class Server final : public sql::Postgres {
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
   MinimumSettings replica_minimum_settings_;
-  std::string last_wal_wait_message_;          // the server's last "waiting for WAL" log line
-  std::atomic<int> wal_wait_repeat_count_{0};  // repetitions of `last_wal_wait_message_`
+  std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
+  std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
   // Whether to drop the remaining lines of the current log message, because they may contain a
   // password.
   bool is_redacting_message_ = false;
@@ -254,11 +254,12 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
   const std::uint32_t major_version = database_identity.major_version != 0
                                           ? database_identity.major_version
                                           : initial_major_version_;
-  const bool needs_other_version = major_version != 0 && major_version != searched_major_version_;
+  const bool needs_other_version =
+      major_version != 0 && major_version != last_searched_major_version_;
   if (needs_other_version ||
       (!installation_ && clock_.now_ms() >= installation_search_due_at_ms_)) {
     installation_ = find_installation(config_.postgres_dir, major_version);
-    searched_major_version_ = major_version;
+    last_searched_major_version_ = major_version;
     installation_search_due_at_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
   }
   if (!installation_) return installation_.error();
@@ -288,7 +289,7 @@ inline Server::Status Server::poll() {
           postgres_process_ ? postgres_process_->wait_for_exit({}) : std::nullopt) {
     wal_stream_.reset();
     control_connection_.reset();
-    early_commit_counter_.watch_server_log(nullptr);
+    early_commit_counter_.set_server_process(nullptr);
     postgres_process_.reset();
     checkpoint_connection_.reset();
     const bool is_clean_shutdown = state_ == LifecycleState::kShuttingDown && *exit_result;
@@ -334,14 +335,14 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
     }
   }
   if (!setup_result) return stop_with_error(setup_result.error());
-  wal_wait_repeat_count_ = 0;
+  wal_wait_message_repeats_ = 0;
   postgres_process_.emplace(
       home_, Subprocess::Options{
                  {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
                  {},
                  -1,
                  [this](std::string_view line) { handle_log_line(line); }});
-  early_commit_counter_.watch_server_log(&*postgres_process_);
+  early_commit_counter_.set_server_process(&*postgres_process_);
   state_ = LifecycleState::kStarting;
 }
 
@@ -352,8 +353,8 @@ inline void Server::handle_log_line(std::string_view line) {
   if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
     failure_cause_ = FailureCause::kBackendCrash;
   if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
-    wal_wait_repeat_count_ =
-        std::exchange(last_wal_wait_message_, line) == line ? wal_wait_repeat_count_ + 1 : 0;
+    wal_wait_message_repeats_ =
+        std::exchange(last_wal_wait_message_, line) == line ? wal_wait_message_repeats_ + 1 : 0;
     return;
   }
   if (parsed.pid.empty() && is_redacting_message_) return;
@@ -381,9 +382,9 @@ inline Result<void> Server::swap_in_new_data_dir() {
 // Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and
 // `wal_metadata` covers the shutdown checkpoint. That checkpoint is the primary's last WAL record.
 inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) {
-  auto control_file = read_control_file();
-  const Lsn checkpoint_lsn = parse_lsn(control_file["Latest checkpoint location"]);
-  if (control_file["Database cluster state"] != "shut down" ||
+  auto control_file_values = read_control_file();
+  const Lsn checkpoint_lsn = parse_lsn(control_file_values["Latest checkpoint location"]);
+  if (control_file_values["Database cluster state"] != "shut down" ||
       checkpoint_lsn >= wal_metadata.end_lsn ||
       wal_files_.is_record_incomplete(wal_metadata.current_timeline().number, checkpoint_lsn,
                                       wal_metadata.end_lsn))
@@ -396,10 +397,10 @@ inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) 
 inline std::map<std::string, std::string> Server::read_control_file() {
   std::map<std::string, std::string> values_by_label;
   const auto parse_line = [&](std::string_view line) {
-    const auto contains = [&](const char* part) {
+    const auto line_contains = [&](const char* part) {
       return line.find(part) != std::string_view::npos;
     };
-    if (contains("CRC checksum") || contains("global/pg_control"))
+    if (line_contains("CRC checksum") || line_contains("global/pg_control"))
       failure_cause_ = FailureCause::kDataCorruption;
     const std::size_t colon_offset = line.find(':');
     const std::size_t value_offset = line.find_first_not_of(": ", colon_offset);
@@ -419,19 +420,21 @@ inline std::map<std::string, std::string> Server::read_control_file() {
 // Returns the primary's limits, such as max_connections, from PostgreSQL's control file. A
 // replica's limits must be at least as high.
 inline MinimumSettings Server::replica_minimum_settings() {
-  auto control_file = read_control_file();
-  return {
-      {"max_connections", parse_uint_or_zero(control_file["max_connections setting"])},
-      {"max_locks_per_transaction", parse_uint_or_zero(control_file["max_locks_per_xact setting"])},
-      {"max_prepared_transactions", parse_uint_or_zero(control_file["max_prepared_xacts setting"])},
-      {"max_worker_processes", parse_uint_or_zero(control_file["max_worker_processes setting"])}};
+  auto control_file_values = read_control_file();
+  return {{"max_connections", parse_uint_or_zero(control_file_values["max_connections setting"])},
+          {"max_locks_per_transaction",
+           parse_uint_or_zero(control_file_values["max_locks_per_xact setting"])},
+          {"max_prepared_transactions",
+           parse_uint_or_zero(control_file_values["max_prepared_xacts setting"])},
+          {"max_worker_processes",
+           parse_uint_or_zero(control_file_values["max_worker_processes setting"])}};
 }
 
 // Checks whether the starting server has reached `target_state_`, and updates `state_`. The
 // last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
   constexpr int kMaxWalWaitMessageRepeats = 500;  // ten seconds, at one retry every 20 ms
-  if (!control_connection_ && wal_wait_repeat_count_ > kMaxWalWaitMessageRepeats) {
+  if (!control_connection_ && wal_wait_message_repeats_ > kMaxWalWaitMessageRepeats) {
     failure_cause_ = FailureCause::kDataCorruption;
     return stop_with_error({"the replica lacks WAL that it needs to start"});
   }
@@ -468,7 +471,7 @@ inline Result<Server::ReplayProgress> Server::replay_progress(
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
   ReplayProgress progress{parse_lsn((*row)[0]), (*row)[1] == "t"};
-  progress.is_complete =
+  progress.has_replayed_all_wal =
       progress.replayed_lsn >= wal_metadata.end_lsn ||
       (progress.is_waiting_for_wal &&
        progress.replayed_lsn > wal_metadata.current_timeline().start_lsn &&

@@ -63,16 +63,16 @@ namespace detail {
       config.sql.postgres_dir, data_directory_major_version(config.node.data_dir + "/sql/data"));
   if (!installation) return not_checked_error(installation.error());
   std::error_code error;
-  std::string folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
-  if (::mkdtemp(folder.data()) == nullptr)
-    return not_checked_error(error_from_errno(folder + " can't be created (set TMPDIR)"));
-  const Result<PostgresHome> home = PostgresHome::open(folder, config.sql.user);
+  std::string temp_folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
+  if (::mkdtemp(temp_folder.data()) == nullptr)
+    return not_checked_error(error_from_errno(temp_folder + " can't be created (set TMPDIR)"));
+  const Result<PostgresHome> home = PostgresHome::open(temp_folder, config.sql.user);
   const Result<std::string> settings_error =
       home ? detail::test_settings_on_new_database(config.sql, *home, installation->bin_dir)
            : home.error();
   if (home) home->remove_all("data");
-  ::rmdir((folder + "/sql").c_str());
-  ::rmdir(folder.c_str());
+  ::rmdir((temp_folder + "/sql").c_str());
+  ::rmdir(temp_folder.c_str());
   return settings_error ? settings_error : not_checked_error(settings_error.error());
 }
 

@@ -170,9 +170,9 @@ class Subprocess {
   // result of read(2).
   int read_output_chunk() {
     constexpr std::size_t kMaxLineBytes = 2000;
-    std::array<char, 4096> bytes{};
-    const ssize_t size = ::read(output_pipe_.fd(), bytes.data(), bytes.size());
-    for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
+    std::array<char, 4096> buffer{};
+    const ssize_t size = ::read(output_pipe_.fd(), buffer.data(), buffer.size());
+    for (const char c : std::string_view(buffer.data(), std::max<ssize_t>(size, 0))) {
       if (c != '\n' && partial_line_.size() < kMaxLineBytes) partial_line_ += c;
       if (c == '\n' && !partial_line_.empty()) handle_output_line(std::exchange(partial_line_, {}));
     }
@@ -191,12 +191,15 @@ class Subprocess {
     constexpr std::array kIgnoredErrors = {"the database system is", "contains errors",
                                            "authentication failed",  "does not exist",
                                            "terminating connection", "connection to client"};
-    const auto contains = [&](const char* part) { return line.find(part) != std::string::npos; };
+    const auto line_contains = [&](const char* part) {
+      return line.find(part) != std::string::npos;
+    };
     const LogLine parsed = parse_log_line(line);
-    const bool is_about_client =
+    const bool is_client_backend_message =
         parsed.backend_type == "client backend" && !parsed.text.starts_with("PANIC");
-    if (!is_about_client && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, contains) &&
-        std::ranges::none_of(kIgnoredErrors, contains))
+    if (!is_client_backend_message && line[0] != '\t' &&
+        std::ranges::any_of(kErrorMarkers, line_contains) &&
+        std::ranges::none_of(kIgnoredErrors, line_contains))
       last_error_line_ = parsed.text;
     if (options_.on_output_line) options_.on_output_line(line);
   }

@@ -219,14 +219,15 @@ class WalFiles {
     if (!base_directory_.contains(segment_file_path)) {
       const std::string parent_segment_path =
           segment_path(piece.timeline_start->parent_timeline, piece.start_lsn);
-      const std::size_t parent_wal_size_bytes =
+      const std::size_t prefix_size_bytes =
           base_directory_.contains(parent_segment_path) ? piece.start_lsn % kWalSegmentBytes : 0;
-      const std::string parent_wal = read_file_range(parent_segment_path, 0, parent_wal_size_bytes);
-      if (parent_wal.size() != parent_wal_size_bytes)
+      const std::string parent_segment_prefix =
+          read_file_range(parent_segment_path, 0, prefix_size_bytes);
+      if (parent_segment_prefix.size() != prefix_size_bytes)
         return error_from_errno(base_directory_.absolute_path(parent_segment_path) +
                                 " can't be read");
       if (Result<void> created = base_directory_.write_file_atomically(
-              segment_file_path, parent_wal, PostgresHome::Sync::kYes, kWalSegmentBytes);
+              segment_file_path, parent_segment_prefix, PostgresHome::Sync::kYes, kWalSegmentBytes);
           !created)
         return created;
     }

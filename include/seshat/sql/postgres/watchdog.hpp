@@ -54,7 +54,7 @@ class SessionWatchdog {
     next_session_check_at_ms_ = clock_.now_ms() + 1'000;
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
-    end_sessions(kSuperuserBlockersQuery, "it holds a lock that the node needs");
+    end_sessions(kSessionsBlockingSeshatQuery, "it holds a lock that the node needs");
     end_sessions(
         "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
         "interval '1 s' AND NOT " +
@@ -72,12 +72,12 @@ class SessionWatchdog {
     const auto rows = run_query(
         "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
         "'seshat_keys', 'MEMBER')");
-    if (!rows || rows->at(0).at(0) == key_access_role_oids_) return;
+    if (!rows || rows->at(0).at(0) == role_oids_with_redis_access_) return;
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" +
-                     key_access_role_oids_ +
+                     role_oids_with_redis_access_ +
                      "') AND NOT pg_has_role(usesysid, 'seshat_keys', 'MEMBER')",
                  "its user may no longer use keys");
-    if (connection_) key_access_role_oids_ = rows->at(0).at(0);
+    if (connection_) role_oids_with_redis_access_ = rows->at(0).at(0);
   }
 
   // Ends sessions to make room in the lock table of a PostgreSQL replica. WAL replay needs locks,
@@ -156,7 +156,7 @@ WHERE total > 0.75 * size)sql";
     WHERE own > share AND total > 0.75 * share * current_setting('max_connections')::int)sql";
   // Selects sessions that have blocked one of Seshat's own queries for 3 s. Seshat connects as the
   // bootstrap superuser, whose oid is 10.
-  static constexpr std::string_view kSuperuserBlockersQuery = R"sql(
+  static constexpr std::string_view kSessionsBlockingSeshatQuery = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
   static constexpr std::string_view kWritingSessionsQuery =
@@ -181,10 +181,10 @@ WHERE total > 0.75 * size)sql";
     if (free_bytes < min_free_disk_bytes_ + min_free_disk_bytes_ / 2) {
       end_sessions("SELECT " + pid_with_largest_temp_files(), "its temporary files fill the disk");
     }
-    const std::uint64_t tolerance_bytes = min_free_disk_bytes_ / 8;
+    const std::uint64_t allowed_drop_bytes = min_free_disk_bytes_ / 8;
     free_disk_baseline_bytes_ = std::min(std::max(free_disk_baseline_bytes_, free_bytes),
-                                         min_free_disk_bytes_ - 2 * tolerance_bytes);
-    if (free_bytes + tolerance_bytes >= free_disk_baseline_bytes_) return;
+                                         min_free_disk_bytes_ - 2 * allowed_drop_bytes);
+    if (free_bytes + allowed_drop_bytes >= free_disk_baseline_bytes_) return;
     if (end_sessions(kWritingSessionsQuery, "it writes although the disk is nearly full"))
       free_disk_baseline_bytes_ = free_bytes;
   }
@@ -240,7 +240,7 @@ WHERE total > 0.75 * size)sql";
   std::map<std::string, std::uint64_t> ban_end_ms_by_role_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string key_access_role_oids_ = "{}";  // an SQL array of role oids
+  std::string role_oids_with_redis_access_ = "{}";  // an SQL array of role oids
   std::uint64_t next_session_check_at_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
   // below this baseline, the sessions that write are ended.

@@ -199,23 +199,23 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
       **primary_connection,
       [this](const std::string& database) { return connect_to_primary(database); },
       postgres_major_version());
-  const std::string option = args.size() == 2 ? to_lower(args[1]) : "";
+  const std::string lowercase_second_arg = args.size() == 2 ? to_lower(args[1]) : "";
   if (subcommand == "user" && args.size() == 2)
     return user_administration.upsert_database_owner(args[0], args[1]);
   if (subcommand == "reader" && args.size() == 3)
     return user_administration.upsert_read_only_user(args[0], args[1], args[2]);
   if (subcommand == "operator" && args.size() == 2)
     return user_administration.upsert_operator_user(args[0], args[1]);
-  if (subcommand == "keys" && (option == "on" || option == "off"))
-    return user_administration.set_redis_key_access(args[0], option == "on");
+  if (subcommand == "keys" && (lowercase_second_arg == "on" || lowercase_second_arg == "off"))
+    return user_administration.set_redis_key_access(args[0], lowercase_second_arg == "on");
   if (subcommand == "group" && args.size() == 1) return user_administration.add_group(args[0]);
   if (const std::string on_or_off = args.size() == 3 ? to_lower(args[2]) : "";
       subcommand == "member" && (on_or_off == "on" || on_or_off == "off"))
     return user_administration.set_membership(args[0], args[1], on_or_off == "on");
   if ((subcommand == "lock" || subcommand == "unlock") && args.size() == 1)
     return user_administration.set_user_locked(args[0], subcommand == "lock");
-  if (subcommand == "remove" && (args.size() == 1 || option == "force"))
-    return user_administration.remove_user(args[0], option == "force");
+  if (subcommand == "remove" && (args.size() == 1 || lowercase_second_arg == "force"))
+    return user_administration.remove_user(args[0], lowercase_second_arg == "force");
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
       "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
@@ -229,30 +229,30 @@ inline Result<std::string> AdminCommands::change_extension(Arguments args,
                                                            const ServiceStatus& status) const {
   const std::string& extension_name = args[0];
   const std::string& database = args[1];
-  const std::string option = args.size() == 3 ? to_lower(args[2]) : "";
-  if (!option.empty() && option != "update" && option != "drop")
+  const std::string action = args.size() == 3 ? to_lower(args[2]) : "";
+  if (!action.empty() && action != "update" && action != "drop")
     return Error{"say: seshat sql extension NAME DATABASE [update|drop]"};
-  for (const NodeId node : option == "drop" ? std::vector<NodeId>() : status.group_view.members) {
-    const auto make_refusal_error = [&](const char* problem, const char* advice) {
+  for (const NodeId node : action == "drop" ? std::vector<NodeId>() : status.group_view.members) {
+    const auto make_missing_files_error = [&](const char* problem, const char* advice) {
       return Error{"node " + std::to_string(node.value) + problem + extension_name + advice +
                    "; nothing was done"};
     };
     if (!status.reports.contains(node))
-      return make_refusal_error(" is silent, so it may lack the files of ", "");
+      return make_missing_files_error(" is silent, so it may lack the files of ", "");
     if (std::ranges::count(split(status.report_of(node).extensions, " "), extension_name) == 0) {
-      return make_refusal_error(" lacks the files of the extension ",
-                                ": install its package on every node");
+      return make_missing_files_error(" lacks the files of the extension ",
+                                      ": install its package on every node");
     }
   }
   const auto primary_connection = connect_to_primary(database);
   if (!primary_connection) return primary_connection.error();
-  if (option == "drop") {
+  if (action == "drop") {
     const Result<void> dropped = postgres::drop_extension(**primary_connection, extension_name);
     if (!dropped) return dropped.error();
     return "dropped the extension " + extension_name + " from the database " + database;
   }
   Result<std::string> extension_version = postgres::install_or_update_extension(
-      **primary_connection, extension_name, option == "update");
+      **primary_connection, extension_name, action == "update");
   if (!extension_version) return extension_version;
   return "the database " + database + " has the extension " + extension_name + ", version " +
          *extension_version;
@@ -274,14 +274,15 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
   const postgres::WalFiles wal_files(environment_.home);
   // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
   // the end of a file may hold no records.
-  const auto look_back_to_segment_start = [&](sql::Lsn distance_bytes) {
-    const sql::Lsn position = wal_metadata.end_lsn - std::min(wal_metadata.end_lsn, distance_bytes);
+  const auto segment_start_before_wal_end = [&](sql::Lsn distance_bytes) {
+    const sql::Lsn look_back_lsn =
+        wal_metadata.end_lsn - std::min(wal_metadata.end_lsn, distance_bytes);
     return std::max(wal_metadata.current_timeline().start_lsn,
-                    position - position % sql::kWalSegmentBytes);
+                    look_back_lsn - look_back_lsn % sql::kWalSegmentBytes);
   };
-  const sql::Lsn start_lsn = look_back_to_segment_start(
+  const sql::Lsn start_lsn = segment_start_before_wal_end(
       wal_files.has_all_segments(wal_metadata.current_timeline().number,
-                                 look_back_to_segment_start(kWalLookBackBytes),
+                                 segment_start_before_wal_end(kWalLookBackBytes),
                                  wal_metadata.end_lsn)
           ? kWalLookBackBytes
           : 1);
@@ -290,7 +291,7 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
     if (line.starts_with("rmgr:")) record_lines.emplace_back(line);
     if (record_lines.size() > *record_count) record_lines.pop_front();
   };
-  const Result<void> dumped = postgres::run_program(
+  const Result<void> waldump_result = postgres::run_program(
       environment_.home,
       {{status.postgres_bin_dir + "/pg_waldump",
         "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
@@ -304,7 +305,7 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
        -1,
        collect_record},
       false);
-  if (!dumped && record_lines.empty()) return dumped.error();
+  if (!waldump_result && record_lines.empty()) return waldump_result.error();
   std::string text = "the SQL group has committed " +
                      std::to_string(wal_metadata.next_piece_number) + " pieces of WAL, up to " +
                      postgres::format_lsn(wal_metadata.end_lsn) + " of timeline " +

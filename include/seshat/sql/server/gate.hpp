@@ -73,7 +73,7 @@ class ReplyGate {
         early_commit_counter_.drain_log_and_count();
     if (!early_commit_count || *early_commit_count <= replicated_early_commit_count_)
       return early_commit_count.has_value();
-    const std::lock_guard lock(wal_wait_mutex_);
+    const std::lock_guard lock(replication_wait_mutex_);
     if (*early_commit_count <= replicated_early_commit_count_) return true;
     const auto connection = postgres::Connection::open(home_, {});
     if (!connection || !(*connection)->await_wal_in_raft_log()) return false;
@@ -85,7 +85,7 @@ class ReplyGate {
   const postgres::PostgresHome& home_;
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
   postgres::EarlyCommitCounter& early_commit_counter_;
-  std::mutex wal_wait_mutex_;
+  std::mutex replication_wait_mutex_;
   // How many early commits are known to be in the Raft log. An early commit is one that PostgreSQL
   // has made visible without waiting for replication.
   std::atomic<std::uint64_t> replicated_early_commit_count_{0};

@@ -67,7 +67,7 @@ class RedisQueryHandler {
     const std::atomic<bool>& has_session_ended;
     // Registers a call of seshat.at_commit(). Null unless the client is one of Seshat's SQL
     // functions (sql/postgres/schema.hpp).
-    AtCommitCallback register_at_commit;
+    AtCommitCallback register_at_commit_call;
     std::function<bool()> may_use_redis_keys = {};
   };
 
@@ -133,8 +133,8 @@ class RedisQueryHandler {
   // Executes a query from one of Seshat's SQL functions or from a user, and returns the encoded
   // reply.
   [[nodiscard]] std::string answer_query(std::string_view query) {
-    return environment_.register_at_commit ? answer_sql_function_query(query)
-                                           : answer_user_query(query);
+    return environment_.register_at_commit_call ? answer_sql_function_query(query)
+                                                : answer_user_query(query);
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Those functions connect
@@ -143,21 +143,21 @@ class RedisQueryHandler {
   [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
-    const std::size_t header_word_count = is_read ? 2 : 6;
-    if (words.size() < header_word_count || (!is_read && words[0] != "AT_COMMIT"))
+    const std::size_t command_start_index = is_read ? 2 : 6;
+    if (words.size() < command_start_index || (!is_read && words[0] != "AT_COMMIT"))
       return command_complete_message("SET");
     sql::RedisCommand command{
-        parse_number<std::uint32_t>(words[header_word_count - 1]).value_or(~0U),
-        postgres::decode_hex_words(std::span(words).subspan(header_word_count))};
+        parse_number<std::uint32_t>(words[command_start_index - 1]).value_or(~0U),
+        postgres::decode_hex_words(std::span(words).subspan(command_start_index))};
     if (is_read) return run_redis_command(std::move(command), false);
     const Result<raft::GroupId> shard = environment_.redis_bridge.validate_outbox_command(command);
     if (!shard) return encode_error_response(shard.error().text);
     if (environment_.redis_bridge.needs_unavailable_lua(command))
       return encode_error_response("scripts need Lua on every node");
     using postgres::parse_uint_or_zero;
-    const Result<void> registered =
-        environment_.register_at_commit({parse_uint_or_zero(words[1]), parse_uint_or_zero(words[2]),
-                                         parse_uint_or_zero(words[3]), words[4] == "t"});
+    const Result<void> registered = environment_.register_at_commit_call(
+        {parse_uint_or_zero(words[1]), parse_uint_or_zero(words[2]), parse_uint_or_zero(words[3]),
+         words[4] == "t"});
     if (!registered) {
       return pgwire::encode_error_or_notice(
           "ERROR", "57P03", "at_commit has done nothing: " + registered.error().text);
@@ -169,11 +169,11 @@ class RedisQueryHandler {
   // Runs the text of a query as an inline Redis command, and returns the reply in PostgreSQL's
   // protocol.
   [[nodiscard]] std::string answer_user_query(std::string_view query) {
-    std::string line(query.substr(0, query.find_last_not_of("; \t\r\n") + 1));
-    std::ranges::replace(line, '\n', ' ');
-    line += "\r\n";
+    std::string inline_command(query.substr(0, query.find_last_not_of("; \t\r\n") + 1));
+    std::ranges::replace(inline_command, '\n', ' ');
+    inline_command += "\r\n";
     resp::RequestParser parser;
-    const resp::Status status = parser.parse(line);
+    const resp::Status status = parser.parse(inline_command);
     if (status == resp::Status::kError) return encode_error_response(parser.error());
     if (status != resp::Status::kComplete) return pgwire::MessageBuilder().to_message('I');
     const auto args = parser.args();
@@ -233,7 +233,7 @@ class RedisQueryHandler {
     if (!is_valid_postgres_text(text)) text = to_bytea_hex(text);
     // If the caller is one of Seshat's SQL functions, send a bytea. The function converts the bytea
     // to the encoding of its database.
-    if (environment_.register_at_commit) text = to_bytea_hex(text);
+    if (environment_.register_at_commit_call) text = to_bytea_hex(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
     pgwire::MessageBuilder row;
     is_null ? row.add_integer(1, 2).add_integer(~0ULL, 4)

@@ -38,11 +38,11 @@ class LoginAuthorizer {
   // What the PostgreSQL role of a session is allowed to do.
   struct SessionRights {
     std::uint64_t database_oid = 0;
-    bool may_connect = false;
+    bool may_connect_to_database = false;
     bool may_use_redis_keys = false;
     // Whether the role may stay connected: neither the role nor its creator is locked out.
-    bool may_stay_connected = false;
-    bool is_managed_role = false;  // the role was created by `seshat sql`
+    bool is_login_enabled = false;
+    bool is_seshat_created_role = false;  // the role was created by `seshat sql`
     // The role that an operator's session must switch to in a user's database. The role has only
     // the rights of the database's owner. Empty for all other sessions.
     std::string stand_in_role = {};
@@ -58,7 +58,7 @@ class LoginAuthorizer {
     if (last_term_with_passwords_ == term.value) return true;
     Result<bool> has_password = any_row_exists(
         "pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
-        std::string(postgres::kManagedRolesQuery));
+        std::string(postgres::kSeshatCreatedRolesQuery));
     if (has_password && *has_password) last_term_with_passwords_ = term.value;
     return has_password;
   }
@@ -75,7 +75,7 @@ class LoginAuthorizer {
                    WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
         pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
         postgres::allowed_session_condition_sql() + ", usesysid IN " +
-        std::string(postgres::kManagedRolesQuery) +
+        std::string(postgres::kSeshatCreatedRolesQuery) +
         R"sql(,
         CASE WHEN datdba <> 10 AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')
           THEN concat_ws('_', 'seshat', usesysid, datdba) END, pg_get_userbyid(datdba)
@@ -115,20 +115,22 @@ class LoginAuthorizer {
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots keep one
   // user from locking out all others. To get a spare slot, a user must have fewer than two
-  // connections and must have been created by `seshat sql` (`is_managed_role`).
-  [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed_role) {
+  // connections and must have been created by `seshat sql` (`is_seshat_created_role`).
+  [[nodiscard]] bool try_acquire_connection_slot(const std::string& user,
+                                                 bool is_seshat_created_role) {
     const std::lock_guard lock(slots_mutex_);
-    const std::uint64_t spare_slot_count = is_managed_role && slot_holder_names_.count(user) < 2
-                                               ? postgres::kFairShareExtraConnections
-                                               : 0;
-    if (slot_holder_names_.size() >= max_connections_ + spare_slot_count) return false;
-    slot_holder_names_.insert(user);
+    const std::uint64_t spare_slot_count =
+        is_seshat_created_role && connected_user_names_.count(user) < 2
+            ? postgres::kFairShareExtraConnections
+            : 0;
+    if (connected_user_names_.size() >= max_connections_ + spare_slot_count) return false;
+    connected_user_names_.insert(user);
     return true;
   }
-  // Frees a connection slot that try_acquire_client_slot() has reserved for `user`.
-  void release_client_slot(const std::string& user) {
+  // Frees a connection slot that try_acquire_connection_slot() has reserved for `user`.
+  void release_connection_slot(const std::string& user) {
     const std::lock_guard lock(slots_mutex_);
-    slot_holder_names_.erase(slot_holder_names_.find(user));
+    connected_user_names_.erase(connected_user_names_.find(user));
   }
 
  private:
@@ -175,7 +177,7 @@ class LoginAuthorizer {
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex slots_mutex_;
-  std::multiset<std::string> slot_holder_names_;  // one entry for each connection
+  std::multiset<std::string> connected_user_names_;  // one entry for each connection
 };
 
 }  // namespace seshat::sql_server

@@ -138,7 +138,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     supervisor_wakeup_.notify_one();
   }
 
-  [[nodiscard]] bool has_replica_port() const {
+  [[nodiscard]] bool is_replica_port_configured() const {
     return !environment_.config.sql.replica_addr.empty();
   }
 
@@ -218,7 +218,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   bool has_new_reports_ = false;
   // Whether the supervisor thread should wake up and call sql::PostgresSupervisor::step().
   bool needs_supervisor_step_ = false;
-  bool is_stopping_ = false;
+  bool should_stop_supervisor_ = false;
   std::condition_variable supervisor_wakeup_;
   std::thread supervisor_thread_;
   std::list<PeriodicThread> periodic_threads_;
@@ -236,7 +236,7 @@ inline Service::~Service() {
   shared_status_.close();
   {
     const std::lock_guard lock(supervisor_mutex_);
-    is_stopping_ = true;
+    should_stop_supervisor_ = true;
   }
   supervisor_wakeup_.notify_one();
   if (supervisor_thread_.joinable()) supervisor_thread_.join();
@@ -249,11 +249,11 @@ inline bool Service::poll_shutdown_preparation() {
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_to_stop_.exchange(true)) {
     const SharedStatus::StatusPtr status = shared_status_.current();
-    const auto can_take_over = [&](NodeId voter) {
+    const auto can_become_leader = [&](NodeId voter) {
       return voter != status->group_view.self && status->report_of(voter).can_lead;
     };
-    if (!status->group_view.wal_metadata.is_established ||
-        std::ranges::none_of(status->group_view.voters, can_take_over))
+    if (!status->group_view.wal_metadata.is_database_established ||
+        std::ranges::none_of(status->group_view.voters, can_become_leader))
       return true;
     leader_transfer_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_leadership_transfer(NodeId{});
@@ -278,7 +278,7 @@ inline void Service::start_periodic_threads() {
       "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
         const SharedStatus::StatusPtr status = shared_status_.current();
         if (status->own_report().state == sql::PostgresState::kReplica) {
-          if (has_replica_port()) session_watchdog_.enforce_redis_key_access();
+          if (is_replica_port_configured()) session_watchdog_.enforce_redis_key_access();
           if (session_registry_.has_replica_port_clients())
             session_watchdog_.free_locks_for_replay();
           session_watchdog_.end_offending_sessions(false);
@@ -299,7 +299,7 @@ inline void Service::run_supervisor_loop() {
                           logger_);
   sql::PostgresSupervisor supervisor(environment_.group, server, {system_random});
   std::unique_lock lock(supervisor_mutex_);
-  while (!is_stopping_) {
+  while (!should_stop_supervisor_) {
     needs_supervisor_step_ = false;
     if (std::exchange(has_new_reports_, false)) {
       supervisor.node_reports() = peer_reports_;
@@ -312,8 +312,9 @@ inline void Service::run_supervisor_loop() {
                                                                   : kSupervisorStepInterval);
     lock.lock();
     if (!supervisor.needs_frequent_steps())
-      supervisor_wakeup_.wait_for(lock, kMaxSupervisorStepInterval,
-                                  [this] { return needs_supervisor_step_ || is_stopping_; });
+      supervisor_wakeup_.wait_for(lock, kMaxSupervisorStepInterval, [this] {
+        return needs_supervisor_step_ || should_stop_supervisor_;
+      });
   }
   lock.unlock();
   if (primary_services_) primary_services_->outbox.stop();
@@ -336,14 +337,14 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   if (supervisor.own_report().primary_term != Term{} && !primary_services_) {
     const std::size_t max_outbox_workers =
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
-    auto new_services = PrimaryServices::start(
+    auto new_primary_services = PrimaryServices::start(
         {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
          group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers},
         clock_);
-    if (!new_services)
+    if (!new_primary_services)
       supervisor.stop_postgres_for_restart(
-          {"the outbox can't start: " + new_services.error().text});
-    if (new_services) primary_services_ = *std::move(new_services);
+          {"the outbox can't start: " + new_primary_services.error().text});
+    if (new_primary_services) primary_services_ = *std::move(new_primary_services);
   }
   sql::PostgresReport report = supervisor.own_report();
   const auto old_primary_services =
@@ -416,13 +417,13 @@ inline void Service::publish_status() {
   session_registry_.close_stale_sessions(status);
   log_status_changes(own_report, status);
   shared_status_.publish(status);
-  const auto urgent_fields_of = [](const sql::PostgresReport& report) {
+  const auto fields_sent_on_change = [](const sql::PostgresReport& report) {
     return std::tie(report.state, report.problem, report.database_id, report.can_lead,
                     report.primary_term, report.admits_clients, report.replica_term,
                     report.clone_source_term, report.is_caught_up);
   };
   if (now_ms < next_report_at_ms_ &&
-      urgent_fields_of(own_report) == urgent_fields_of(last_sent_report_))
+      fields_sent_on_change(own_report) == fields_sent_on_change(last_sent_report_))
     return;
   next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
   last_sent_report_ = own_report;
@@ -437,11 +438,11 @@ inline void Service::publish_status() {
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
 // probe keeps failing. A server that is not the primary counts as hung if it blocks
 // sql::PostgresSupervisor::step(). A hung primary is also restarted: at once if another node can
-// take over, otherwise after kRestartAfterHangMs.
+// take over, otherwise after kMaxHangBeforeRestartMs.
 inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
                                                  const sql::PostgresReportTable& reports,
                                                  sql::PostgresReport& own_report) {
-  constexpr std::uint64_t kRestartAfterHangMs = 20'000;
+  constexpr std::uint64_t kMaxHangBeforeRestartMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
   const bool is_primary = own_report.primary_term != Term{};
   const postgres::HealthProbe::FailureStatus failure_status =
@@ -461,7 +462,7 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
   // If no other node can take over, let Raft test the disk. A stalled disk may be the cause, and a
   // restart of PostgreSQL would not cure that.
   if (!has_successor) environment_.group.probe_disk();
-  if (is_primary && (has_successor || failure_status.duration_ms > kRestartAfterHangMs))
+  if (is_primary && (has_successor || failure_status.duration_ms > kMaxHangBeforeRestartMs))
     should_restart_primary_ = true;
 }
 
@@ -509,13 +510,13 @@ inline sql::Metrics Service::metrics() const {
   metrics.has_database_copy = has_database_copy(status->own_report());
   for (const auto& [node, report] : status->reports)
     metrics.database_copy_count += has_database_copy(report) ? 1 : 0;
-  metrics.wal_end_bytes = wal_metadata.end_lsn;
+  metrics.wal_end_lsn = wal_metadata.end_lsn;
   metrics.retained_wal_bytes = wal_metadata.retained_bytes();
   metrics.replay_lag_bytes = status->own_report().replay_lag_bytes;
   metrics.connection_count = session_registry_.client_session_count();
-  metrics.failure_count = status->postgres_failure_count;
-  metrics.outbox_executed_count = outbox_command_counts_.executed_count;
-  metrics.outbox_failed_count = outbox_command_counts_.failed_count;
+  metrics.postgres_failure_count = status->postgres_failure_count;
+  metrics.outbox_executed_command_count = outbox_command_counts_.executed_count;
+  metrics.outbox_failed_command_count = outbox_command_counts_.failed_count;
   return metrics;
 }
 

@@ -105,9 +105,9 @@ class Session {
     abort();
   }
   // Stops counting this session towards sql.max_connections. Call it after run().
-  void release_client_slot() {
-    if (user_holding_client_slot_)
-      environment_.login_authorizer.release_client_slot(*user_holding_client_slot_);
+  void release_connection_slot() {
+    if (user_holding_connection_slot_)
+      environment_.login_authorizer.release_connection_slot(*user_holding_connection_slot_);
   }
 
   // Ends the session if its PostgreSQL server has changed role, for example if the server is no
@@ -124,11 +124,12 @@ class Session {
         (server_route_ == ServerRoute::kReplica &&
          (status.group_view.is_caught_up_leader ||
           status.own_report().state != sql::PostgresState::kReplica));
-    const bool has_lost_access =
+    const bool is_password_now_required =
         is_passwordless_login_ &&
-        environment_.redis_bridge.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
+        environment_.redis_bridge.acl_status() == sql::RedisBridge::AclStatus::kRestricted;
     const bool must_stop = status.group_view.is_stopping && server_pipe_ != nullptr;
-    if ((has_server_lost_role || has_lost_access || must_stop) && !has_ended_.exchange(true)) {
+    if ((has_server_lost_role || is_password_now_required || must_stop) &&
+        !has_ended_.exchange(true)) {
       disconnect_deadline_ms_ = environment_.clock.now_ms() + kFatalErrorSendTimeoutMs;
       server_pipe_->close();
     }
@@ -191,11 +192,11 @@ class Session {
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
   [[nodiscard]] RedisQueryHandler make_redis_query_handler(
-      RedisQueryHandler::AtCommitCallback register_at_commit,
+      RedisQueryHandler::AtCommitCallback register_at_commit_call,
       std::function<bool()> may_use_redis_keys = {}) const {
     const std::size_t max_query_bytes = 3 * environment_.config.limits.max_request_size_bytes;
     return RedisQueryHandler({environment_.redis_bridge, max_query_bytes, has_ended_,
-                              std::move(register_at_commit), std::move(may_use_redis_keys)});
+                              std::move(register_at_commit_call), std::move(may_use_redis_keys)});
   }
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
@@ -223,7 +224,7 @@ class Session {
   [[nodiscard]] MaybeFatalError prepare_startup_parameters();
   [[nodiscard]] MaybeFatalError forward_cancel_request();
   // Serves a connection through which Seshat's SQL functions access Redis keys.
-  [[nodiscard]] MaybeFatalError serve_sql_functions();
+  [[nodiscard]] MaybeFatalError serve_redis_calls_from_sql();
   // Serves a connection that Seshat itself has opened, for example to make a backup.
   [[nodiscard]] MaybeFatalError serve_internal_client();
   [[nodiscard]] MaybeFatalError serve_client();
@@ -247,10 +248,10 @@ class Session {
   // Does the work that must precede forwarding PostgreSQL's latest message. Returns a notice for
   // the client ("" for none), or nullopt if the message must not be sent.
   [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
-  // Updates can_send_own_error_ after replies were forwarded. Seshat may send its own error only
+  // Updates can_inject_error_ after replies were forwarded. Seshat may send its own error only
   // between messages, and not directly after an error from PostgreSQL.
-  void update_can_send_own_error() {
-    can_send_own_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
+  void update_can_inject_error() {
+    can_inject_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
 
   const Environment& environment_;
@@ -259,14 +260,14 @@ class Session {
   // The kind of client: an ordinary one, a local one, or Seshat itself.
   ClientKind client_kind_;
   pgwire::FirstPacket first_packet_;
-  bool is_keys_database_client_ = false;  // the client has connected to the database `keys`
-  postgres::Pid backend_pid_ = 0;         // process id of the session's PostgreSQL backend
+  bool uses_redis_pseudo_database_ = false;  // the client has connected to the database `keys`
+  postgres::Pid backend_pid_ = 0;            // process id of the session's PostgreSQL backend
   // The oid of the client's database. It is set only after a login at this node's primary.
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
-  LoginAuthorizer::SessionRights rights_;
+  LoginAuthorizer::SessionRights session_rights_;
   // The user in whose name this session holds a connection slot, if any.
-  std::optional<std::string> user_holding_client_slot_;
+  std::optional<std::string> user_holding_connection_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
   // If set, the client gets this error instead of primary_lost_error() when the session ends.
@@ -279,7 +280,7 @@ class Session {
   std::string replies_with_notices_;
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
-  bool can_send_own_error_ = true;
+  bool can_inject_error_ = true;
   std::atomic<bool> has_logged_in_{false};
   std::atomic<bool> has_client_sent_terminate_{false};
 
@@ -304,30 +305,32 @@ inline Session::MaybeFatalError Session::serve_connection() {
   set_disconnect_deadline(client_kind_ == ClientKind::kInternalClient
                               ? 0
                               : environment_.clock.now_ms() + kLoginTimeoutMs);
-  if (connection_.endpoint_kind == EndpointKind::kRedisKeysSocket) return serve_sql_functions();
+  if (connection_.endpoint_kind == EndpointKind::kRedisKeysSocket)
+    return serve_redis_calls_from_sql();
   if (MaybeFatalError fatal_error = connect_to_server()) return fatal_error;
   if (first_packet_.kind == FirstPacketKind::kCancel) return forward_cancel_request();
   pgwire::StartupParameters& parameters = first_packet_.parameters;
   if (parameters["database"].empty()) parameters["database"] = parameters["user"];
-  is_keys_database_client_ = server_route_ != ServerRoute::kTunnel &&
-                             parameters["database"] == postgres::kRedisPseudoDatabase;
+  uses_redis_pseudo_database_ = server_route_ != ServerRoute::kTunnel &&
+                                parameters["database"] == postgres::kRedisPseudoDatabase;
   return client_kind_ == ClientKind::kInternalClient ? serve_internal_client() : serve_client();
 }
 
-inline Session::MaybeFatalError Session::serve_sql_functions() {
-  const auto register_at_commit = [this](const postgres::Outbox::AtCommitCall& call) {
+inline Session::MaybeFatalError Session::serve_redis_calls_from_sql() {
+  const auto register_at_commit_call = [this](const postgres::Outbox::AtCommitCall& call) {
     const std::shared_ptr<PrimaryServices> primary_services =
         environment_.shared_status.current()->primary_services;
     return primary_services ? primary_services->outbox.register_call(call)
                             : Error{"this node has no primary"};
   };
   if (client_pipe_->write(RedisQueryHandler::login_accepted_messages()))
-    make_redis_query_handler(register_at_commit).serve_client(*client_pipe_, unprocessed_input_);
+    make_redis_query_handler(register_at_commit_call)
+        .serve_client(*client_pipe_, unprocessed_input_);
   return std::nullopt;
 }
 
 inline Session::MaybeFatalError Session::serve_internal_client() {
-  if (is_keys_database_client_ && primary_services_) return pause_outbox_for_backup();
+  if (uses_redis_pseudo_database_ && primary_services_) return pause_outbox_for_backup();
   if (!server_pipe_->write(
           pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version)))
     return primary_lost_error();
@@ -371,7 +374,7 @@ inline Session::MaybeFatalError Session::serve_client() {
         {{"address", address}, {"user", user}, {"database", database}, {"pid", backend_pid_}});
   }
   set_disconnect_deadline(0);
-  if (!is_keys_database_client_) return relay_until_closed();
+  if (!uses_redis_pseudo_database_) return relay_until_closed();
   const auto has_redis_key_access = [this] {
     const Result<LoginAuthorizer::SessionRights> rights =
         environment_.login_authorizer.query_session_rights(backend_pid_);
@@ -426,19 +429,20 @@ inline Session::MaybeFatalError Session::read_first_packet() {
 inline Session::MaybeFatalError Session::connect_to_server() {
   const bool is_replica_port = connection_.endpoint_kind == EndpointKind::kReplicaPort;
   const auto choose_route = [&](const ServiceStatus& status) {
-    const bool is_leader_serving = client_kind_ == ClientKind::kInternalClient
-                                       ? status.has_primary() || status.is_leader_clone_source()
-                                       : status.is_accepting_clients();
+    const bool is_leader_serving =
+        client_kind_ == ClientKind::kInternalClient
+            ? status.leader_runs_primary() || status.can_clone_leader_replica()
+            : status.is_accepting_clients();
     const bool is_stale_tunnel = connection_.endpoint_kind == EndpointKind::kTunnel &&
                                  status.group_view.term != connection_.tunnel_term;
-    if (is_stale_tunnel || (is_tcp_client() && environment_.redis_bridge.access_mode() ==
-                                                   sql::RedisBridge::AccessMode::kUnknown))
+    if (is_stale_tunnel || (is_tcp_client() && environment_.redis_bridge.acl_status() ==
+                                                   sql::RedisBridge::AclStatus::kUnknown))
       return ServerRoute::kNone;
     if (is_leader_serving && status.group_view.leader == status.group_view.self)
-      return status.has_primary() ? ServerRoute::kPrimary : ServerRoute::kCloneSource;
+      return status.leader_runs_primary() ? ServerRoute::kPrimary : ServerRoute::kCloneSource;
     if (is_replica_port) {
       const bool has_replica = status.own_report().state == sql::PostgresState::kReplica &&
-                               status.group_view.wal_metadata.is_established;
+                               status.group_view.wal_metadata.is_database_established;
       return has_replica && !status.group_view.is_caught_up_leader ? ServerRoute::kReplica
                                                                    : ServerRoute::kNone;
     }
@@ -464,7 +468,7 @@ inline Session::MaybeFatalError Session::connect_to_server() {
         reason.empty() ? "this node is starting, or the primary has just changed" : reason);
   }
   if (is_tcp_client() &&
-      environment_.redis_bridge.access_mode() != sql::RedisBridge::AccessMode::kOpen)
+      environment_.redis_bridge.acl_status() != sql::RedisBridge::AclStatus::kOpen)
     client_kind_ = ClientKind::kRegularClient;
   std::shared_ptr<Pipe> server_pipe;
   if (route == ServerRoute::kTunnel) {
@@ -506,7 +510,7 @@ inline Session::MaybeFatalError Session::prepare_startup_parameters() {
   // the client has left. A client can't override this with POST_AUTH_DELAY: parameters are sent in
   // sorted order, so the lower-case name comes last and wins.
   parameters["post_auth_delay"] = "0";
-  if (is_keys_database_client_) parameters["database"] = "postgres";
+  if (uses_redis_pseudo_database_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort &&
       server_route_ == ServerRoute::kPrimary) {
     parameters["default_transaction_read_only"] = "on";
@@ -548,7 +552,7 @@ inline Session::MaybeFatalError Session::log_in() {
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent_messages;
   // Offset in `unsent_messages` of the messages after AuthenticationOk.
-  std::size_t startup_messages_offset = 0;
+  std::size_t post_auth_messages_offset = 0;
 
   bool was_password_requested = false;
   while (server_reader.type() != 'Z') {
@@ -566,7 +570,7 @@ inline Session::MaybeFatalError Session::log_in() {
     if (server_reader.type() == 'R' && pid_or_auth_code == 0) {
       if (needs_password && !was_password_requested)
         return FatalError{"28000", "this role is for Seshat itself"};
-      startup_messages_offset = unsent_messages.size();
+      post_auth_messages_offset = unsent_messages.size();
     }
     if (server_reader.type() != 'R' || (pid_or_auth_code != 10 && pid_or_auth_code != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
@@ -577,8 +581,8 @@ inline Session::MaybeFatalError Session::log_in() {
   }
   if (MaybeFatalError fatal_error = authorize()) return fatal_error;
   std::string_view unread_server_bytes = server_reader.unread_bytes();
-  if (!rights_.stand_in_role.empty()) {
-    unsent_messages.resize(startup_messages_offset);
+  if (!session_rights_.stand_in_role.empty()) {
+    unsent_messages.resize(post_auth_messages_offset);
     unread_server_bytes = {};
     if (MaybeFatalError fatal_error = reconnect_as_stand_in_role(unsent_messages))
       return fatal_error;
@@ -593,11 +597,12 @@ inline Session::MaybeFatalError Session::log_in() {
   return std::nullopt;
 }
 
-// Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights
-// of the database's owner (sql/server/logins.hpp).
-// Appends what the server sends at startup to `startup_messages`.
+// Reconnects an operator's session as the role `session_rights_.stand_in_role`, which has only the
+// rights of the database's owner (sql/server/logins.hpp). Appends what the server sends at startup
+// to `startup_messages`.
 inline Session::MaybeFatalError Session::reconnect_as_stand_in_role(std::string& startup_messages) {
-  const Result<void> role_ensured = environment_.login_authorizer.ensure_stand_in_role(rights_);
+  const Result<void> role_ensured =
+      environment_.login_authorizer.ensure_stand_in_role(session_rights_);
   const auto socket = role_ensured
                           ? environment_.home.connect(postgres::UnixSocketPort::kLocalServer)
                           : role_ensured.error();
@@ -608,8 +613,8 @@ inline Session::MaybeFatalError Session::reconnect_as_stand_in_role(std::string&
     server_pipe_ = *socket;
   }
   pgwire::StartupParameters parameters = first_packet_.parameters;
-  parameters["user"] = rights_.stand_in_role;
-  parameters.emplace("role", rights_.database_owner);
+  parameters["user"] = session_rights_.stand_in_role;
+  parameters.emplace("role", session_rights_.database_owner);
   (void)server_pipe_->write(pgwire::encode_startup_message(parameters, first_packet_.version));
   for (postgres::PgMessageReader server_reader(*server_pipe_, kMaxLoginMessageBytes);
        server_reader.read_next();) {
@@ -630,24 +635,25 @@ inline Session::MaybeFatalError Session::authorize() {
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const Result<LoginAuthorizer::SessionRights> rights =
       server_route_ == ServerRoute::kTunnel
-          ? LoginAuthorizer::SessionRights{.is_managed_role = true}
+          ? LoginAuthorizer::SessionRights{.is_seshat_created_role = true}
           : environment_.login_authorizer.query_session_rights(backend_pid_);
   if (!rights) return make_cannot_connect_error(rights.error().text);
-  if (!environment_.login_authorizer.try_acquire_client_slot(user, rights->is_managed_role))
+  if (!environment_.login_authorizer.try_acquire_connection_slot(user,
+                                                                 rights->is_seshat_created_role))
     return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
-  user_holding_client_slot_ = user;
-  rights_ = *rights;
+  user_holding_connection_slot_ = user;
+  session_rights_ = *rights;
   if (server_route_ == ServerRoute::kTunnel)
     return std::nullopt;  // the leader has done the checks below
-  if (!rights->may_stay_connected)
+  if (!rights->is_login_enabled)
     return FatalError{"28000", "the maker of the role " + user + " is locked or gone"};
   if (server_route_ == ServerRoute::kReplica && environment_.session_watchdog.is_role_banned(user))
     return FatalError{
         "53200", "this replica refuses " + user +
                      " for ten minutes, because its advisory locks have filled the lock table"};
-  if (is_keys_database_client_ && !rights->may_use_redis_keys)
+  if (uses_redis_pseudo_database_ && !rights->may_use_redis_keys)
     return FatalError{"42501", "permission denied for the keys: see `seshat sql keys`"};
-  if (!rights->may_connect) {
+  if (!rights->may_connect_to_database) {
     return FatalError{
         "42501", "permission denied for this database: its owner must GRANT CONNECT to " + user +
                      " by name"};
@@ -684,7 +690,7 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
       {std::bind_front(&Session::try_approve_replies, this),
        std::bind_front(&Session::await_replies_approved, this)});
   relay.run(unprocessed_input_, [this] {
-    if (can_send_own_error_ && (has_ended_ || !has_client_sent_terminate_)) {
+    if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
       const FatalError final_error = error_to_send_on_close_.value_or(primary_lost_error());
       (void)client_pipe_->write(
           pgwire::encode_error_or_notice("FATAL", final_error.sqlstate, final_error.text));
@@ -728,7 +734,7 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
       (has_ended_ || !environment_.reply_gate.is_safe_to_reply(term_at_connect_)))
     return false;
   reply_scanner_ = std::move(scanner);
-  update_can_send_own_error();
+  update_can_inject_error();
   return true;
 }
 
@@ -791,7 +797,7 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
   }
   if (!replies_with_notices_.empty())
     bytes = replies_with_notices_.append(bytes.substr(copied_bytes));
-  update_can_send_own_error();
+  update_can_inject_error();
   return true;
 }
 

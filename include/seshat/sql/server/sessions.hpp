@@ -153,7 +153,7 @@ inline Result<void> SessionRegistry::listen() {
     const std::string path = environment_.home.syscall_path(socket_name);
     const auto endpoint_kind = port == UnixSocketPort::kRedisKeys ? EndpointKind::kRedisKeysSocket
                                                                   : EndpointKind::kPrimarySocket;
-    const postgres::ScopedFilesystemUser owner_impersonation =
+    const postgres::ScopedFilesystemUser run_as_directory_owner =
         environment_.home.impersonate_owner();
     listen_result = acceptors_.listen_unix(path, [this, endpoint_kind](int,
                                                                        Acceptors::Socket& socket) {
@@ -206,11 +206,11 @@ inline void SessionRegistry::accept_client(Acceptors::Socket& socket, EndpointKi
 inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) const {
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
-  const auto user_settings = config::parse_sql_settings(environment_.config.sql.settings);
+  const auto postgres_settings = config::parse_sql_settings(environment_.config.sql.settings);
   const auto set_tcp_option = [&](int option, std::string_view setting_name, int value) {
-    for (std::size_t i = 0; user_settings && i < user_settings->size(); ++i) {
-      if ((*user_settings)[i].first == setting_name)
-        value = config::parse_tcp_setting(setting_name, (*user_settings)[i].second).value_or(0);
+    for (std::size_t i = 0; postgres_settings && i < postgres_settings->size(); ++i) {
+      if ((*postgres_settings)[i].first == setting_name)
+        value = config::parse_tcp_setting(setting_name, (*postgres_settings)[i].second).value_or(0);
     }
     if (value != 0) ::setsockopt(socket.native_handle(), IPPROTO_TCP, option, &value, sizeof value);
   };
@@ -252,7 +252,7 @@ inline void SessionRegistry::start_session(Session::NewConnection connection) {
     running_session.thread = std::thread([&running_session] {
       name_this_thread("seshat-sql");
       running_session.session->run();
-      running_session.session->release_client_slot();
+      running_session.session->release_connection_slot();
       running_session.has_ended = true;
     });
   } catch (const std::system_error&) {

@@ -43,17 +43,17 @@ struct ServiceStatus {
     return found == reports.end() ? kNoReport : found->second;
   }
   [[nodiscard]] const sql::PostgresReport& own_report() const { return report_of(group_view.self); }
-  [[nodiscard]] bool has_primary() const {
+  [[nodiscard]] bool leader_runs_primary() const {
     return group_view.term != Term{} &&
            report_of(group_view.leader).primary_term == group_view.term;
   }
   // Returns whether a PostgreSQL primary runs and accepts client connections.
   [[nodiscard]] bool is_accepting_clients() const {
-    return has_primary() && report_of(group_view.leader).admits_clients;
+    return leader_runs_primary() && report_of(group_view.leader).admits_clients;
   }
 
   // Returns whether the Raft leader runs a PostgreSQL replica that other nodes may clone.
-  [[nodiscard]] bool is_leader_clone_source() const {
+  [[nodiscard]] bool can_clone_leader_replica() const {
     return group_view.term != Term{} &&
            report_of(group_view.leader).clone_source_term == group_view.term;
   }
@@ -83,7 +83,7 @@ struct ServiceStatus {
     const std::string leader_name = "node " + std::to_string(group_view.leader.value);
     if (!leader_report.problem.empty())
       return leader_name + " leads, but: " + leader_report.problem;
-    if (has_primary())
+    if (leader_runs_primary())
       return "the database is new, and a majority of the nodes has no copy of it yet";
     if (leader_report.state == sql::PostgresState::kCreating)
       return leader_name + " is creating the database";

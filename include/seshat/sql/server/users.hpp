@@ -143,15 +143,15 @@ class UserAdministration {
   // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
   // interrupted revoke_role() leaves the user locked out.
   [[nodiscard]] std::string locked_user_hint(const std::string& name) {
-    const auto locked_flag = query_single_value(
+    const auto is_locked_text = query_single_value(
         "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " +
         role_oid_sql(name));
-    return locked_flag && *locked_flag == "t" ? "; it is locked (seshat sql unlock)" : "";
+    return is_locked_text && *is_locked_text == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
   // Transfers the objects that the role seshat_keys owns to seshat_nobody, in all databases.
   [[nodiscard]] Result<void> reassign_keys_role_objects();
   // Forbids logins of the user `name`, and ends the user's sessions.
-  [[nodiscard]] Result<void> lock_and_disconnect(const std::string& name);
+  [[nodiscard]] Result<void> disable_login_and_disconnect(const std::string& name);
   // Runs `statement` in the database `postgres`, and then in each database whose oid is
   // returned by `database_oids_query`.
   [[nodiscard]] Result<void> run_in_databases(const std::string& database_oids_query,
@@ -296,9 +296,9 @@ inline Result<std::string> UserAdministration::upsert_operator_user(const std::s
 // the users and passwords of Redis clients.
 inline Result<std::string> UserAdministration::set_redis_key_access(const std::string& name,
                                                                     bool is_allowed) {
-  Result<std::string> kind = role_kind_of(name);
-  if (!kind) return kind;
-  if (*kind == "operator" || (is_allowed && *kind != "user")) {
+  Result<std::string> role_kind = role_kind_of(name);
+  if (!role_kind) return role_kind;
+  if (*role_kind == "operator" || (is_allowed && *role_kind != "user")) {
     return Error{name + " was not made by `seshat sql user`; see seshat sql users"};
   }
   if (is_allowed)
@@ -306,13 +306,13 @@ inline Result<std::string> UserAdministration::set_redis_key_access(const std::s
         primary_connection_.execute("GRANT seshat_keys TO " + quote_identifier(name)),
         name + " may read and change all keys");
   if (Result<void> revoked = revoke_role("seshat_keys", name); !revoked) return revoked.error();
-  Result<std::string> group_names = query_single_value(
+  Result<std::string> groups_with_key_access = query_single_value(
       "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
       "'seshat_keys', 'MEMBER') AND member = " +
       role_oid_sql(name));
-  if (!group_names) return group_names;
-  if (group_names->empty()) return name + " may not use keys" + locked_user_hint(name);
-  return Error{name + " may still use keys, as a member of " + *group_names +
+  if (!groups_with_key_access) return groups_with_key_access;
+  if (groups_with_key_access->empty()) return name + " may not use keys" + locked_user_hint(name);
+  return Error{name + " may still use keys, as a member of " + *groups_with_key_access +
                ": see seshat sql member"};
 }
 
@@ -361,30 +361,30 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
                                                     const std::string& name) {
   if (const Result<std::string> role_oids = user_and_dependent_role_oids(name); !role_oids)
     return role_oids.error();
-  const std::string grants_from_clause =
+  const std::string membership_from_clause =
       " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
       " AND member = " + role_oid_sql(name);
-  const auto role_status_row = primary_connection_.query_row(
-      "SELECT EXISTS (SELECT" + grants_from_clause + ") OR EXISTS (SELECT " +
+  const auto precheck_row = primary_connection_.query_row(
+      "SELECT EXISTS (SELECT" + membership_from_clause + ") OR EXISTS (SELECT " +
           std::string(kObjectsOwnedByKeysRoleSql) +
           "), rolcanlogin, EXISTS (SELECT FROM pg_prepared_xacts WHERE pg_has_role(r.oid, owner, "
           "'MEMBER')) FROM pg_authid r WHERE oid = " +
           role_oid_sql(name),
       3);
-  if (!role_status_row) return role_status_row.error();
-  if ((*role_status_row)[0] == "f") return {};
-  if ((*role_status_row)[2] == "t")
+  if (!precheck_row) return precheck_row.error();
+  if ((*precheck_row)[0] == "f") return {};
+  if ((*precheck_row)[2] == "t")
     return Error{
         name +
         " has prepared transactions: finish them first (pg_prepared_xacts); nothing was done"};
-  const bool must_disable_login = (*role_status_row)[1] == "t";
-  Result<void> result = must_disable_login ? lock_and_disconnect(name) : Result<void>();
+  const bool must_disable_login = (*precheck_row)[1] == "t";
+  Result<void> result = must_disable_login ? disable_login_and_disconnect(name) : Result<void>();
   if (result)
     result = run_generated_statements(
         primary_connection_, std::string("SELECT format('REVOKE %s FROM %s") +
                                  (postgres_major_version_ >= 16 ? " GRANTED BY %s" : "") +
                                  " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
-                                 grants_from_clause);
+                                 membership_from_clause);
   if (result)
     result = primary_connection_.execute(
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
@@ -457,11 +457,12 @@ inline Result<std::string> UserAdministration::set_user_locked(const std::string
                                                                bool is_locked) {
   if (Result<std::string> role_oids = user_and_dependent_role_oids(name); !role_oids)
     return role_oids;
-  Result<std::string> kind = role_kind_of(name);
-  if (!kind) return kind;
-  if (*kind == "group") return Error{name + " is a group, which can't log in: name its members"};
+  Result<std::string> role_kind = role_kind_of(name);
+  if (!role_kind) return role_kind;
+  if (*role_kind == "group")
+    return Error{name + " is a group, which can't log in: name its members"};
   if (is_locked)
-    return success_message_or_error(lock_and_disconnect(name),
+    return success_message_or_error(disable_login_and_disconnect(name),
                                     name + " can't log in any more, and its sessions have ended");
   return success_message_or_error(
       primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN"),
@@ -471,24 +472,25 @@ inline Result<std::string> UserAdministration::set_user_locked(const std::string
 // Forbids a user to log in, and ends its sessions. The sessions are ended first. Otherwise one of
 // them could change the user's password at the same time, which would make ALTER ROLE ... NOLOGIN
 // fail. On PostgreSQL replicas, `SessionWatchdog` ends the sessions.
-inline Result<void> UserAdministration::lock_and_disconnect(const std::string& name) {
+inline Result<void> UserAdministration::disable_login_and_disconnect(const std::string& name) {
   constexpr int kMaxAttempts = 30;
-  Result<void> locked = Error{};
+  Result<void> login_disabled = Error{};
   for (int attempt = 0; attempt < kMaxAttempts; ++attempt) {
     Result<std::string> ended_session_count = query_single_value(
         "count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
         postgres::quote_sql(name) + " OR usesysid <> 10 AND NOT " +
         postgres::allowed_session_condition_sql());
     if (!ended_session_count) return ended_session_count.error();
-    if (locked && *ended_session_count == "0") return {};
-    if (!locked)
-      locked = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " NOLOGIN");
+    if (login_disabled && *ended_session_count == "0") return {};
+    if (!login_disabled)
+      login_disabled =
+          primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " NOLOGIN");
     std::this_thread::sleep_for(std::chrono::milliseconds(10 * attempt));
   }
-  return locked
+  return login_disabled
              ? Error{name +
                      " is locked, but some of its sessions have not ended yet: repeat the command"}
-             : locked.error();
+             : login_disabled.error();
 }
 
 // Removes a user and the roles that it has created. The user's objects are dropped, not reassigned,
@@ -514,7 +516,7 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
   if (!member_names->empty() && !is_forced)
     return Error{name + " has the members " + *member_names +
                  ": --force takes its rights from them; nothing was done"};
-  if (Result<void> locked = lock_and_disconnect(name); !locked) return locked.error();
+  if (Result<void> locked = disable_login_and_disconnect(name); !locked) return locked.error();
   if (role_oids = user_and_dependent_role_oids(name); !role_oids) return role_oids;
   Result<void> result =
       run_generated_statements(primary_connection_,
