@@ -164,9 +164,9 @@ class Checks {
     std::map<Term, NodeId> leaders;
     std::map<std::pair<Index, Term>, Known> entries;
     std::vector<Committed> committed;
-    Changes changes;                              // committed
-    std::optional<raft::Configuration> founders;  // of a shard that was added later
-    std::uint64_t closed_at_ms = 0;               // for a move
+    Changes changes;                                     // committed
+    std::optional<raft::Configuration> initial_members;  // of a shard that was added later
+    std::uint64_t closed_at_ms = 0;                      // for a move
     // A replica of our own, that applies each entry once, alone, as soon as it is committed.
     std::unique_ptr<StateMachine> machine;
     Records records;

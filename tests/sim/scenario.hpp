@@ -186,7 +186,7 @@ struct Scenario {
   bool hunts_restarts = false;         // see draw_leader_outage
   bool ends_without_power = false;     // all machines lose power at last; nobody writes after
   std::optional<Fault> lasting;        // of a minority, after the others: writes must go on
-  std::size_t founders = 3;            // nodes 1, 2, ...; the others wait to be let in
+  std::size_t initial_members = 3;     // nodes 1, 2, ...; the others wait to be let in
   bool auto_promote = true;            // learners that have caught up become voters
   bool auto_joins = false;             // all nodes have the same settings, with cluster.auto_join
   std::optional<std::uint64_t> founder_wiped_at_us;  // while the cluster is being created

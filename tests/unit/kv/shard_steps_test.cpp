@@ -62,8 +62,8 @@ TEST_CASE_METHOD(Shard, "MoveSteps take the steps of one sender, each once and i
                  "[shards]") {
   CHECK(run(Step::kSend, 1) == kOk);
   CHECK(run(Step::kSend, 1, 8) == kRetry);
-  CHECK(run(Step::kClose, 3) == kNone);
-  CHECK(run(Step::kClose, 2, 7, 99) == kNone);
+  CHECK(run(Step::kClose, 3) == kAborted);
+  CHECK(run(Step::kClose, 2, 7, 99) == kAborted);
   CHECK(run(Step::kClose, 2) == kOk);
   CHECK(store.number(2, "b") == -1);
   CHECK(run(Step::kReopen, 3) == kOk);
@@ -79,9 +79,9 @@ TEST_CASE_METHOD(Shard, "MoveSteps close no locked key, and nothing after a canc
   run(Commit::kFinish, 1);
   CHECK(run(Step::kClose, 2) == kOk);
   run(Step::kFinish, 0);
-  CHECK(run(Step::kClose, 3) == kNone);
+  CHECK(run(Step::kClose, 3) == kAborted);
   run(Step::kFinish, 0, 8);
-  CHECK(run(Step::kSend, 1, 8) == kNone);
+  CHECK(run(Step::kSend, 1, 8) == kAborted);
   CHECK(store.number(2, "b") == 1);
 }
 
