@@ -5,6 +5,7 @@
 
 import contextlib
 import dataclasses
+import itertools
 import tempfile
 import time
 from pathlib import Path
@@ -14,7 +15,7 @@ from nodes import await_writer, founders
 from waiting import eventually
 
 from ..bench import report
-from .load import MB, Hashes, Queues, Sessions, Values, cpu_seconds, figure, repeated, used_bytes
+from .load import MB, Hashes, Logs, Queues, Sessions, Values, cpu_seconds, figure, repeated, used_bytes
 
 
 @dataclasses.dataclass
@@ -30,7 +31,7 @@ class Aging:
     def __init__(self, nodes, form):
         self.nodes, self.form = nodes, form
         self.values = [Values(node, f"value{node.id}") for node in nodes]
-        self.others = [kind(node) for kind, node in zip((Sessions, Queues, Hashes), nodes)]
+        self.others = [kind(node) for kind, node in zip((Sessions, Queues, Hashes, Logs), itertools.cycle(nodes))]
         self.clients = self.values + self.others
         self.samples = []  # time, CPU seconds of all nodes, most bytes on a disk, live bytes
         self.began, self.cpu_before_restart = time.monotonic(), 0

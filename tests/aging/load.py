@@ -118,6 +118,21 @@ class Hashes(Client):
         assert found[1] == (None if is_refused(written) else value)
 
 
+class Logs(Client):
+    """Strings that APPEND splits into pages. Each is deleted at 50 KB."""
+
+    def __init__(self, node):
+        super().__init__(node)
+        self._texts = collections.defaultdict(bytes)
+
+    def step(self):
+        name, line = f"log:{random.randrange(8)}", noise(1000)
+        if not is_refused(*self(("APPEND", name, line))):
+            self._texts[name] += line
+        if len(self._texts[name]) >= 50_000:
+            assert self(("GET", name), ("DEL", name)) == [("$", self._texts.pop(name)), (":", 1)], f"{name} has another value"
+
+
 class Values(Client):
     """Of 100 bytes to 1 MB. Three of four writes go to a few of the keys."""
 
