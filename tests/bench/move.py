@@ -1,4 +1,4 @@
-"""Moves half of the slots of three nodes to a new shard while clients write, and lets Valkey 9 do the same.
+"""Moves slots (by default, half of them) of three nodes to a new shard while clients write, and lets Valkey 9 do the same.
 
   scripts/bench move                 5 GB of strings, and a sorted set of a million members that moves; needs 40 GB of disk
   scripts/bench move --size-mb 500 --slots 2048
@@ -139,19 +139,20 @@ def main(parser):
     parser.add_argument("--slots", type=int, default=8192, choices=range(1024, 15361), metavar="N", help="how many move")
     parser.add_argument("--memory-mb", type=int, default=1024, help="storage.memory_mb")
     parser.add_argument("--mb-per-sec", type=int, default=0, help="cluster.move_mb_per_sec")
+    parser.add_argument("--rounds", type=int, default=1, help="the servers take turns, and the medians are shown")
     options = parser.parse_args()
     valkey = servers.release("valkey-9.1")
     mset = measure_mset()
-    ours = [*measure_seshat(options), mset]
-    theirs = [f"{figure:,.2f}" for figure in measure_valkey(options, valkey)] if valkey else []
+    rounds = [(measure_seshat(options), measure_valkey(options, valkey) if valkey else ()) for _ in range(options.rounds)]
+    ours, theirs = ([*map(statistics.median, zip(*runs))] for runs in zip(*rounds))
     # At least (+) or at most (-).
-    goals = {"the move, s": 0, "the longest write, s": -0.5, "speed of other slots": +0.7,
+    goals = {"the move, s": -5 * theirs[0] if theirs else 0, "the longest write, s": -0.5, "speed of other slots": +0.7,
              "memory of a node, MB": -options.memory_mb, "MSET: two shards / one": -3}  # fmt: skip
     print(f"{'':26}{'Seshat':>10}{'Valkey 9':>10}  goal")
     missed = 0
-    for (name, goal), figure, other in zip(goals.items(), ours, theirs + ["-"] * len(goals)):
+    for (name, goal), figure, other in zip(goals.items(), [*ours, mset], [f"{each:,.2f}" for each in theirs] + ["-"] * len(goals)):
         is_met = figure >= goal if goal >= 0 else figure <= -goal
-        text = f"at {'least' if goal > 0 else 'most'} {abs(goal)}" if goal else ""
+        text = f"at {'least' if goal > 0 else 'most'} {abs(goal):.4g}" if goal else ""
         print(f"{name:26}{figure:10,.2f}{other:>10}  {text}{'' if is_met else ': MISSED'}")
         missed += not is_met
     return 1 if missed else 0
