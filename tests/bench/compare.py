@@ -10,8 +10,7 @@
 In each round, every system starts with empty data in build/bench/data, is measured idle and under load, loses
 its leader if another node can take over, and stops. All get the same keys, values and number of clients.
 Systems that are not installed are skipped. Writes build/bench/results.json and build/bench/plot.svg.
-Exits with 1 if any answer
-was wrong. docs/performance.md contains results.
+Exits with 1 if any answer was wrong. docs/performance.md contains results.
 """
 
 import contextlib

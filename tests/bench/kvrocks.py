@@ -2,6 +2,7 @@
 
 Both sync each write, except that Kvrocks does not for `fill` and `get`. The servers take turns in each round, and start
 with no data. Each key gets another random value. `get-at-once` follows `fill`, and `get` comes half a minute later.
+If Kvrocks is not installed, micromamba installs it.
 """
 
 import contextlib

@@ -12,8 +12,7 @@ Each pair measures the same running cluster twice, with and without one of these
   listeners  100 streams of events from the leader, whose clients read nothing, while other clients write at
              half of the maximum rate: memory of the leader, and latency
 
-Exits with 1 if
-a goal is missed or an answer was wrong.
+Exits with 1 if a goal is missed or an answer was wrong.
 """
 
 import contextlib

@@ -116,11 +116,11 @@ A transaction runs at most 256 slow commands about the server, such as `INFO` or
 constexpr std::string_view kKeylessCommands = R"(
 ## Large keys
 
-The time of a command grows with its keys as Redis documents it, except in these cases. `make bench NAME=cliffs` checks this.
+Commands have the time complexity that Redis documents, except in these cases. `make bench NAME=cliffs` checks this.
 
 | case | cost |
 |---|---|
-| a string that was written as a whole, by `SET` or a restore | any command reads all of it, even `EXISTS`, `STRLEN` or `GETRANGE`. `EXPIRE` and `RENAME` write it again. These commands become quick once `APPEND`, `SETRANGE`, `SETBIT` or `BITFIELD` has [split it into pages](storage.md#large-strings) |
+| a string that was written as a whole, by `SET`, `BITOP` or a restore | any command reads all of it, even `EXISTS`, `STRLEN` or `GETRANGE`. `EXPIRE` and `RENAME` write it again. Above 8 KB, the first `APPEND`, `SETRANGE`, `SETBIT` or `BITFIELD` [splits it into pages](storage.md#large-strings). These commands are then quick until the next `SET` |
 | `MOVE` | copies all elements |
 | `SORT`, `SORT_RO` | keep all elements in memory, also with `LIMIT`. So a million elements can exceed [the limit for one reply](concurrency.md#bounds), even if the reply is short |
 
