@@ -50,11 +50,11 @@ int check_config(const seshat::ConfigLoadResult& loaded) {
   for (const seshat::ConfigDiagnostic& warning : loaded.warnings) {
     std::fprintf(stderr, "seshat: warning: %s\n", warning.text().c_str());
   }
-  const seshat::Result<std::string> sql_error =
+  const seshat::Result<std::string> sql_check =
       seshat::postgres::find_sql_settings_error(loaded.config);
-  if (!sql_error) std::fprintf(stderr, "seshat: warning: %s\n", sql_error.error().text.c_str());
-  if (sql_error && !sql_error->empty()) {
-    std::fprintf(stderr, "seshat: %s\n", sql_error->c_str());
+  if (!sql_check) std::fprintf(stderr, "seshat: warning: %s\n", sql_check.error().text.c_str());
+  if (sql_check && !sql_check->empty()) {
+    std::fprintf(stderr, "seshat: %s\n", sql_check->c_str());
     return 2;
   }
   std::puts("the configuration is valid");

@@ -467,7 +467,7 @@ class Log {
 
   // Appends `entry`. Aborts unless its index is last_index() + 1.
   void append(Entry entry);
-  // Removes the entries from `from_index` on (§5.3). Aborts unless it is after base_index().
+  // Removes the entries from `from_index` on (§5.3). Aborts unless `from_index` > base_index().
   void truncate(Index from_index);
   // Removes the oldest entries, up to `applied_index`, until at most `keep_size_bytes` remain.
   void trim(Index applied_index, std::size_t keep_size_bytes);

@@ -501,7 +501,8 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoLineFeed };
 
 // Finds the CR LF at the end of a line. The line begins at `line_start`. The search resumes at
-// `scan_offset`, and advances it to the CR. A line of more than `max_line_bytes` is too long,
+// `scan_offset`, and advances that offset to the CR. A line of more than `max_line_bytes` is too
+// long,
 // whether or not its end has arrived.
 [[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t line_start,
                                                 std::size_t max_line_bytes,

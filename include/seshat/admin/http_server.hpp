@@ -337,8 +337,8 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // Restarts libmicrohttpd if set_https_credentials() has supplied new TLS files. Its caller has
-  // validated the files. If the restart fails anyway, the endpoint stops.
+  // Restarts libmicrohttpd if set_https_credentials() has supplied new TLS files. The files are
+  // already validated. If the restart fails anyway, the endpoint stops.
   void apply_pending_https_credentials() {
     {
       const std::lock_guard lock(mutex_);

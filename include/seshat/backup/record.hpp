@@ -265,7 +265,7 @@ inline void append_record(const Record& record, std::string& out) {
 // Each string is prefixed with its size as a varint. A score is a little-endian double of 8 bytes.
 // A large collection is split into consecutive records, so it never has to fit into memory.
 //
-// A stream is stored as items. Each item is the command that recreates it, minus the key:
+// A stream is stored as items: the commands that recreate the stream, each without the key:
 //
 //   XADD id field value ...                                    an entry
 //   XSETID last-id ENTRIESADDED number MAXDELETEDID id

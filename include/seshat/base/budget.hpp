@@ -160,13 +160,13 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   void put(std::string_view key, std::string_view value) override {
     const auto [changed_row, is_first_change] =
         value_sizes_by_row_hash_.try_emplace(hash_row_key(key));
-    std::size_t& last_row_value_bytes = changed_row->second;
+    std::size_t& recorded_value_bytes = changed_row->second;
     (void)charge_work(is_first_change ? kWorkPerChangedRow + value.size()
                                       : kWorkPerLookup + value.size() / 4);
     if (is_first_change) charge_row_overhead(key);
     changed_value_bytes_ += value.size();
-    changed_value_bytes_ -= last_row_value_bytes;
-    last_row_value_bytes = value.size();
+    changed_value_bytes_ -= recorded_value_bytes;
+    recorded_value_bytes = value.size();
     // Skip the write once the budget is exceeded. The log entry's changes will be discarded anyway,
     // and buffering them could take much memory.
     if (enforce_memory_limit()) rows_.put(key, value);

@@ -127,7 +127,8 @@ class Table {
   return text.data();
 }
 
-// Formats the time since `event_time_ms`, such as "3 minutes ago". Returns "" if that is 0.
+// Formats the time since `event_time_ms`, such as "3 minutes ago". Returns "" if `event_time_ms` is
+// 0.
 [[nodiscard]] inline std::string format_time_ago(std::uint64_t event_time_ms,
                                                  std::uint64_t now_ms) {
   if (event_time_ms == 0) return {};

@@ -152,8 +152,8 @@ class ClusterChangeCoordinator {
   struct LeadershipTransfer {
     Term last_attempt_term;
     int attempt_count = 0;
-    bool has_target_become_leader =
-        false;  // the requested leader has led the group since the request
+    // The requested leader has led the group since the request.
+    bool has_target_become_leader = false;
   };
 
   // Returns this node's replica of the system group, which stores the members and the shard map.
@@ -174,7 +174,7 @@ class ClusterChangeCoordinator {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
-  // Queues a request about `target_node`. Every tick calls `poll_stage` to get its stage.
+  // Queues a request about `target_node`. Every tick gets the request's stage from `poll_stage`.
   // `on_reply` is called when the request has succeeded, failed or timed out.
   void add_pending_request(NodeId target_node, std::function<RequestStage()> poll_stage,
                            ReplyCallback on_reply) {
@@ -346,7 +346,7 @@ class ClusterChangeCoordinator {
   // Returns whether every cluster-wide group would still have a voter without `node`. If not,
   // `node` must not begin to leave. As a group's only voter it is also the leader, and a leaving
   // leader makes no membership changes. So no other voter could ever be added.
-  [[nodiscard]] bool has_voter_other_than(NodeId node) const {
+  [[nodiscard]] bool would_any_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
@@ -782,7 +782,7 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
         is_request_still_valid &&
         (wanted_state != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
         (wanted_state != MemberState::kLeaving ||
-         (has_voter_other_than(node) && is_drained(node) &&
+         (would_any_voter_remain_without(node) && is_drained(node) &&
           (request->second.force || can_elect_leader_without(node))));
     if (can_change_now)
       return membership_.membership_with_member_state(node, wanted_state, time_ms);

@@ -37,8 +37,8 @@ inline std::ptrdiff_t count_shards_preferring(const std::vector<GroupInfo>& shar
 }
 
 // Returns the node in `nodes` that is the preferred leader of the fewest shards.
-inline NodeId node_with_fewest_shards(const std::vector<GroupInfo>& shards,
-                                      const std::vector<NodeId>& nodes) {
+inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shards,
+                                              const std::vector<NodeId>& nodes) {
   return std::ranges::min(nodes, {},
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
@@ -53,7 +53,7 @@ inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards,
   const NodeId old_leader = visited_nodes.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != old_leader) continue;
-    const NodeId new_leader = node_with_fewest_shards(shards, shard.replicas);
+    const NodeId new_leader = node_preferred_by_fewest_shards(shards, shard.replicas);
     if (count_shards_preferring(shards, new_leader) > max_shard_count) continue;
     shard.preferred_leader = new_leader;
     return true;
@@ -82,7 +82,8 @@ inline void balance_preferred_leaders(std::vector<GroupInfo>& shards) {
     const bool has_valid_preferred_leader =
         std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
     if (!has_valid_preferred_leader)
-      shard.preferred_leader = leaders_detail::node_with_fewest_shards(shards, shard.replicas);
+      shard.preferred_leader =
+          leaders_detail::node_preferred_by_fewest_shards(shards, shard.replicas);
   }
   std::vector<NodeId> preferred_leaders(shards.size());
   const auto try_offload_one_shard = [&](NodeId node) {

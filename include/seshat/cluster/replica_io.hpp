@@ -59,7 +59,7 @@ struct Outcome {
     // The result is in `reply`, as RESP3. For a transaction, `reply` holds the replies of all
     // commands.
     kReply = 2,
-    kAborted = 3,        // a transaction was not executed, because a watched key has changed
+    kAborted = 3,        // not executed: a watched key has changed, or a shard refused the step
     kLimitExceeded = 4,  // a transaction was not executed, because it would exceed a Limit
     // The operation was not executed, because a key is locked or has moved to another shard
     // (kv/shards/access_state.hpp). `reply` holds the encoded operation, so that the proposer can

@@ -50,8 +50,8 @@ struct ClusterShard {
   NodeId preferred_leader = {};  // 0: no node is preferred
   // The nodes that should have a replica. They differ from `replicas` while a replica is moved.
   std::vector<NodeId> wanted_replicas = {};
-  bool is_partially_replicated =
-      false;  // whether only chosen members have a replica, instead of all
+  // Whether only chosen members have a replica, instead of all.
+  bool is_partially_replicated = false;
 };
 
 // The progress of an operator's last request to move slots or databases between shards.

@@ -437,7 +437,8 @@ bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, st
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Builds a leaf entry. Writes a large element to the page `overflow_page_number`, or to a new row
+// Builds a leaf entry. Writes a large element to the overflow row `overflow_page_number`, or to a
+// new row
 // if that number is 0.
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
                                    std::uint64_t overflow_page_number) {

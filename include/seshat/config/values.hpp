@@ -175,8 +175,8 @@ struct Config {
     // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".
     std::string user;
     std::string settings;  // PostgreSQL settings, as "name = value; name = value"
-    bool is_restored_from_backup =
-        false;  // whether `seshat restore` supplies the SQL data; not a setting
+    // Whether `seshat restore` supplies the SQL data; not a setting.
+    bool is_restored_from_backup = false;
     friend bool operator==(const Sql&, const Sql&) = default;
   } sql;
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/key_set.hpp - a set of slots and databases, such as those that a shard owns.
 //
-// Keys move between shards by slot in database 0. Every other database moves as a whole. One
+// The keys of database 0 move between shards by slot. Every other database moves as a whole. One
 // number identifies either a slot or a database:
 //
 //   SlotOrDatabase   0 ... 16383     16385 ... 17407
@@ -27,7 +27,7 @@ using SlotOrDatabase = std::uint32_t;
 inline constexpr SlotOrDatabase kSlotAndDatabaseCount = kSlotCount + kMaxDatabases;
 using SlotAndDatabaseBitset = std::bitset<kSlotAndDatabaseCount>;
 
-// Returns a key's slot if the key is in database 0, and otherwise its database.
+// Returns a key's slot if the key is in database 0, and otherwise kSlotCount + database.
 [[nodiscard]] constexpr SlotOrDatabase slot_or_database_of(std::uint32_t database, Slot slot) {
   return database == 0 ? slot : kSlotCount + database;
 }

@@ -77,13 +77,13 @@ struct MessageWriter {
       if (value.empty()) return;
       nanopb_field.arg = const_cast<T*>(&value);
       nanopb_field.funcs.encode = [](pb_ostream_t* out, const pb_field_t* field, void* const* arg) {
-        const T& string_or_list = *static_cast<const T*>(*arg);
+        const T& container = *static_cast<const T*>(*arg);
         if constexpr (codec::Text<T>) {
-          return write_element<Message>(out, field, string_or_list);
+          return write_element<Message>(out, field, container);
         } else {
-          return std::all_of(
-              string_or_list.begin(), string_or_list.end(),
-              [&](const auto& element) { return write_element<Message>(out, field, element); });
+          return std::all_of(container.begin(), container.end(), [&](const auto& element) {
+            return write_element<Message>(out, field, element);
+          });
         }
       };
     } else if constexpr (std::is_array_v<NanopbField>) {
@@ -181,21 +181,21 @@ struct MessageReader {
     if constexpr (std::same_as<NanopbField, pb_callback_t>) {
       nanopb_field.arg = &value;
       nanopb_field.funcs.decode = [](pb_istream_t* in, const pb_field_t* /*field*/, void** arg) {
-        T& string_or_list = *static_cast<T*>(*arg);
+        T& container = *static_cast<T*>(*arg);
         if constexpr (codec::Text<T>) {
-          return read_element<Message>(in, string_or_list);
+          return read_element<Message>(in, container);
         } else if constexpr (Map<T>) {
           MapEntry<typename T::key_type, typename T::mapped_type> entry{};
           const bool ok = read_element<Message>(in, entry);
-          string_or_list.insert_or_assign(entry.key, std::move(entry.value));
-          return ok && string_or_list.size() <= kMaxListElements;
+          container.insert_or_assign(entry.key, std::move(entry.value));
+          return ok && container.size() <= kMaxListElements;
         } else {
           if (std::is_void_v<Message> && !codec::Text<typename T::value_type> &&
               in->bytes_left == 0)
             return true;  // an empty packed list of numbers
           const bool has_room =
-              codec::Text<typename T::value_type> || string_or_list.size() < kMaxListElements;
-          return has_room && read_element<Message>(in, string_or_list.emplace_back());
+              codec::Text<typename T::value_type> || container.size() < kMaxListElements;
+          return has_room && read_element<Message>(in, container.emplace_back());
         }
       };
     } else if constexpr (!std::is_void_v<Message>) {

@@ -435,8 +435,8 @@ struct ShardMap {
   std::vector<NodeId> leaving_nodes = {};
 
   std::uint64_t epoch = 0;  // the map's version: the log index at which the map was stored
-  std::vector<GroupInfo> non_shard_groups =
-      {};  // groups that are not shards, such as the system group
+  // Groups that are not shards, such as the system group.
+  std::vector<GroupInfo> non_shard_groups = {};
   // Data directory ids of nodes that were declared lost and may not return.
   std::vector<std::uint64_t> fenced_incarnations = {};
   // The value of `epoch` when routing last changed: keys moved, or `key_scope_epoch` was updated.
@@ -622,8 +622,8 @@ struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
   std::string version = {};  // the Seshat release that the node runs
   std::vector<GroupStatus> groups = {};
-  std::uint64_t max_memory_per_write_bytes =
-      0;  // the node's memory limit for one write; 0: unknown
+  // The node's memory limit for one write; 0: unknown.
+  std::uint64_t max_memory_per_write_bytes = 0;
   bool is_stopping = false;
   bool disk_has_stalled = false;  // the node's disk stalled recently
   std::optional<MoveReport> move = {};

@@ -61,8 +61,8 @@ struct MoveStep {
   std::string rows = {};      // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
   std::uint64_t time_ms = 0;  // in a kComplete step: the clock of the source shard
   bool is_move_committed = false;  // in a kFinish step: whether the move succeeded
-  std::vector<KeyCount> moved_key_counts =
-      {};  // the target shard's key counts; set in the source's kFinish
+  // The target shard's key counts; set in the source's kFinish.
+  std::vector<KeyCount> moved_key_counts = {};
 };
 
 // Records which keys a shard serves, and the state of the shard's latest move.
@@ -93,8 +93,8 @@ struct Ownership {
   // The shard's role in its latest move.
   Role role = Role::kIdle;
   KeySet keys;  // the keys of the latest move
-  bool are_keys_closed =
-      false;  // requests for `keys` must wait until the move commits or is cancelled
+  // Requests for `keys` must wait until the move commits or is cancelled.
+  bool are_keys_closed = false;
   std::uint64_t sender_token = 0;  // a random id of the process that sends the rows
   std::uint64_t last_step_sequence = 0;
   // A hash of the moving databases' storage numbers, taken when the move began. A flush assigns a

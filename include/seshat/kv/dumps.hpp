@@ -555,7 +555,7 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
 
 // SESHAT.XRESTORE key part ...
 // Restores a stream from a backup. Each `part` is a serialized StreamItem, such as an entry or a
-// consumer group (backup/record.hpp). It is safe to send an item twice. This command exists because
+// consumer group (backup/record.hpp). It is safe to send a part twice. This command exists because
 // standard Redis commands can't restore a pending entry that was deleted from its stream.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream item. It counts towards the log entry's work limit.

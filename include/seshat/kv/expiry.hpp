@@ -195,7 +195,8 @@ namespace expiry_detail {
 // expiry time. No live key expires before that time, so at worst the next scan runs too early.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
-// Collects `expired_keys` from one part of the expiry index. Part 0 covers the database with the
+// Scans one part of the expiry index, and adds its expired keys to `expired_keys`. Part 0 covers
+// the database with the
 // storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
 inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
@@ -268,7 +269,8 @@ inline Lookup scan_index_part(std::size_t part_number, const OrderedMap& map,
 
 // Returns an operation that removes expired keys. `expired_keys` may need several log entries,
 // and `removal_entry_number` selects one of them, counting from 0. `storage_number_texts` is a
-// buffer that receives the keys' storage numbers. The operation's arguments point into
+// buffer that receives the storage numbers of the keys' databases. The operation's arguments point
+// into
 // `expired_keys` and `storage_number_texts`.
 [[nodiscard]] inline Operation make_removal_operation(
     const ExpiryScanResult& expired_keys, std::vector<std::string>& storage_number_texts,

@@ -189,7 +189,7 @@ struct PeerOptions {
   NodeId self;
   std::string listen_addr;                    // host:port
   std::map<NodeId, std::string> peer_addrs;   // the peers to dial at first, and their addresses
-  std::uint64_t handshake_timeout_ms = 5000;  // time limit of a handshake
+  std::uint64_t handshake_timeout_ms = 5000;  // also for snapshot offers and RPC requests
   // A stream that is silent for this long counts as broken.
   std::uint64_t liveness_timeout_ms = 3000;
   PeerQueueLimits limits;  // limits of each peer's send queue

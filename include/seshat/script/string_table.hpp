@@ -66,7 +66,7 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
       .string_buckets[hash & static_cast<std::uint32_t>(global_state.string_bucket_count - 1)];
 }
 
-// Allocates an object followed by `payload_bytes + terminator_bytes`. Raises a Lua error if memory
+// Allocates an object with room for a payload and a terminator. Raises a Lua error if memory
 // runs out.
 template <class Object>
 [[nodiscard]] Object& allocate_gc_object(lua_State* lua, std::uint8_t type,

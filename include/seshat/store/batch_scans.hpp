@@ -27,11 +27,11 @@
 namespace seshat {
 
 // Scans the rows in RocksDB merged with a batch's uncommitted changes.
-class WriteBatchScanner final : private OrderedMap {
+class StoreBatchScanner final : private OrderedMap {
  public:
   // Prepares scans that see `disk_rows` as if a batch's `changes` were applied to it. While this
   // object exists, `disk_rows` must not change, and `changes` must not be cleared.
-  WriteBatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
+  StoreBatchScanner(const OrderedMap& disk_rows, const RowTable& changes)
       : disk_rows_(disk_rows), batch_changes_(changes) {
     for (const RowTable::Row& row : changes) track_written_row(row);
   }

@@ -532,12 +532,12 @@ inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_column_fam
   if (entry) return *entry;
   GroupColumnFamilies& group_column_families = *(entry = std::make_unique<GroupColumnFamilies>());
   const auto make_options = [&](store_detail::ColumnFamilyIndex system_column_family,
-                                store_detail::ColumnFamilyIndex data_column_family) {
+                                store_detail::ColumnFamilyIndex shard_column_family) {
     if (store_detail::uses_builtin_column_families(id)) {
       return store_detail::make_column_family_options(
-          id == kSystemGroup ? system_column_family : data_column_family, options_, block_cache_);
+          id == kSystemGroup ? system_column_family : shard_column_family, options_, block_cache_);
     }
-    return store_detail::extra_shard_column_family_options(data_column_family, options_,
+    return store_detail::extra_shard_column_family_options(shard_column_family, options_,
                                                            block_cache_);
   };
   group_column_families.log_options =

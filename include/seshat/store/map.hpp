@@ -363,7 +363,7 @@ class StoreBatch final : public Batch {
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
     if (!flush_earlier_batches_ || !flush_earlier_batches_()) return Lookup::kFailed;
-    if (!scanner_) scanner_ = std::make_unique<WriteBatchScanner>(*disk_fallback_map_, changes_);
+    if (!scanner_) scanner_ = std::make_unique<StoreBatchScanner>(*disk_fallback_map_, changes_);
     return scanner_->scan(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
@@ -397,7 +397,7 @@ class StoreBatch final : public Batch {
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
   std::function<bool()> flush_earlier_batches_;
-  mutable std::unique_ptr<WriteBatchScanner> scanner_;  // created by the first scan
+  mutable std::unique_ptr<StoreBatchScanner> scanner_;  // created by the first scan
   // How many more bytes may be read. At 0, lookups return kNotInMemory.
   mutable std::uint64_t remaining_read_budget_bytes_;
   mutable rocksdb::Status last_read_error_;

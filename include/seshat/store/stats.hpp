@@ -28,8 +28,8 @@ struct StoreMeasurements {
   // Counters of RocksDB
   std::uint64_t compaction_count = 0;
   std::uint64_t write_stall_us = 0;  // how long writes had to wait for compactions
-  std::uint64_t skipped_dead_row_count =
-      0;  // deleted or overwritten rows that scans have stepped over
+  // Deleted or overwritten rows that scans have stepped over.
+  std::uint64_t skipped_dead_row_count = 0;
   std::uint64_t block_cache_hits = 0;
   std::uint64_t block_cache_misses = 0;
 };

@@ -112,7 +112,7 @@ TEST_CASE("the writer of an entry is known until its changes were reported", "[t
   CHECK_FALSE(tracked.did_client_write_log_entry(GroupId{1}, Index{5}, 7));
 }
 
-TEST_CASE("listen() returns whether all later changes will be reported", "[tracking]") {
+TEST_CASE("enabling returns whether all later changes will be reported", "[tracking]") {
   ChangedKeyReports reports;
   reports.begin_batch();
   CHECK_FALSE(reports.enable_and_confirm_reporting());

@@ -19,7 +19,7 @@ TEST_CASE("scans of a batch find the right rows, and pass deleted ones only once
     if (i % 5000 != 0) changes.find_or_add_tombstone(key).mark_deleted();
   }
   const tests::ScannedMap disk(before);
-  WriteBatchScanner scans(disk, changes);
+  StoreBatchScanner scans(disk, changes);
   std::uint64_t seed = 1;
   const auto any_key = [&] { return std::to_string(10'000 + splitmix64(seed) % 200 * 250); };
   for (int round = 0; round < 300; ++round) {

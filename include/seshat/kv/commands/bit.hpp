@@ -112,12 +112,12 @@ void for_each_bit_chunk(String& bitmap, BitRange range, Visit visit) {
 // writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp::Writer& reply,
                                                      std::int64_t field_width_bits = 0) {
-  const bool is_in_field_widths = field_width_bits > 0 && text.starts_with('#');
-  const auto number = resp::parse_integer(text.substr(is_in_field_widths ? 1 : 0));
+  const bool is_field_index = field_width_bits > 0 && text.starts_with('#');
+  const auto number = resp::parse_integer(text.substr(is_field_index ? 1 : 0));
   std::int64_t bit_offset = 0;
   const bool is_malformed =
       !number ||
-      __builtin_mul_overflow(*number, is_in_field_widths ? field_width_bits : 1, &bit_offset);
+      __builtin_mul_overflow(*number, is_field_index ? field_width_bits : 1, &bit_offset);
   constexpr auto kMaxStringBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
   if (!is_malformed && bit_offset >= 0 && bit_offset / 8 < kMaxStringBytes) {
     return static_cast<std::uint64_t>(bit_offset);

@@ -171,12 +171,13 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
   transaction.participating_shards.insert(
       {id, step->decision_shard == GroupId{} ? id : step->decision_shard});
   transaction.participating_shards.insert(step->other_shards.begin(), step->other_shards.end());
-  std::vector<std::string>& first_key = transaction.first_key_by_surviving_shard[id];
+  std::vector<std::string>& first_key_if_any = transaction.first_key_by_surviving_shard[id];
   const auto transaction_part = decode_transaction(Args(operation.arguments).subspan(1));
   if (!transaction_part || !read_write_set_of(operation).may_write) return;
   for (const auto& command : transaction_part->commands) {
     const std::vector<std::string_view> command_keys = kv::keys_of(command.args);
-    if (first_key.empty() && !command_keys.empty()) first_key.emplace_back(command_keys.front());
+    if (first_key_if_any.empty() && !command_keys.empty())
+      first_key_if_any.emplace_back(command_keys.front());
   }
 }
 

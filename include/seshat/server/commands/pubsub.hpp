@@ -52,7 +52,7 @@ inline std::int64_t subscription_count_for_reply(const Subscriber& subscriber,
   return static_cast<std::int64_t>(count);
 }
 
-// Writes the confirmation for subscribing to or unsubscribing from `channel_or_pattern`. That is
+// Writes the confirmation of a subscribe or unsubscribe command. `channel_or_pattern` is
 // nullopt if the client unsubscribes from everything but has no subscriptions.
 inline void write_subscription_reply(const LocalCall& call, SubscriptionKind kind,
                                      std::optional<std::string_view> channel_or_pattern) {

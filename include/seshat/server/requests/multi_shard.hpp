@@ -176,7 +176,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
   // The keys that each shard owned when it executed this write.
-  std::map<GroupId, KeySet> written_keys_by_shard_;
+  std::map<GroupId, KeySet> owned_keys_by_written_shard_;
   std::size_t pending_sub_request_count_ = 0;
   std::size_t total_shard_reply_bytes_ = 0;
   SlotOrDatabase scan_range_end_slot_ =
@@ -259,9 +259,10 @@ inline void MultiShardRequest::run_sub_requests() {
 inline std::vector<GroupId> MultiShardRequest::groups_left_to_run() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
-    return written_keys_by_shard_.contains(group) &&
+    return owned_keys_by_written_shard_.contains(group) &&
            (command->has_flag(kScripting) ||
-            (routing().find_group(group)->owned_keys() - written_keys_by_shard_.at(group)).empty());
+            (routing().find_group(group)->owned_keys() - owned_keys_by_written_shard_.at(group))
+                .empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -343,7 +344,7 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 inline void MultiShardRequest::record_shard_reply(SubRequest& sub_request,
                                                   std::string shard_reply) {
   if (command->is_write() && !shard_reply.starts_with('-'))
-    written_keys_by_shard_[sub_request.group] = sub_request.owned_keys;
+    owned_keys_by_written_shard_[sub_request.group] = sub_request.owned_keys;
   total_shard_reply_bytes_ += shard_reply.size();
   if (total_shard_reply_bytes_ <= requests.host.max_reply_bytes()) {
     sub_request.reply = std::move(shard_reply);
@@ -387,7 +388,8 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_sub_reque
   if (worst_sub_request.refusal == Refusal::kNotLeader &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
-  refuse(written_keys_by_shard_.empty() ? *worst_sub_request.refusal : Refusal::kOutcomeUnknown);
+  refuse(owned_keys_by_written_shard_.empty() ? *worst_sub_request.refusal
+                                              : Refusal::kOutcomeUnknown);
 }
 
 // Continues a read such as MGET after all shards have replied. The read has two rounds:
@@ -433,9 +435,9 @@ inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
     clamp_scan_to_slot_range();
   if (command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
       SplitCommand::is_library_not_found_reply(reply) &&
-      (!requests.should_forward() || !written_keys_by_shard_.empty()))
+      (!requests.should_forward() || !owned_keys_by_written_shard_.empty()))
     reply = "+OK\r\n";
-  if (reply.starts_with('-') && !written_keys_by_shard_.empty())
+  if (reply.starts_with('-') && !owned_keys_by_written_shard_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();

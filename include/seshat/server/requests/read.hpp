@@ -705,7 +705,7 @@ inline Budget ReadRequest::disk_read_budget(DiskReadKind read_kind) const {
 // Executes the read on the store's thread pool. The read is repeated in these cases:
 //  - A large collection kept changing during the read. The next attempt uses a snapshot.
 //  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this,
-//    `seqlock_version` is compared before and after the read. Scans need no such check.
+//    `seqlock_version` is read before and checked after the read. Scans need no such check.
 //  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   if (replica_generation() == 0) return read_remotely();

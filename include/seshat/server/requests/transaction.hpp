@@ -101,7 +101,8 @@ class TransactionRequest final : public ReplicatedRequest {
           {*queued_command, arguments, requests.session, requests.host.control(), unused_reply});
     }
   }
-  // Builds the reply of EXEC. `key_command_replies` comes from the commands that access keys. Local
+  // Builds the reply of EXEC. `key_command_replies` holds the replies of the commands that access
+  // keys. Local
   // commands, such as PING, run now.
   void build_exec_reply(std::string_view key_command_replies) {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.

@@ -181,7 +181,7 @@ class WalFiles {
   [[nodiscard]] std::string segment_path(std::uint32_t timeline, Lsn position) const {
     return wal_subdirectory_ + segment_file_name(timeline, position);
   }
-  // Returns `size_bytes` from `offset` in the file at `relative_path`, or "" if they can't be read.
+  // Reads `size_bytes` bytes at `offset` of the file at `relative_path`. Returns "" on failure.
   [[nodiscard]] std::string read_file_range(const std::string& relative_path, Lsn offset,
                                             std::size_t size_bytes) const {
     const FileHandle file = base_directory_.open_file(relative_path, O_RDONLY);

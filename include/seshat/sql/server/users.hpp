@@ -60,7 +60,8 @@ class UserAdministration {
                                                    const std::string& group, bool is_member);
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
   [[nodiscard]] Result<std::string> set_user_locked(const std::string& name, bool is_locked);
-  // Removes the user `name`, and the roles that this user has created.
+  // Removes the user `name`, and the roles that this user has created. `is_forced` also drops their
+  // data.
   [[nodiscard]] Result<std::string> remove_user(const std::string& name, bool is_forced);
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
