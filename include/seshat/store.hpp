@@ -531,8 +531,8 @@ class Store final : public Storage {
     for (Group& group : groups_) {
       if (status.ok()) status = write_behind_flusher_.flush_on_this_thread(database_, group);
     }
-    std::vector<std::shared_ptr<const DataGeneration>>
-        pinned_generations;  // keeps column families alive
+    // Keeps the column families alive.
+    std::vector<std::shared_ptr<const DataGeneration>> pinned_generations;
     if (status.ok())
       status = db().Flush(rocksdb::FlushOptions(),
                           all_column_families(database_, groups_, pinned_generations));
@@ -706,8 +706,8 @@ inline Store::~Store() {
   stop();
   if (database_.is_open() && !has_failed() && event_dispatcher_.has_started()) flush_at_shutdown();
   compactor_.cancel_and_join();
-  work_queue_
-      .drop_queued_snapshot_installs();  // the next start deletes snapshots that were not installed
+  // The next start deletes snapshots that were not installed.
+  work_queue_.drop_queued_snapshot_installs();
   groups_.close();
   database_.close();  // RocksDB's threads may report failures until this returns
 }

@@ -174,8 +174,8 @@ class EventStreams {
   // libmicrohttpd calls this when it can send more.
   static ssize_t on_stream_read(void* opaque_stream, std::uint64_t /*position*/, char* out,
                                 std::size_t size) {
-    constexpr std::string_view kReconnectDelayField =
-        "retry: 1000\n\n";  // browsers reconnect after 1 s
+    // Browsers reconnect after 1 s.
+    constexpr std::string_view kReconnectDelayField = "retry: 1000\n\n";
     auto& event_stream = *static_cast<Stream*>(opaque_stream);
     event_stream.deadline = Clock::now() + kStallTimeout;
     if (!std::exchange(event_stream.has_sent_reconnect_delay, true)) {

@@ -743,8 +743,8 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   }
   if (!is_read) {
     const Index index = host_.propose_forwarded_write(request.group, request.operation, incoming);
-    const auto found =
-        incoming_writes_.find(request_key);  // not found if the write was already answered
+    // The write is not found if it was already answered.
+    const auto found = incoming_writes_.find(request_key);
     if (found != incoming_writes_.end()) found->second->index = index;
     return;
   }

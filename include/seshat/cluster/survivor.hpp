@@ -92,8 +92,8 @@ struct RecoveryPlan {
   // metadata does not change.
   std::string sql_metadata;
   RecoveryLosses losses;
-  std::vector<GroupId>
-      shards_behind_shard_map;  // shards that missed the end of a key move between shards
+  // The shards that missed the end of a key move between shards.
+  std::vector<GroupId> shards_behind_shard_map;
 };
 
 // Returns the newest shard map in the rows or in the log of the system group.

@@ -50,8 +50,8 @@ struct Credentials {
 
 // Everything that a node needs to start.
 struct Settings {
-  ConfigLoadResult
-      config_result;  // the parsed configuration and its problems, including bad credentials
+  // The parsed configuration and its problems, including bad credentials.
+  ConfigLoadResult config_result;
   Credentials credentials;
 };
 // Validates the file at `path`, and returns an error that says what is wrong with it.

@@ -37,8 +37,8 @@ namespace seshat::config {
 struct RuleViolation {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
-  std::string
-      setting_path;  // path of the setting to change, such as "cluster.initial_members[2].addr"
+  // The path of the setting to change, such as "cluster.initial_members[2].addr".
+  std::string setting_path;
   // The other setting that the rule involves, if any. The rule is not reported if either setting
   // could not be parsed.
   std::string related_setting_path;

@@ -792,8 +792,8 @@ enum class AdminAction : std::uint8_t {
   kMove = 7,            // move `keys` to `shard`, or to a new shard if `shard` is 0
   kCancelMoves = 8,
   kCompact = 9,  // free the disk space of deleted data on the local node; never sent to a peer
-  kRecordBackup =
-      10,  // since 1.1: record that the backup taken at `backup_taken_at_ms` is complete
+  // Since 1.1: record that the backup taken at `backup_taken_at_ms` is complete.
+  kRecordBackup = 10,
 };
 
 // A request to administer the cluster, for example to remove a node or to reshard.

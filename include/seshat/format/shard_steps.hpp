@@ -54,8 +54,8 @@ struct MoveStep {
   // A shard map epoch: ShardMap::key_scope_epoch in a kSend step, and ShardMap::routing_epoch in a
   // kFinish step.
   std::uint64_t routing_epoch = 0;
-  GroupId target_shard =
-      {};  // the target shard; set in kReceive steps and, since 1.1, in kFinish steps
+  // The target shard; set in kReceive steps and, since 1.1, in kFinish steps.
+  GroupId target_shard = {};
   bool is_target_shard_new =
       false;                  // in a kReceive step: the target adopts the source's Lua functions
   std::string rows = {};      // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
@@ -100,8 +100,8 @@ struct Ownership {
   // A hash of the moving databases' storage numbers, taken when the move began. A flush assigns a
   // new storage number, so a different hash shows that a database was flushed during the move.
   std::uint64_t storage_numbers_hash = 0;
-  std::vector<KeyCount>
-      moved_key_counts;  // number of keys that have reached the target shard, by database
+  // The number of keys that have reached the target shard, by database.
+  std::vector<KeyCount> moved_key_counts;
 
   // The remaining fields were added in release 1.1.
   std::optional<KeySet> ever_received_keys;  // all keys that have ever moved to this shard

@@ -180,8 +180,8 @@ struct KeyWakeup {
 
 // The keys that have gained elements. Blocked clients may be waiting for these keys.
 struct ReadyKeys {
-  using DatabaseAndKey =
-      std::pair<std::uint32_t, std::string>;  // the database index and the key name
+  // The database index and the key name.
+  using DatabaseAndKey = std::pair<std::uint32_t, std::string>;
 
   std::map<DatabaseAndKey, KeyWakeup> keys;
   // Whether all keys must be treated as changed, as after SWAPDB or the installation of a snapshot.

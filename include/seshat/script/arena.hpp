@@ -182,8 +182,8 @@ class Arena {
     }
     const std::size_t block_bytes = size_class_bytes(size_class);
     if (allocator_state().chunk_end - allocator_state().chunk_free_begin < block_bytes) {
-      const Offset chunk =
-          allocate_large(kSmallBlockChunkBytes);  // the rest of the old chunk is wasted
+      // The rest of the old chunk is wasted.
+      const Offset chunk = allocate_large(kSmallBlockChunkBytes);
       if (chunk == 0) return 0;
       allocator_state().chunk_free_begin = chunk;
       allocator_state().chunk_end = static_cast<Offset>(chunk + kSmallBlockChunkBytes);

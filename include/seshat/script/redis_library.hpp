@@ -68,8 +68,8 @@ struct CommandArguments {
     strings.reserve(static_cast<std::size_t>(argument_count));
     for (int i = 1; i <= argument_count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
-        formatted_numbers.reserve(
-            static_cast<std::size_t>(argument_count));  // keeps the views in `strings` valid
+        // Reserve the space first, so that the views in `strings` stay valid.
+        formatted_numbers.reserve(static_cast<std::size_t>(argument_count));
         charge_steps(lua, kStepsPerFormattedNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
         strings.push_back(formatted_numbers.emplace_back(

@@ -273,8 +273,8 @@ template <class ChainNode>
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
 struct HashChainStats {
-  static constexpr std::size_t kMaxCountedChainLength =
-      200;  // chain length at which counting stops
+  // The chain length at which counting stops.
+  static constexpr std::size_t kMaxCountedChainLength = 200;
   std::size_t longest_chain_length = 0;
   std::size_t total_bucket_count = 0;  // total number of buckets in all tables
 };

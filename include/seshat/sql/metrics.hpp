@@ -28,8 +28,8 @@ struct Metrics {
   std::uint64_t retained_wal_bytes = 0;
   std::uint64_t replay_lag_bytes = 0;
   std::uint64_t connection_count = 0;
-  std::uint64_t postgres_failure_count =
-      0;  // PostgreSQL failures and failed attempts to copy the database
+  // Counts PostgreSQL failures and failed attempts to copy the database.
+  std::uint64_t postgres_failure_count = 0;
   // The number of SQL transactions whose Redis commands have not run yet.
   std::uint64_t outbox_pending_transaction_count = 0;
   std::uint64_t outbox_executed_command_count = 0;

@@ -58,8 +58,8 @@ class StoreHousekeeping {
   // Flushes all memtables, which frees their memory and the WAL's disk space. Then frees the disk
   // space of deleted log entries. Blocks on the disk. Any thread may call this function.
   void flush_and_reclaim_space() {
-    std::vector<std::shared_ptr<const DataGeneration>>
-        pinned_generations;  // keeps column families alive
+    // Keeps the column families alive.
+    std::vector<std::shared_ptr<const DataGeneration>> pinned_generations;
     database_.try_flush_memtables(all_column_families(database_, groups_, pinned_generations));
     for (StoreGroup& group : groups_) group.reclaim_log_space();
     release_free_memory();

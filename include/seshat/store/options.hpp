@@ -275,8 +275,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   table_options.cache_index_and_filter_blocks_with_high_priority = true;
   table_options.pin_l0_filter_and_index_blocks_in_cache = true;
   if (column_family == kFirstShardData) {
-    column_family_options.disable_auto_compactions =
-        true;  // StoreCompactor runs the compactions instead
+    // StoreCompactor runs the compactions, not RocksDB.
+    column_family_options.disable_auto_compactions = true;
     // Level 0 is rewritten soon, so compressing it does not pay.
     column_family_options.compression_per_level = {rocksdb::kNoCompression,
                                                    column_family_options.compression};

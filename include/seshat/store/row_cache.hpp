@@ -145,8 +145,8 @@ class CompactRowTable {
     }
   }
 
-  std::vector<EncodedRow>
-      buckets_;  // a hash table with open addressing; its size is a power of two
+  // A hash table with open addressing; its size is a power of two.
+  std::vector<EncodedRow> buckets_;
   // One byte of the key's hash for each element of `buckets_`. Comparing this byte first avoids
   // most key comparisons.
   std::vector<std::uint8_t> hash_tags_;

@@ -197,8 +197,8 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
     has_only_libraries = input->read_byte() == backup::kRdbFunctionLibraryOpcode;
     if (!has_only_libraries) break;
     input->read_string(library_sources.emplace_back());
-    decoded_bytes +=
-        sizeof(std::string) + library_sources.back().size();  // even empty strings take memory
+    // Even empty strings take memory.
+    decoded_bytes += sizeof(std::string) + library_sources.back().size();
   }
   (void)call.try_charge_work_since_version(ClusterVersion::k1_1, input->used_work_units());
   if (input->used_work_units() > max_work_units) return std::nullopt;

@@ -140,8 +140,8 @@ inline bool copy_key_if_exists(Keyspace& keyspace, std::string_view source_key,
     const std::uint64_t min_written_bytes_after_copy =
         keyspace.written_bytes() + paged_string.size();
     data = paged_string.copy_pages_to(keyspace.rows(), keyspace.new_collection_id(target_key));
-    keyspace.raise_written_bytes_to(
-        min_written_bytes_after_copy);  // count the string's full size as written
+    // Count the string's full size as written.
+    keyspace.raise_written_bytes_to(min_written_bytes_after_copy);
     if (paged_string.read_status() != Lookup::kFound) keyspace.mark_read_failed();
   } else if (tree_header) {
     if (copy_pages(keyspace.rows(), *tree_header, keyspace.new_collection_id(target_key)) !=

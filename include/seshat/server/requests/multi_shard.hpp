@@ -179,8 +179,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   std::map<GroupId, KeySet> owned_keys_by_written_shard_;
   std::size_t pending_sub_request_count_ = 0;
   std::size_t total_shard_reply_bytes_ = 0;
-  SlotOrDatabase scan_range_end_slot_ =
-      kSlotCount;  // first slot after the range that SCAN is reading
+  // The first slot after the range that SCAN is reading.
+  SlotOrDatabase scan_range_end_slot_ = kSlotCount;
 };
 
 // =================================================================================================

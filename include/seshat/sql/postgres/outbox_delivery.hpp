@@ -142,8 +142,8 @@ class OutboxDelivery {
   struct ShardDelivery {
     std::deque<QueuedRowGroup> queue;
     std::uint64_t batch_number = 0;  // number of the current batch
-    std::map<std::uint64_t, ClaimedRow>
-        batch_rows_by_position;  // rows of the current batch, by position
+    // The rows of the current batch.
+    std::map<std::uint64_t, ClaimedRow> batch_rows_by_position;
     // Rows of `batch_rows_by_position` that have not run yet.
     std::deque<std::uint64_t> unexecuted_positions;
     std::size_t rows_per_request = kMaxBatchRows;
