@@ -76,7 +76,7 @@ class Writer final : public RecordSink {
   std::string unwritten_info_text_;  // contents of the INFO block; empty once the block is written
   std::string unwritten_records_;    // encoded records that don't fill a block yet
   std::string block_buffer_;         // reusable buffer for one compressed block
-  std::uint32_t checksum_ = 0;
+  std::uint32_t running_checksum_ = 0;
   std::uint64_t record_count_ = 0;
   bool has_written_header_ = false;
 };
@@ -155,7 +155,7 @@ class Reader final : public RecordSource {
   std::string decompressed_records_;  // decompressed contents of DATA blocks
   std::size_t parsed_bytes_ = 0;      // bytes of `decompressed_records_` that were already parsed
   std::string block_buffer_;
-  std::uint32_t checksum_ = 0;
+  std::uint32_t running_checksum_ = 0;
   std::uint64_t record_count_ = 0;
   std::uint64_t bytes_read_ = 0;
   bool has_read_end_block_ = false;
@@ -256,7 +256,7 @@ inline Result<void> Writer::write_block(std::string_view tag, std::string_view c
   if (!std::exchange(has_written_header_, true)) {
     const std::string_view file_header =
         tag == detail::kSqlBlockTag ? detail::kFileHeaderWithSql : detail::kFileHeader;
-    checksum_ = crc32c(file_header);
+    running_checksum_ = crc32c(file_header);
     if (Result<void> write_result = write_callback_(file_header); !write_result)
       return write_result;
   }
@@ -279,9 +279,9 @@ inline Result<void> Writer::write_block(std::string_view tag, std::string_view c
   std::string block_header(tag);
   append_little_endian(block_header, contents.size(), 4);
   append_little_endian(block_header, compressed_bytes, 4);
-  checksum_ = crc32c(std::string_view(block_buffer_).substr(detail::kBlockHeaderBytes),
-                     crc32c(block_header, checksum_));
-  append_little_endian(block_header, checksum_, 4);
+  running_checksum_ = crc32c(std::string_view(block_buffer_).substr(detail::kBlockHeaderBytes),
+                             crc32c(block_header, running_checksum_));
+  append_little_endian(block_header, running_checksum_, 4);
   block_buffer_.replace(0, block_header.size(), block_header);
   return write_callback_(block_buffer_);
 }
@@ -339,7 +339,7 @@ inline Result<void> Reader::read_header() {
         "the backup has a format that this version of seshat does not know: use the version "
         "that made it, or a newer one"};
   }
-  checksum_ = crc32c(block_buffer_);
+  running_checksum_ = crc32c(block_buffer_);
   Result<void> result;
   while (result && !has_read_info_block_) result = read_block();
   return result;
@@ -358,10 +358,10 @@ inline Result<void> Reader::read_block() {
       compressed_bytes > ZSTD_compressBound(kBlockSizeBytes)) {
     return corruption_error("a block has an impossible size");
   }
-  checksum_ = crc32c(std::string_view(block_buffer_).substr(0, 12), checksum_);
+  running_checksum_ = crc32c(std::string_view(block_buffer_).substr(0, 12), running_checksum_);
   if (Result<void> result = fill_block_buffer(compressed_bytes); !result) return result;
-  checksum_ = crc32c(block_buffer_, checksum_);
-  if (checksum_ != stored_checksum) return corruption_error("a checksum is wrong");
+  running_checksum_ = crc32c(block_buffer_, running_checksum_);
+  if (running_checksum_ != stored_checksum) return corruption_error("a checksum is wrong");
   if (has_read_info_block_ == (tag == detail::kInfoBlockTag || tag == detail::kSqlBlockTag))
     return corruption_error("its blocks are in the wrong order");
   if (tag == detail::kDataBlockTag)

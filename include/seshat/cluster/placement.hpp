@@ -334,8 +334,8 @@ class Placement {
   [[nodiscard]] std::set<GroupId> unusable_empty_shards() const;
   void update_placement(ShardMap& map, const OperatorOverrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
-  [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
-                                                std::size_t min_host_count) const;
+  [[nodiscard]] ReplicaHosts without_dead_hosts_if_safe(const ReplicaHosts& hosts,
+                                                        std::size_t min_host_count) const;
   [[nodiscard]] KeyMoveStatus key_move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
@@ -442,7 +442,7 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
   for (const NodeId node : leaving_nodes) {
     if (hosts.size() > 1 && hosts.erase(node) != 0) map.leaving_nodes.push_back(node);
   }
-  place_replicas(map, without_dead_hosts(hosts, map.replication_factor));
+  place_replicas(map, without_dead_hosts_if_safe(hosts, map.replication_factor));
   for (GroupInfo& shard : map.shards) {
     const auto requested_leader = overrides.requested_leaders.find(shard.id);
     if (requested_leader == overrides.requested_leaders.end() ||
@@ -496,8 +496,8 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 // Returns `hosts` without the nodes that have been unreachable for `replace_unreachable_after_ms`.
 // Those nodes stay cluster members, and get new replicas when they return. Returns all hosts if a
 // shard with keys has no leader, or if fewer than `min_host_count` hosts are usable.
-inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
-                                                  std::size_t min_host_count) const {
+inline ReplicaHosts Placement::without_dead_hosts_if_safe(const ReplicaHosts& hosts,
+                                                          std::size_t min_host_count) const {
   const auto has_leader_or_is_empty = [this](const ShardState& shard) {
     return leader(shard.id()) != NodeId{} || is_empty_and_leaderless(shard);
   };

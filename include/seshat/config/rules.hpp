@@ -124,7 +124,7 @@ class ConfigValidator {
     for (const RatioRule& rule : kRatioRules) check_ratio_rule(rule);
     check_profile_overrides();
     check_join_settings();
-    check_peer_address();
+    check_internal_address();
     warn_if_no_client_password();
     check_http_address();
     check_sql_settings();
@@ -294,7 +294,7 @@ class ConfigValidator {
     }
   }
 
-  void check_peer_address() {
+  void check_internal_address() {
     const auto client_address = split_host_port(config_.node.client_addr);
     const auto peer_address = split_host_port(config_.node.internal_addr);
     if (!peer_address) {

@@ -229,9 +229,9 @@ class Arena {
   // Frees a large block. Merges it with adjacent free blocks and with the unused end of the arena.
   void deallocate_large(Offset block, std::size_t size) {
     Offset* free_list_link = &allocator_state().large_free_list_head;
-    Offset* link_to_previous = nullptr;
+    Offset* link_to_preceding_block = nullptr;
     while (*free_list_link != 0 && *free_list_link < block) {
-      link_to_previous = free_list_link;
+      link_to_preceding_block = free_list_link;
       free_list_link = &free_block_at(*free_list_link).next;
     }
     Offset next = *free_list_link;
@@ -239,11 +239,11 @@ class Arena {
       size += free_block_at(next).size;
       next = free_block_at(next).next;
     }
-    if (link_to_previous != nullptr &&
-        *link_to_previous + free_block_at(*link_to_previous).size == block) {
-      block = *link_to_previous;
+    if (link_to_preceding_block != nullptr &&
+        *link_to_preceding_block + free_block_at(*link_to_preceding_block).size == block) {
+      block = *link_to_preceding_block;
       size += free_block_at(block).size;
-      free_list_link = link_to_previous;
+      free_list_link = link_to_preceding_block;
     }
     if (next == 0 && block + size == allocator_state().used_end) {
       allocator_state().used_end = block;

@@ -352,9 +352,9 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
   const DoubleDouble asin_argument_squared = two_sum(1, -magnitude) * DoubleDouble{0.5, 0};
-  const DoubleDouble half_acos =
+  const DoubleDouble reduced_asin =
       asin_near_0(double_double_sqrt(asin_argument_squared), asin_argument_squared);
-  return std::copysign((kHalfPi - half_acos - half_acos).to_double(), x);
+  return std::copysign((kHalfPi - reduced_asin - reduced_asin).to_double(), x);
 }
 
 [[nodiscard]] inline double acos(double x) {

@@ -80,9 +80,9 @@ namespace seshat {
 }
 
 // Supplies the node's HTTP endpoint with metrics, and with events as they happen.
-class LiveEventPublisher final : private EventSink {
+class MetricsAndEventPublisher final : private EventSink {
  public:
-  // The parts of the server that LiveEventPublisher uses.
+  // The parts of the server that MetricsAndEventPublisher uses.
   struct Dependencies {
     HttpEndpoint& endpoint;
     LocalNode& node;
@@ -93,9 +93,10 @@ class LiveEventPublisher final : private EventSink {
     // Returns the metrics of the SQL server, or nullopt if sql.enabled is off.
     std::function<std::optional<sql::Metrics>()> get_sql_metrics;
   };
-  explicit LiveEventPublisher(Dependencies dependencies) : dependencies_(std::move(dependencies)) {}
-  LiveEventPublisher(const LiveEventPublisher&) = delete;
-  LiveEventPublisher& operator=(const LiveEventPublisher&) = delete;
+  explicit MetricsAndEventPublisher(Dependencies dependencies)
+      : dependencies_(std::move(dependencies)) {}
+  MetricsAndEventPublisher(const MetricsAndEventPublisher&) = delete;
+  MetricsAndEventPublisher& operator=(const MetricsAndEventPublisher&) = delete;
 
   // Starts or stops producing events. `has_listeners` says whether any HTTP client reads them.
   void set_enabled(bool has_listeners, std::uint64_t now_ms) {

@@ -345,8 +345,8 @@ class RedisServer final : public Server,
   std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_endpoint_;  // null if the node serves no HTTP
   std::string http_addr_;  // address at which browsers reach http_endpoint_, or empty
-  // Nullopt if the node does not serve HTTP.
-  std::optional<LiveEventPublisher> live_event_publisher_;
+  // Supplies http_endpoint_ with metrics and live events. Nullopt if the node does not serve HTTP.
+  std::optional<MetricsAndEventPublisher> metrics_and_event_publisher_;
 
   std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
   std::uint64_t started_at_ms_ = 0;
@@ -446,7 +446,7 @@ inline Result<void> RedisServer::open_http() {
     loop_.post([this] { http_endpoint_->publish_metrics(collect_metrics()); });
   };
   options.set_events_enabled = [this](bool enabled) {
-    loop_.post([this, enabled] { live_event_publisher_->set_enabled(enabled, now_ms()); });
+    loop_.post([this, enabled] { metrics_and_event_publisher_->set_enabled(enabled, now_ms()); });
   };
   Result<BoundHttpEndpoint> bound_endpoint =
       open_http_port(startup_config_, loop_.io_context(), std::move(options), logger_);
@@ -470,7 +470,7 @@ inline Result<void> RedisServer::start_services() {
   node_->set_remote_read_handler(&clients_->remote_read_handler());
   apply_startup_settings(startup_config_.client, logger_);
   if (http_endpoint_) {
-    live_event_publisher_.emplace(LiveEventPublisher::Dependencies{
+    metrics_and_event_publisher_.emplace(MetricsAndEventPublisher::Dependencies{
         *http_endpoint_, *node_, stats, *clients_, NodeId{startup_config_.node.id},
         startup_config_.admin.page_addr,
         [this] { return sql_server_ ? std::optional(sql_server_->metrics()) : std::nullopt; }});
@@ -593,7 +593,7 @@ inline void RedisServer::tick() {
   if (node_->status_view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
     disconnect_blocked_and_subscribed_clients();
   if (is_shutting_down) tick_shutdown();
-  if (live_event_publisher_) live_event_publisher_->tick(now_ms());
+  if (metrics_and_event_publisher_) metrics_and_event_publisher_->tick(now_ms());
   ensure_accepting_clients();
 }
 
@@ -691,7 +691,7 @@ inline void RedisServer::begin_shutdown() {
   logger_.info("stopping");
   if (settings_reloader_) systemd::notify_stopping();
   is_shutting_down = true;
-  if (live_event_publisher_) live_event_publisher_->write_stop_event();
+  if (metrics_and_event_publisher_) metrics_and_event_publisher_->write_stop_event();
   shutdown_deadline_ms_ = read_clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored_error;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
