@@ -825,8 +825,8 @@ struct InitialMemberReport {
   NodeId id;
   std::uint64_t incarnation = 0;
   std::uint64_t settings_hash = 0;  // hash of the settings initial_members and shards
-  bool awaits_bootstrap_or_join =
-      false;                          // the node is empty, and has not created or joined a cluster
+  // The node is empty, and has not created or joined a cluster.
+  bool awaits_bootstrap_or_join = false;
   bool knows_cluster_exists = false;  // the node is in a cluster, or knows that one exists
   // The data directory id of each initial member. Empty until the nodes agree to form a cluster.
   std::map<NodeId, std::uint64_t> initial_member_incarnations = {};

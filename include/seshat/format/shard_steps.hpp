@@ -56,10 +56,10 @@ struct MoveStep {
   std::uint64_t routing_epoch = 0;
   // The target shard; set in kReceive steps and, since 1.1, in kFinish steps.
   GroupId target_shard = {};
-  bool is_target_shard_new =
-      false;                  // in a kReceive step: the target adopts the source's Lua functions
-  std::string rows = {};      // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
-  std::uint64_t time_ms = 0;  // in a kComplete step: the clock of the source shard
+  // In a kReceive step: the target adopts the source's Lua functions.
+  bool is_target_shard_new = false;
+  std::string rows = {};           // the rows of a kRows or kPurge step (kv/shards/moved_rows.hpp)
+  std::uint64_t time_ms = 0;       // in a kComplete step: the clock of the source shard
   bool is_move_committed = false;  // in a kFinish step: whether the move succeeded
   // The target shard's key counts; set in the source's kFinish.
   std::vector<KeyCount> moved_key_counts = {};
@@ -140,8 +140,8 @@ struct CommitStep {
   // not part of a client's transaction; it locks the whole shard for a backup.
   GroupId decision_shard = {};
   std::vector<GroupId> other_shards = {};  // in a kCommit step: the other participating shards
-  bool only_if_keys_absent =
-      false;                  // the transaction requires that none of its keys exist (MSETNX)
+  // The transaction requires that none of its keys exist (MSETNX).
+  bool only_if_keys_absent = false;
   bool is_committed = false;  // in a kFinish step: true to commit, false to abort
   // Finished transactions. The shard no longer needs to remember whether they committed.
   std::vector<TransactionId> transactions_to_forget = {};

@@ -146,8 +146,8 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 struct DeadBytesEstimate {
   std::uint64_t table_bytes = 0;  // total size of all table files, including `dead_bytes`
   std::uint64_t dead_bytes = 0;
-  std::uint64_t unsampled_table_bytes =
-      0;                              // size of the tables from Seshat 1.0, which have no samples
+  // The size of the tables from Seshat 1.0, which have no samples.
+  std::uint64_t unsampled_table_bytes = 0;
   std::uint64_t tombstone_count = 0;  // exact count, over all tables and the active memtable
 };
 
