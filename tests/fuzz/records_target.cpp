@@ -49,7 +49,7 @@ void check_value(std::string_view, const raft::HardState&) {}
 void check_value(std::string_view, const AppliedState&) {}
 void check_value(std::string_view, const NodeIdentity&) {}
 void check_value(std::string_view bytes, const StoredValue& value) {
-  check(value.type <= ValueType::kStream, "a value of no type");
+  check(value.type <= ValueType::kPagedString, "a value of no type");
   check_view(bytes, value.data);
 }
 void check_value(std::string_view, const ClusterMembership& membership) {
