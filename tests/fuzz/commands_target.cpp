@@ -40,7 +40,8 @@ struct Options {
         cold_memory((c & 2) != 0),
         refusals((c & 4) != 0),
         many_shards((c & 8) != 0),
-        tight((c & 16) != 0) {}
+        tight((c & 16) != 0),
+        cluster_version((c & 32) != 0 ? ClusterVersion::k1_0 : ClusterVersion::kNewest) {}
   [[nodiscard]] bool harmless() const { return !refusals && !many_shards && !tight; }
 
   bool lease_comes_and_goes;
@@ -48,6 +49,7 @@ struct Options {
   bool refusals;     // before something is in the log, and after
   bool many_shards;
   bool tight;  // small limits, and now and then a full disk
+  ClusterVersion cluster_version;
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -96,6 +98,7 @@ class Node final : public tests::FakeStore {
     static const RoutingTable kThree(initial_shard_map(3));
     return options_.many_shards ? kThree : FakeStore::routing_table();
   }
+  [[nodiscard]] ClusterVersion cluster_version() const override { return options_.cluster_version; }
   [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
     return options_.many_shards && !client_follows_redirects;
   }
@@ -105,6 +108,7 @@ class Node final : public tests::FakeStore {
       return {};
     }
     operation.time_ms = time_ms_ += chance_.below(3);
+    operation.cluster_version = options_.cluster_version;
     Group& group = groups_[id];
     const Index index{group.log.size() + 1};
     group.log.push_back({Term{1}, index, raft::EntryType::kNormal,
@@ -496,18 +500,31 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
   const Result<AppliedState> state = fresh.load_state(group.map);
   check(static_cast<bool>(state), "the state can't be read");
   // The rows of databases that were emptied may remain.
-  const auto rows = [&](char prefix) {
-    return static_cast<std::size_t>(std::ranges::count_if(group.map.bytes, [&](const auto& row) {
-      const char kind = row.first[0];
-      if (kind != prefix && kind != prefix + 1) return false;
-      const auto place = parse_value_row_key(
-          prefix == kExpiryRowPrefix ? expiry_to_value_row_key(row.first) : row.first);
-      return place && state->databases.find_by_storage_number(place->storage_number);
-    }));
+  const auto is_in_a_database = [&](std::string_view value_row_key) {
+    const auto place = parse_value_row_key(value_row_key);
+    return place && state->databases.find_by_storage_number(place->storage_number);
   };
-  check(state->key_count == rows(kValueRowPrefix), "the count of keys is wrong");
-  check(state->expiring_key_count == rows(kExpiryRowPrefix), "the index of what expires is wrong");
-  return rows(kValueRowPrefix);
+  std::size_t key_count = 0;
+  std::size_t expiring_key_count = 0;
+  std::size_t indexed_key_count = 0;  // includes hashes in which only fields expire
+  std::size_t expiry_row_count = 0;
+  for (const auto& [row_key, row] : group.map.bytes) {
+    const char prefix = row_key[0];
+    if (prefix == kExpiryRowPrefix || prefix == kDatabaseExpiryRowPrefix) {
+      if (is_in_a_database(expiry_to_value_row_key(row_key))) ++expiry_row_count;
+    } else if ((prefix == kValueRowPrefix || prefix == kDatabaseValueRowPrefix) &&
+               is_in_a_database(row_key)) {
+      const Result<StoredValue> value = codec::decode_stored_value(row);
+      check(static_cast<bool>(value), "a value can't be read");
+      ++key_count;
+      if (value->expires_at_ms) ++expiring_key_count;
+      if (has_expiry(*value)) ++indexed_key_count;
+    }
+  }
+  check(state->key_count == key_count, "the count of keys is wrong");
+  check(state->expiring_key_count == expiring_key_count, "the count of keys that expire is wrong");
+  check(expiry_row_count == indexed_key_count, "the index of what expires is wrong");
+  return key_count;
 }
 
 }  // namespace
