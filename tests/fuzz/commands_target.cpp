@@ -493,7 +493,9 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
   for (const raft::Entry& entry : group.log) check_limits(entry, limits);
   Group other;
   other.log = group.log;
-  if (!other.log.empty()) (void)other.apply(other.log.size());
+  // A batch ends early after an entry that takes much work.
+  while (other.outcomes.size() < other.log.size())
+    (void)other.apply(other.log.size() - other.outcomes.size());
   check(other.map.bytes == group.map.bytes && other.outcomes == group.outcomes,
         "two replicas differ");
   KeyValueStateMachine fresh;
