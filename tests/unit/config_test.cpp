@@ -423,7 +423,8 @@ TEST_CASE("a file that is not TOML is refused with the line") {
 }
 
 TEST_CASE("a section without a name is refused with its line and ends no process") {
-  for (const std::string header : {"[.raft]", "[ =", "[[[raft]]]", "[", "[]", "\t[ \xFF]", "[\r"}) {
+  for (const std::string header :
+       {"[.raft]", "[ =", "[[[raft]]]", "[", "[]", "\t[ \xFF]", "[\r", "[\rraft]", "[[\fraft]]"}) {
     CAPTURE(header);
     CHECK(refusal("\n" + header + "\nlease_ms = 200\n") ==
           "seshat.toml:2: not valid TOML: a section must be [name]\n");
@@ -443,8 +444,8 @@ TEST_CASE("a '}' in place of a value is refused with its line and ends no proces
 }
 
 TEST_CASE("a date without its time is refused with its line and ends no process") {
-  for (const std::string date :
-       {"2026-01-01T:", "2026-01-01tx07:32:00Z", "2026-01-01 1", "['''x'''', 2026-01-01T:]"}) {
+  for (const std::string date : {"2026-01-01T:", "2026-01-01tx07:32:00Z", "2026-01-01 1",
+                                 "2_026-01-01 1", "202a-aa-01 1", "['''x'''', 2026-01-01T:]"}) {
     CHECK(refusal("[node]\nid = " + date + "\n") ==
           "seshat.toml:2: not valid TOML: a time must be HH:MM:SS\n");
   }

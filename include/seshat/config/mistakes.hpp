@@ -157,17 +157,24 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 // Returns whether the '[' or '[[' at `start` is followed by the name of a section.
 [[nodiscard]] inline bool is_followed_by_section_name(std::string_view text, std::size_t start) {
   text.remove_prefix(start + (text.substr(start).starts_with("[[") ? 2 : 1));
-  text.remove_prefix(std::min(text.find_first_not_of(kInlineWhitespace), text.size()));
+  text.remove_prefix(std::min(text.find_first_not_of(" \t"), text.size()));
   return text.starts_with('"') || text.starts_with('\'') ||
          has_only_characters(text.substr(0, 1), kBareKeyCharacters);
 }
 
 // Returns whether the text begins with a timestamp whose hour does not have two digits.
 [[nodiscard]] inline bool is_date_with_malformed_time(std::string_view text) {
-  std::string digit_pattern = to_lower(text.substr(0, 13));
-  std::ranges::replace_if(digit_pattern, [](char c) { return c >= '1' && c <= '9'; }, '0');
-  return (digit_pattern.starts_with("0000-00-00t") || digit_pattern.starts_with("0000-00-00 0")) &&
-         !digit_pattern.ends_with("00");
+  constexpr std::size_t kMaxLookAhead = 130;  // toml++ scans at most 127 characters of a value
+  if (text.empty() || text[0] < '0' || text[0] > '9') return false;
+  std::string pattern = to_lower(text.substr(0, kMaxLookAhead));
+  std::ranges::replace_if(pattern, [](char c) { return c >= '1' && c <= '9'; }, '0');
+  if (pattern.starts_with("0000-00-00t")) return pattern.substr(11, 2) != "00";
+  // Before a space, toml++ takes any ten characters with these two dashes for a date. It does not
+  // count underscores.
+  std::erase(pattern, '_');
+  const bool is_date =
+      pattern.find_first_of(" \t\r\n,]}#") == 10 && pattern[4] == '-' && pattern[7] == '-';
+  return is_date && pattern.substr(10, 2) == " 0" && pattern.substr(11, 2) != "00";
 }
 
 // Returns the position of the first mistake that would crash toml++, or npos.
