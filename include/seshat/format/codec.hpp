@@ -296,7 +296,8 @@ void describe(auto& field, const AppliedState& state) {
   field(10, state.removal_tracking_start_index);
   if (must_store_database_states(state)) {
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      if (database != DatabaseState{i}) field(11, DatabaseStateWithIndex{i, database});
+      if (database != DatabaseState{DatabaseStates::initial_storage_number(i)})
+        field(11, DatabaseStateWithIndex{i, database});
     });
     field(12, state.next_storage_number);
   }

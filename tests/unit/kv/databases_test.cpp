@@ -211,6 +211,15 @@ TEST_CASE("FLUSHDB empties one database without touching its rows", "[databases]
   CHECK(r.state().key_count == 0);
 }
 
+TEST_CASE("a flush survives a restart if the new storage number equals the database's index",
+          "[databases]") {
+  Replica1 r;
+  r.run(16, "set a 1");
+  r.run(16, "flushdb");
+  REQUIRE(r.machine.database_storage_numbers().storage_number(16) == 16);
+  CHECK(r.state().databases.storage_number(16) == 16);
+}
+
 TEST_CASE("numbers of databases are never used again", "[databases]") {
   Replica1 r;
   std::vector<std::uint32_t> seen;
