@@ -465,11 +465,11 @@ void append_command(std::string& out, std::initializer_list<std::string_view> ar
 // ---- Bodies: lines and numbers, shared by both parsers --------------------------------------
 
 // The largest buffer capacities that RequestParser keeps between requests. It frees larger buffers.
-inline constexpr std::size_t kMaxRetainedArguments = 1024;
-inline constexpr std::size_t kMaxRetainedInlineBytes = 1024;
-inline constexpr std::string_view kWhitespace = " \t\r\n\v\f";
+inline constexpr std::size_t kKeptArguments = 1024;
+inline constexpr std::size_t kKeptInlineSizeBytes = 1024;
+inline constexpr std::string_view kBlanks = " \t\r\n\v\f";
 // The characters that end an unquoted argument of an inline command.
-inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
+inline constexpr std::string_view kTokenEnds = " \t\r\n";
 
 // Formats a double with the fewest digits that identify it, or as "inf", "-inf" or "nan". Switches
 // to scientific notation by the rule that Redis 7.4 uses for sorted set scores.
@@ -498,21 +498,19 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 }
 
 // The result of searching for the CR LF that ends a line.
-enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoLineFeed };
+enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 
 // Finds the CR LF at the end of a line. The line begins at `line_start`. The search resumes at
 // `scan_offset`, and advances that offset to the CR. A line of more than `max_line_bytes` is too
-// long,
-// whether or not its end has arrived.
-[[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t line_start,
-                                                std::size_t max_line_bytes,
-                                                std::size_t& scan_offset) {
+// long, whether or not its end has arrived.
+[[nodiscard]] inline LineEnd find_crlf(std::string_view bytes, std::size_t line_start,
+                                       std::size_t max_line_bytes, std::size_t& scan_offset) {
   const std::size_t scan_end =
       bytes.size() - line_start <= max_line_bytes ? bytes.size() : line_start + max_line_bytes + 1;
   while (scan_offset < scan_end && bytes[scan_offset] != '\r') ++scan_offset;
-  if (scan_offset - line_start > max_line_bytes) return CrlfSearchResult::kTooLong;
-  if (bytes.size() - scan_offset < 2) return CrlfSearchResult::kIncomplete;
-  return bytes[scan_offset + 1] == '\n' ? CrlfSearchResult::kFound : CrlfSearchResult::kNoLineFeed;
+  if (scan_offset - line_start > max_line_bytes) return LineEnd::kTooLong;
+  if (bytes.size() - scan_offset < 2) return LineEnd::kNotYet;
+  return bytes[scan_offset + 1] == '\n' ? LineEnd::kFound : LineEnd::kNoLineFeed;
 }
 
 // Returns `byte` in single quotes, for error texts. An unprintable byte is written as \xHH.
@@ -558,13 +556,10 @@ inline Status RequestParser::parse_request(std::string_view request) {
 }
 
 inline Status RequestParser::parse_argument_count(std::string_view request) {
-  const CrlfSearchResult crlf_search =
-      find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
-  if (crlf_search == CrlfSearchResult::kTooLong)
-    return fail("ERR Protocol error: too big mbulk count string");
-  if (crlf_search == CrlfSearchResult::kNoLineFeed)
-    return fail("ERR Protocol error: invalid multibulk length");
+  const LineEnd line_end = find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
+  if (line_end == LineEnd::kNotYet) return Status::kIncomplete;
+  if (line_end == LineEnd::kTooLong) return fail("ERR Protocol error: too big mbulk count string");
+  if (line_end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid multibulk length");
   const auto argument_count = parse_integer(request.substr(1, line_scan_offset_ - 1));
   if (!argument_count || *argument_count > std::numeric_limits<std::int32_t>::max()) {
     return fail("ERR Protocol error: invalid multibulk length");
@@ -585,13 +580,11 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   if (request[parse_offset_] != '$') {
     return fail("ERR Protocol error: expected '$', got " + quoted_byte(request[parse_offset_]));
   }
-  const CrlfSearchResult crlf_search =
+  const LineEnd line_end =
       find_crlf(request, parse_offset_, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
-  if (crlf_search == CrlfSearchResult::kTooLong)
-    return fail("ERR Protocol error: too big bulk count string");
-  if (crlf_search == CrlfSearchResult::kNoLineFeed)
-    return fail("ERR Protocol error: invalid bulk length");
+  if (line_end == LineEnd::kNotYet) return Status::kIncomplete;
+  if (line_end == LineEnd::kTooLong) return fail("ERR Protocol error: too big bulk count string");
+  if (line_end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid bulk length");
   const auto size =
       parse_integer(request.substr(parse_offset_ + 1, line_scan_offset_ - parse_offset_ - 1));
   if (!size || *size < 0) return fail("ERR Protocol error: invalid bulk length");
@@ -650,19 +643,18 @@ inline bool RequestParser::try_split_inline(std::string_view line) {
   unquoted_args_buffer_.clear();
   const bool has_quotes = line.find_first_of("\"'") != std::string_view::npos;
   if (has_quotes) unquoted_args_buffer_.reserve(line.size());
-  std::size_t offset = line.find_first_not_of(kWhitespace);
+  std::size_t offset = line.find_first_not_of(kBlanks);
   while (offset != std::string_view::npos) {
     if (has_quotes) {
       const std::size_t argument_start = unquoted_args_buffer_.size();
       if (!try_parse_inline_argument(line, offset)) return false;
       args_.push_back(std::string_view(unquoted_args_buffer_).substr(argument_start));
     } else {
-      const std::size_t end =
-          std::min(line.find_first_of(kArgumentDelimiters, offset), line.size());
+      const std::size_t end = std::min(line.find_first_of(kTokenEnds, offset), line.size());
       args_.push_back(line.substr(offset, end - offset));
       offset = end;
     }
-    offset = line.find_first_not_of(kWhitespace, offset);
+    offset = line.find_first_not_of(kBlanks, offset);
   }
   return true;
 }
@@ -673,7 +665,7 @@ inline bool RequestParser::try_parse_inline_argument(std::string_view line, std:
   char open_quote = 0;
   for (; offset < line.size(); ++offset) {
     const char c = line[offset];
-    if (open_quote == 0 && kArgumentDelimiters.find(c) != std::string_view::npos) return true;
+    if (open_quote == 0 && kTokenEnds.find(c) != std::string_view::npos) return true;
     if (open_quote == 0 && (c == '"' || c == '\'')) {
       open_quote = c;
     } else if (open_quote == 0) {
@@ -682,7 +674,7 @@ inline bool RequestParser::try_parse_inline_argument(std::string_view line, std:
       parse_char_in_quotes(line, offset, open_quote);
     } else {
       ++offset;
-      return offset == line.size() || kWhitespace.find(line[offset]) != std::string_view::npos;
+      return offset == line.size() || kBlanks.find(line[offset]) != std::string_view::npos;
     }
   }
   return open_quote == 0;
@@ -717,9 +709,9 @@ inline void RequestParser::parse_char_in_quotes(std::string_view line, std::size
 }
 
 inline void RequestParser::free_large_buffers() {
-  if (args_.capacity() > kMaxRetainedArguments) std::vector<std::string_view>().swap(args_);
-  if (arg_ranges_.capacity() > kMaxRetainedArguments) std::vector<ByteRange>().swap(arg_ranges_);
-  if (unquoted_args_buffer_.capacity() > kMaxRetainedInlineBytes)
+  if (args_.capacity() > kKeptArguments) std::vector<std::string_view>().swap(args_);
+  if (arg_ranges_.capacity() > kKeptArguments) std::vector<ByteRange>().swap(arg_ranges_);
+  if (unquoted_args_buffer_.capacity() > kKeptInlineSizeBytes)
     std::string().swap(unquoted_args_buffer_);
 }
 
@@ -736,7 +728,7 @@ inline void Writer::double_number(double number) {
 }
 
 // Writes a scalar completely, or the header of an aggregate.
-inline void write_scalar_or_header(Writer& writer, const Value& value) {
+inline void write_head(Writer& writer, const Value& value) {
   const Kind kind = value.kind;
   const std::size_t count = value.elements.size();
   if (kind == Kind::kSimpleString) return writer.simple_string(value.text);
@@ -760,7 +752,7 @@ inline void write(Writer& writer, const Value& value) {
   if (!value.attributes.empty() && writer.attribute(value.attributes.size() / 2)) {
     for (const Value& attribute : value.attributes) write(writer, attribute);
   }
-  write_scalar_or_header(writer, value);
+  write_head(writer, value);
   for (const Value& element : value.elements) write(writer, element);
 }
 
@@ -798,11 +790,11 @@ inline Status ReplyParser::parse_element(std::string_view unconsumed) {
   if (std::string_view("+-:$*_#,(!=%~>|").find(unconsumed[0]) == std::string_view::npos) {
     return fail("unknown reply type " + quoted_byte(unconsumed[0]));
   }
-  const CrlfSearchResult crlf_search =
+  const LineEnd line_end =
       find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (crlf_search == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
-  if (crlf_search == CrlfSearchResult::kTooLong) return fail("too big line");
-  if (crlf_search == CrlfSearchResult::kNoLineFeed) return fail("expected LF after CR");
+  if (line_end == LineEnd::kNotYet) return Status::kIncomplete;
+  if (line_end == LineEnd::kTooLong) return fail("too big line");
+  if (line_end == LineEnd::kNoLineFeed) return fail("expected LF after CR");
   const std::string_view text = unconsumed.substr(1, line_scan_offset_ - 1);
   consumed_bytes_ += line_scan_offset_ + 2;
   line_scan_offset_ = 0;
@@ -823,18 +815,18 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
 }
 
 // Returns `number` without its optional leading plus sign (spec: Integers; Doubles).
-[[nodiscard]] inline std::string_view strip_plus_sign(std::string_view number) {
+[[nodiscard]] inline std::string_view without_plus(std::string_view number) {
   return number.substr(number.starts_with('+') && !number.starts_with("+-") ? 1 : 0);
 }
 
 inline Status ReplyParser::parse_integer_reply(std::string_view text) {
-  const auto number = parse_integer(strip_plus_sign(text));
+  const auto number = parse_integer(without_plus(text));
   if (!number) return fail("invalid integer");
   return add_element({.kind = Kind::kInteger, .integer = *number});
 }
 
 inline Status ReplyParser::parse_double(std::string_view text) {
-  const std::string_view digits = strip_plus_sign(text);
+  const std::string_view digits = without_plus(text);
 #ifdef __cpp_lib_to_chars
   double number = 0;
   const char* const end = digits.data() + digits.size();
