@@ -4,7 +4,8 @@
 //   SET k v ──> check_write(): validates the arguments ──> operation_of() ──> log entry
 //   log entry ──> apply_command(): runs on every replica ──> Outcome ──> reply_outcome()
 //
-// kv/commands.hpp has the table of all commands that access keys.
+// kv/commands.hpp has the table of all commands that access keys. kv/apply.hpp declares and
+// describes apply_command(), so that transactions and scripts can call it.
 //
 // Threads: only the thread that applies entries calls apply_command(); any thread calls the rest.
 #ifndef SESHAT_KV_HPP
@@ -519,9 +520,6 @@ inline std::vector<std::string_view> keys_of(Args args) {
   return keys;
 }
 
-// Executes one command of a committed entry, and appends its reply or error to `to_apply.reply`.
-// Returns false if the command is unknown to this node or has the wrong arity. May return true
-// without a reply if the log entry has exceeded its work limit.
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);

@@ -587,8 +587,8 @@ class Raft {
     config_.voters = configurations_.back().configuration.voters = std::move(voters);
     update_peers();
   }
-  // Creates a group with this node as its only voter. Does nothing once members are known. Only one
-  // node of the group may ever call this function. That node must repeat the call after each
+  // Bootstraps a group with this node as its only voter. Does nothing once members are known. Only
+  // one node of the group may ever call this function. That node must repeat the call after each
   // restart.
   void found_alone() {
     if (configuration_index() != Index{} || !configuration().voters.empty()) return;

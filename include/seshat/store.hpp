@@ -110,7 +110,7 @@ namespace seshat {
 class Store final : public Storage {
  public:
   // Opens the data directory: creates it, or recovers its contents. Blocks on the disk. On failure,
-  // the directory is unchanged, and the Error says what is wrong and what to do.
+  // the Error says what is wrong and what to do.
   [[nodiscard]] static Result<std::unique_ptr<Store>> open(StoreOptions options);
 
   Store(const Store&) = delete;

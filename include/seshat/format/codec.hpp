@@ -10,7 +10,7 @@
 //   08 01         version     1
 //   10 07         term        7
 //   18 2a         index       42
-//   2a 02 4f 4b   data        "OK"  (entry_type normal = 0 is left out)
+//   2a 02 4f 4b   data        "OK"  (type normal = 0 is left out)
 //
 // Decoding accepts any bytes: it never throws, never trusts a length, and reports what it could not
 // read. A record with a newer version is refused with an explanation. A decoded std::string_view

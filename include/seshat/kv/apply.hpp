@@ -40,8 +40,9 @@ struct CommandToApply {
 
 namespace kv {
 
-// Applies one command of the table in kv/commands.hpp, and appends its reply in RESP3. Returns
-// false if this node does not know the command.
+// Executes one command of a committed entry, and appends its reply or error to `to_apply.reply`.
+// Returns false if the command is unknown to this node or has the wrong arity. May return true
+// without a reply if the log entry has exceeded its work limit.
 [[nodiscard]] bool apply_command(const CommandToApply& to_apply);
 // Returns the keys that a command names, or none if this node does not know the command.
 [[nodiscard]] std::vector<std::string_view> keys_of(std::span<const std::string_view> args);

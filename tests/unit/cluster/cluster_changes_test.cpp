@@ -233,7 +233,7 @@ class Town {
       at(id).membership.set_record(records_[std::stoul(applied[at(id).read++])]);
     }
   }
-  // As Node::propose_system_records.
+  // Does what ClusterMetadataWriter::propose_next_change() does.
   void propose_record(std::uint64_t id) {
     Citizen& citizen = at(id);
     const raft::Raft& raft = system.raft(id);
