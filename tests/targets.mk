@@ -53,7 +53,8 @@ soak: $(DAEMON) $(CLUSTER_BIN)
 	@SOAK_CSV=$${SOAK_CSV:-build/soak.csv} $(TEST_ENV) $(CLUSTER_BIN) '[.soak]'
 	@$(MAKE) aging-test LONG=1
 
-# The last release is built from this repository's history, once; or SESHAT_LAST_RELEASE=FILE is its program.
+# The last release with an older cluster version. It is built from this repository's history, once; or
+# SESHAT_LAST_RELEASE=FILE is its program.
 LAST_RELEASE        := 23427153
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 
