@@ -162,7 +162,8 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          has_only_characters(text.substr(0, 1), kBareKeyCharacters);
 }
 
-// Returns whether the text begins with a timestamp whose hour does not have two digits.
+// Returns whether the text begins with a timestamp whose hour does not have two digits, or
+// whose date has underscores.
 [[nodiscard]] inline bool is_date_with_malformed_time(std::string_view text) {
   constexpr std::size_t kMaxLookAhead = 130;  // toml++ scans at most 127 characters of a value
   if (text.empty() || text[0] < '0' || text[0] > '9') return false;
@@ -174,7 +175,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   std::erase(pattern, '_');
   const bool is_date =
       pattern.find_first_of(" \t\r\n,]}#") == 10 && pattern[4] == '-' && pattern[7] == '-';
-  return is_date && pattern.substr(10, 2) == " 0" && pattern.substr(11, 2) != "00";
+  if (!is_date || pattern.substr(10, 2) != " 0") return false;
+  const bool has_underscores = text.find(' ') != 10;
+  return has_underscores || pattern.substr(11, 2) != "00";
 }
 
 // Returns the position of the first mistake that would crash toml++, or npos.
