@@ -268,7 +268,8 @@ std::string nanopb_field(const AppliedState& state) {
   if (state.configuration_index != Index{}) flat.configuration = state.configuration;
   flat.version = 6;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-    if (database != DatabaseState{i}) flat.databases.push_back({i, database});
+    if (database != DatabaseState{DatabaseStates::initial_storage_number(i)})
+      flat.databases.push_back({i, database});
   });
   if (!must_store_database_states(state)) flat.next_storage_number = 0;
   return protobuf::encode<proto::AppliedState>(flat);
