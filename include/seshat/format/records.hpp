@@ -146,8 +146,8 @@ inline constexpr std::string_view kAppliedStateRowKey{"\x00", 1};
 [[nodiscard]] inline bool must_store_database_states(const AppliedState& state) {
   std::uint64_t non_default_bits = state.next_storage_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-    non_default_bits |=
-        database.key_count | database.expiring_key_count | (database.storage_number ^ i);
+    non_default_bits |= database.key_count | database.expiring_key_count |
+                        (database.storage_number ^ DatabaseStates::initial_storage_number(i));
   });
   return non_default_bits != 0;
 }
