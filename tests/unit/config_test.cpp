@@ -452,6 +452,14 @@ TEST_CASE("a date without its time is refused with its line and ends no process"
   CHECK(refusal("[node]\ndata_dir = '2026-01-01T:'\n").empty());
 }
 
+TEST_CASE("a quote inside a number is refused with its line and ends no process") {
+  for (const std::string value : {"1\"é\"", "-1.'é'", "[1, 2=\"é\"]"}) {
+    CHECK(refusal("[node]\nid = " + value + "\n") ==
+          "seshat.toml:2: not valid TOML: misplaced quote\n");
+  }
+  CHECK(refusal("node={id=1,data_dir='é'}\n").empty());
+}
+
 TEST_CASE("only ASCII may follow a backslash in a long string") {
   const auto with = [](const std::string& text) {
     return refusal("[node]\ndata_dir = \"\"\"" + text + "\"\"\"\n");

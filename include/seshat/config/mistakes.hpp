@@ -162,10 +162,21 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          has_only_characters(text.substr(0, 1), kBareKeyCharacters);
 }
 
+// A few more than the 127 characters that toml++ scans to find the type of a value.
+inline constexpr std::size_t kMaxLookAhead = 130;
+
+// Returns whether the text begins with a number that contains a quote. toml++ reads the text after
+// that quote as a part of the number, not as a string.
+[[nodiscard]] inline bool is_number_with_quote(std::string_view text) {
+  text = text.substr(0, kMaxLookAhead);
+  const std::string_view word = text.substr(0, text.find_first_of(" \t\r\n,]}#"));
+  return word.find_first_of("0123456789+-") == 0 &&
+         word.find_first_of("\"'") != std::string_view::npos;
+}
+
 // Returns whether the text begins with a timestamp whose hour does not have two digits, or
 // whose date has underscores.
 [[nodiscard]] inline bool is_date_with_malformed_time(std::string_view text) {
-  constexpr std::size_t kMaxLookAhead = 130;  // toml++ scans at most 127 characters of a value
   if (text.empty() || text[0] < '0' || text[0] > '9') return false;
   std::string pattern = to_lower(text.substr(0, kMaxLookAhead));
   std::ranges::replace_if(pattern, [](char c) { return c >= '1' && c <= '9'; }, '0');
@@ -200,6 +211,10 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
     const bool opens_section = c == '[' && bracket_depth == 0 && previous_char == '\n';
     if (opens_section && !is_followed_by_section_name(text, i)) return i;
     if (c == '}' && (previous_char == '[' || previous_char == ',')) return i;
+    const bool may_begin_value =
+        previous_char == '=' || previous_char == '[' || previous_char == ',';
+    if (may_begin_value && is_number_with_quote(text.substr(i)))
+      return text.find_first_of("\"'", i);
     if (!is_ascii(c) || is_date_with_malformed_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = find_toml_string_end(text, i) - 1;
     if ((c == '[' || c == '{') && !opens_section) ++bracket_depth;
@@ -214,6 +229,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
                                                              std::size_t position) {
   if (text[position] == '[') return "a section must be [name]";
   if (text[position] == '}') return "misplaced '}'";
+  if (text[position] == '"' || text[position] == '\'') return "misplaced quote";
   if (is_ascii(text[position])) return "a time must be HH:MM:SS";
   const std::size_t previous_position = text.substr(0, position).find_last_not_of(kWhitespace);
   return previous_position < position && text[previous_position] == '\\'
