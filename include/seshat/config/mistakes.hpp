@@ -164,12 +164,14 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 // A few more than the 127 characters that toml++ scans to find the type of a value.
 inline constexpr std::size_t kMaxLookAhead = 130;
+// The characters that end a number or a date.
+inline constexpr std::string_view kValueTerminators = " \t\r\n,]}#";
 
 // Returns whether the text begins with a number that contains a quote. toml++ reads the text after
 // that quote as a part of the number, not as a string.
 [[nodiscard]] inline bool is_number_with_quote(std::string_view text) {
   text = text.substr(0, kMaxLookAhead);
-  const std::string_view word = text.substr(0, text.find_first_of(" \t\r\n,]}#"));
+  const std::string_view word = text.substr(0, text.find_first_of(kValueTerminators));
   return word.find_first_of("0123456789+-") == 0 &&
          word.find_first_of("\"'") != std::string_view::npos;
 }
@@ -181,21 +183,22 @@ inline constexpr std::size_t kMaxLookAhead = 130;
   std::string pattern = to_lower(text.substr(0, kMaxLookAhead));
   std::ranges::replace_if(pattern, [](char c) { return c >= '1' && c <= '9'; }, '0');
   if (pattern.starts_with("0000-00-00t")) return pattern.substr(11, 2) != "00";
-  // Before a space, toml++ takes any ten characters with these two dashes for a date. It does not
-  // count underscores.
+  // toml++ treats any word of the form 0xxx-xx-xx as a date if a space follows. It ignores
+  // underscores in that word.
   std::erase(pattern, '_');
   const bool is_date =
-      pattern.find_first_of(" \t\r\n,]}#") == 10 && pattern[4] == '-' && pattern[7] == '-';
+      pattern.find_first_of(kValueTerminators) == 10 && pattern[4] == '-' && pattern[7] == '-';
   if (!is_date || pattern.substr(10, 2) != " 0") return false;
   const bool has_underscores = text.find(' ') != 10;
   return has_underscores || pattern.substr(11, 2) != "00";
 }
 
 // Returns the position of the first mistake that would crash toml++, or npos.
-// Up to version 3.4, toml++ fails an assertion on:
+// Up to version 3.4, toml++ can crash on:
 //   [.raft]         a section without a name (marzer/tomlplusplus#301)
 //   [{...}, }]      a '}' where a list expects a value
 //   2026-01-01T:    a date with a malformed time
+//   1"text"         a quote inside a number, if the text is not ASCII (see below)
 // Many non-ASCII letters cause undefined behavior in toml++, so only ASCII is accepted outside of
 // strings and comments.
 [[nodiscard]] inline std::size_t find_unsafe_toml_syntax(std::string_view text) {
