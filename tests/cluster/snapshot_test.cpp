@@ -341,9 +341,9 @@ TEST_CASE("a snapshot transfer resumes after each of three broken connections", 
   const std::uint64_t bytes =
       last_logged_number(sent, "a peer has installed a snapshot", "sent_bytes");
   report("a snapshot of ", size / 1000, " KB took ", bytes / 1000, " KB over ",
-         count_of(received, "the connection for a snapshot broke") + 1, " connections");
+         count_of(received, "resuming a snapshot") + 1, " connections");
   CHECK(count_of(received, "receiving a snapshot") == 1);
-  CHECK(count_of(received, "the connection for a snapshot broke") == 3);
+  CHECK(count_of(received, "resuming a snapshot") == 3);
   CHECK(size > SlowSnapshot::kBytes);
   // Each broken connection loses at most a window: 5 chunks of 256 KiB.
   CHECK(bytes >= size);

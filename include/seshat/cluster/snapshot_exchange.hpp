@@ -708,6 +708,7 @@ inline void SnapshotExchange::on_snapshot_offered(
   }
   if (!incoming->second.writer)
     return send_decision({make_refusal_reply("the transfer has already begun"), {}});
+  logger_.info("resuming a snapshot", {{"group", group}, {"from", offer.message.message.from}});
   incoming->second.disconnected_at_ms = 0;
   send_decision({{SnapshotReply::Status::kContinue}, incoming->second.writer});
 }

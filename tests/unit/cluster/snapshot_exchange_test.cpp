@@ -189,6 +189,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }
   [[nodiscard]] Index first_index() { return store_->log_stats(kData).first_index; }
   [[nodiscard]] Index last_index() const { return raft().log().last_index(); }
+  [[nodiscard]] std::size_t logged(std::string_view text) { return lines_.count(text); }
   // Where the snapshot that is kept ends.
   [[nodiscard]] std::optional<Index> kept() {
     const auto newest = store_->newest_snapshot(kData);
@@ -686,11 +687,8 @@ TEST_CASE("a node that loses its leadership while it opens a snapshot does not s
 
 // ---- A snapshot that comes in -----------------------------------------------------------------------
 
-TEST_CASE(
-    "a snapshot that a stream goes on with is not idle, whatever was heard of an older stream",
-    "[snapshot][exchange][waits]") {
-  MemoryDisk disk;
-  Site site(disk, never_by_size(), {kSelf, kFollower});  // which does not vote
+// Offers the same snapshot at each call, and returns the writer that the node has chosen for it.
+std::shared_ptr<SnapshotWriter> offer_snapshot(Site& site) {
   SnapshotOffer offer;
   offer.metadata.group = kData;
   offer.metadata.snapshot = {Index{50}, Term{3}, {{kSelf, kFollower}, {}, {}}, Index{1}};
@@ -700,6 +698,30 @@ TEST_CASE(
   site.exchange().on_snapshot_offered(
       offer, [&](const SnapshotOfferDecision& answer) { writer = answer.writer; });
   REQUIRE(site.pass_until([&] { return writer != nullptr; }));
+  return writer;
+}
+
+// A stream that still writes a chunk to a slow disk does not report its end before a newer stream
+// replaces it.
+TEST_CASE("the log shows each new connection of a snapshot, even if no break was reported",
+          "[snapshot][exchange][waits]") {
+  MemoryDisk disk;
+  Site site(disk, never_by_size(), {kSelf, kFollower});
+  const std::shared_ptr<SnapshotWriter> writer = offer_snapshot(site);
+  CHECK(site.logged("resuming a snapshot") == 0);
+  site.exchange().on_connection_lost(kData, writer, "the stream ended");
+  CHECK(offer_snapshot(site) == writer);
+  CHECK(offer_snapshot(site) == writer);
+  CHECK(site.logged("receiving a snapshot") == 1);
+  CHECK(site.logged("resuming a snapshot") == 2);
+}
+
+TEST_CASE(
+    "a snapshot that a stream goes on with is not idle, whatever was heard of an older stream",
+    "[snapshot][exchange][waits]") {
+  MemoryDisk disk;
+  Site site(disk, never_by_size(), {kSelf, kFollower});  // which does not vote
+  std::shared_ptr<SnapshotWriter> writer = offer_snapshot(site);
   const std::weak_ptr<SnapshotWriter> same = writer;
   site.exchange().on_connection_lost(kData, same.lock(), "the older stream's end, heard late");
   site.pass(70'000);
