@@ -111,9 +111,13 @@ std::string encoded(const Record& record) {
 template <class Record, Result<Record> (*decode)(std::string_view)>
 void there_and_back(std::string_view input) {
   const Exact bytes(input);
-  const Result<Record> record = decode(bytes.view());
+  Result<Record> record = decode(bytes.view());
   if (!record) return check(!record.error().text.empty(), "refused without a word");
   check_value(bytes.view(), *record);
+  if constexpr (std::is_same_v<Record, AppliedState>) {
+    // The index 0 means that no configuration was applied, so the format stores none.
+    if (record->configuration_index == Index{}) record->configuration = {};
+  }
   const std::string once = encoded(*record);
   const Result<Record> again = decode(once);
   check(static_cast<bool>(again), "what was encoded can't be read");
