@@ -160,6 +160,7 @@ inline void Member::end_iteration() {
 
 inline WriteTicket Member::propose(GroupId, Operation operation, Waiter& waiter) {
   operation.time_ms = 1'700'000'000'000 + clock_.now;
+  operation.cluster_version = ClusterVersion::kNewest;
   return {replica_.propose(codec::encode(operation), waiter)};
 }
 

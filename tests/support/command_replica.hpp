@@ -18,6 +18,8 @@ namespace seshat::tests {
 // One replica: every command is an entry of its own, applied to rows in memory.
 class CommandReplica {
  public:
+  CommandReplica() { state.cluster_version = ClusterVersion::kNewest; }
+
   // Runs a command as a client would. Line ends of the reply are shown as spaces.
   std::string run(std::string_view line, resp::Protocol protocol = resp::Protocol::kResp2) {
     return run(split(line), protocol);
@@ -74,6 +76,7 @@ class CommandReplica {
     ReadScratch reading;
     ReadCall call{from, args, 0, reading, ExpiryCheckTimes{state.time_ms, state.time_ms}};
     call.first_key_position = kNoKeyPosition;
+    call.cluster_version = state.cluster_version;
     return command.read(call, reply);
   }
   static std::string shown(std::string_view reply) {

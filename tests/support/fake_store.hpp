@@ -76,7 +76,7 @@ class FakeStore : public ReplicatedStore {
                                                     bool /*read_only*/) const override {
     return {};
   }
-  [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::k1_0; }
+  [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::kNewest; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return true; }
   [[nodiscard]] bool pause_if_backlog_full(GroupId /*group*/) override { return false; }
   [[nodiscard]] bool should_wait_for_upgrade() override { return false; }

@@ -54,6 +54,7 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
       return {};
     }
     operation.time_ms = time_ms;
+    operation.cluster_version = cluster_version();
     entries_.push_back({Term{1}, ++last_, raft::EntryType::kNormal,
                         std::make_shared<const std::string>(codec::encode(operation))});
     waiters_.push_back(&waiter);

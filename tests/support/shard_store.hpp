@@ -100,7 +100,6 @@ class ShardStore final : public FakeStore, public NodeClock {
     return groups_[group.value].machine.access_state();
   }
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
-    operation.cluster_version = ClusterVersion::kNewest;
     return groups_[group.value].propose(group, std::move(operation), waiter);
   }
   [[nodiscard]] bool can_read_now(GroupId, WriteTicket, bool) override { return true; }

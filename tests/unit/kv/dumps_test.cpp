@@ -27,6 +27,8 @@ std::string bytes_of(std::string_view hex) {
 // One replica without a log. Replies are given as they are.
 class Replica {
  public:
+  Replica() { state.cluster_version = ClusterVersion::kNewest; }
+
   std::string run(const std::vector<std::string_view>& args) {
     const Command* command = kv::find(args);
     REQUIRE(command != nullptr);

@@ -25,6 +25,7 @@ constexpr std::uint64_t kMaxSteps = 10'000'000;
 
 std::string encoded(Operation operation, std::uint64_t max_steps) {
   operation.max_steps = max_steps;
+  operation.cluster_version = ClusterVersion::kNewest;
   return codec::encode(operation);
 }
 
