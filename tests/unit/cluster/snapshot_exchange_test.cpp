@@ -701,8 +701,7 @@ std::shared_ptr<SnapshotWriter> offer_snapshot(Site& site) {
   return writer;
 }
 
-// A stream that still writes a chunk to a slow disk does not report its end before a newer stream
-// replaces it.
+// A broken stream reports nothing if a newer stream replaces it while it still writes a chunk.
 TEST_CASE("the log shows each new connection of a snapshot, even if no break was reported",
           "[snapshot][exchange][waits]") {
   MemoryDisk disk;
@@ -716,9 +715,8 @@ TEST_CASE("the log shows each new connection of a snapshot, even if no break was
   CHECK(site.logged("resuming a snapshot") == 2);
 }
 
-TEST_CASE(
-    "a snapshot that a stream goes on with is not idle, whatever was heard of an older stream",
-    "[snapshot][exchange][waits]") {
+TEST_CASE("a resumed snapshot is kept, even if the end of its older stream is reported late",
+          "[snapshot][exchange][waits]") {
   MemoryDisk disk;
   Site site(disk, never_by_size(), {kSelf, kFollower});  // which does not vote
   std::shared_ptr<SnapshotWriter> writer = offer_snapshot(site);
