@@ -439,7 +439,7 @@ deb: ## build a Debian package for this system in build/deb; VARIANT=release bui
 	  $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
 	@scripts/package-deb build/deb/root $(VERSION) build/deb
 
-# Build the packages, the source archive and the single headers in build/dist; ARGS=--help.
+# Build the packages, the source archive, the Helm chart and the single headers in build/dist; ARGS=--help.
 release:
 	@VERSION=$(VERSION) scripts/release $(ARGS)
 
