@@ -128,7 +128,7 @@ int run(int argc, char** argv) {
   return serve(settings, load);
 }
 
-// glibc calls this before the constructors of the libraries.
+// Lets SIGTERM end the program while its libraries still start; see base/signals.hpp.
 #ifdef __GLIBC__
 [[gnu::used, gnu::section(".preinit_array")]] constexpr auto kBeforeLibraries =
     &seshat::unblock_exit_signals;

@@ -8,6 +8,7 @@
 //          write       put it on disk, then call synced()
 //          committed   apply these entries in order, then call applied()
 //          reads       answer them once the state machine has applied their index
+//          fetches     read these entries from disk, then call fetched()
 //
 // Guarantees: one leader per term (§5.2); a committed entry never changes (§5.4). Every message in
 //             Ready can be sent at once: Raft holds back a vote or an acknowledgement until
@@ -30,6 +31,7 @@
 //       raft::Ready ready = node.take_ready(now_ms);
 //       for (auto& message : ready.messages) network.send(message);
 //       if (ready.write) disk.append(*ready.write);    // later: node.synced(now_ms, id)
+//       for (auto& fetch : ready.fetches) disk.read(fetch);    // later: node.fetched(...)
 //       for (auto& entry : ready.committed) machine.apply(entry);
 //       if (!ready.committed.empty()) node.applied(now_ms, ready.committed.back().index);
 //     }
@@ -495,20 +497,6 @@ class Log {
 // One member of a Raft group. The "owner" is the code that calls this class and does the I/O.
 // `now_ms` is always the time of a monotonic clock, in milliseconds.
 class Raft {
-  // The maximum number of outgoing messages that wait for a disk write. Above this limit, the
-  // oldest message is dropped.
-  static constexpr std::size_t kMaxMessagesAwaitingSync = 256;
-  // The time without activity after which the group counts as idle.
-  static constexpr std::uint64_t kIdleAfterMs = 1000;
-  // disk_stalled() assumes that the owner combines queued Writes into disk writes of about this
-  // size. A single Write may be larger.
-  static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
-  // The assumed speed of a slow disk. This speed determines how long a large write may take without
-  // counting as a stall.
-  static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
-  // A backlog of small writes delays disk_stalled() by at most this much; see expect_busy_disk().
-  static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
-
  public:
   // ---- The calls that every user needs ----------------------------------------------------------
 
@@ -779,6 +767,20 @@ class Raft {
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
 
  private:
+  // The maximum number of outgoing messages that wait for a disk write. Above this limit, the
+  // oldest message is dropped.
+  static constexpr std::size_t kMaxMessagesAwaitingSync = 256;
+  // The time without activity after which the group counts as idle.
+  static constexpr std::uint64_t kIdleAfterMs = 1000;
+  // disk_stalled() assumes that the owner combines queued Writes into disk writes of about this
+  // size. A single Write may be larger.
+  static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
+  // The assumed speed of a slow disk. This speed determines how long a large write may take without
+  // counting as a stall.
+  static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
+  // A backlog of small writes delays disk_stalled() by at most this much; see expect_busy_disk().
+  static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
+
   // An AppendEntries that was sent to a peer and is not acknowledged yet.
   struct InflightAppend {
     Index last_index;
