@@ -61,7 +61,8 @@ def found_cluster(reader, founders, secret):
     for machine in founders:
         start_node(reader, machine, settings_for(reader, machine, secret))
     wait_for_members(reader, founders[0], 3)
-    reader.type("REDISCLI_AUTH=", {"PASSWORD": PASSWORD}, on=founders[2], prints=r"\AOK$", repeat=True)
+    reader.type("REDISCLI_AUTH=PASSWORD redis-cli -c", {"PASSWORD": PASSWORD}, on=founders[2], prints=r"\AOK$",
+                repeat=True)
 
 
 def use_the_profile(reader, founders):
@@ -88,6 +89,8 @@ def upgrade(reader, machine):
     process, settings = machine.path("/run/seshat.pid").read_text(), machine.path(SETTINGS).read_text()
     reader.type("sudo apt install ./seshat_", on=machine)
     reader.type("curl", on=machine, repeat=True)
+    reader.type("REDISCLI_AUTH=PASSWORD redis-cli INFO", {"PASSWORD": PASSWORD}, on=machine,
+                prints=r"^raft_cluster_version:1\.1")
     reader.run(f"systemctl is-active seshat && ! grep -x {process} /run/seshat.pid", on=machine)
     reader.run(f"diff - {SETTINGS}", on=machine, keys=settings)
 
