@@ -136,7 +136,8 @@ have_header() {
 
 # Prints, one a line, what neither pkg-config nor the compiler finds. `make` reports optional libraries itself.
 missing_elsewhere() {
-  local tool package
+  local tool package python=${PYTHON:-/usr/bin/python3}
+  command -v "$python" >/dev/null || python=${PYTHON:-python3}  # the Makefile runs the tests with this one
   command -v "${PKG_CONFIG:-pkg-config}" >/dev/null || echo pkg-config
   for package in rocksdb libzstd grpc++; do
     "${PKG_CONFIG:-pkg-config}" --exists $package 2>/dev/null || echo "$package (pkg-config does not find it)"
@@ -153,15 +154,15 @@ missing_elsewhere() {
   command -v redis-cli >/dev/null || echo "redis-cli is not installed; any other Redis client works, too" >&2
   if [ $level -lt $test ]; then return; fi
   have_header catch2/catch.hpp || have_header catch2/catch_all.hpp || echo "Catch2 (catch2/)"
-  "${PYTHON:-python3}" -c 'import xdist' 2>/dev/null || echo "pytest and pytest-xdist (python3 -c 'import xdist')"
+  "$python" -c 'import xdist' 2>/dev/null || echo "pytest and pytest-xdist ($python -c 'import xdist')"
   if [ $level -lt $check ]; then return; fi
   for tool in redis-cli redis-benchmark python3 clang++ clang-tidy cmake prometheus; do
     command -v $tool >/dev/null || echo "$tool"
   done
   pkg-config --exists hiredis 2>/dev/null || echo "hiredis (pkg-config hiredis)"
-  python3 -c 'import redis' 2>/dev/null || echo "redis-py (python3 -c 'import redis')"
-  python3 -c 'import psycopg2' 2>/dev/null || echo "psycopg 2 (python3 -c 'import psycopg2')"
-  python3 -c 'import yaml' 2>/dev/null || echo "PyYAML (python3 -c 'import yaml')"
+  "$python" -c 'import redis' 2>/dev/null || echo "redis-py ($python -c 'import redis')"
+  "$python" -c 'import psycopg2' 2>/dev/null || echo "psycopg 2 ($python -c 'import psycopg2')"
+  "$python" -c 'import yaml' 2>/dev/null || echo "PyYAML ($python -c 'import yaml')"
 }
 
 names_elsewhere() {
