@@ -127,6 +127,8 @@ def schedule_backups(reader, machine):
     reader.type("sudo systemctl start seshat-backup", on=machine, prints="taken at")
     reader.type("sudo systemctl enable --now seshat-backup.timer", on=machine, prints="no backup is due")
     reader.type("sudo seshat status", on=machine, prints="^last backup: ", repeat=True)
+    reader.type("sudo seshat backup", {"FILE": "extra.backup"}, on=machine)
+    reader.run("test -s extra.backup", on=machine)
 
 
 def remove_package(reader, machine):
