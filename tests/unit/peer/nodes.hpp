@@ -394,7 +394,10 @@ class Results {
 // ---- Callers that break the rules ---------------------------------------------------------------
 
 // A stream to the peer port whose bytes the test chooses.
-class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer> {
+//
+// Like a node, it avoids gRPC's ClientBidiReactor, and gets its queue from a ServerBuilder.
+// Otherwise it would destroy an Abseil mutex. That links only if our NDEBUG matches Abseil's.
+class RawStream {
  public:
   explicit RawStream(int port, const std::string& method = "/seshat.Peer/Stream") {
     grpc::ChannelArguments arguments;
@@ -402,25 +405,24 @@ class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::B
     arguments.SetMaxSendMessageSize(-1);
     const auto channel =
         grpc::CreateCustomChannel(at(port), grpc::InsecureChannelCredentials(), arguments);
-    grpc::GenericStub(channel).PrepareBidiStreamingCall(&context_, method, {}, this);
-    AddHold();
-    StartRead(&in_);
-    StartCall();
+    call_ = grpc::GenericStub(channel).PrepareCall(&context_, method, queue_.completion_queue());
+    call_->StartCall(on_written_.completion_queue_tag());
+    call_->Read(&in_, on_read_.completion_queue_tag());
+    call_->Finish(&status_, on_finished_.completion_queue_tag());
+    thread_ = std::thread([this] { queue_.run(); });
   }
-  ~RawStream() override {
-    context_.TryCancel();
-    RemoveHold();
-    std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return done_; });
+  ~RawStream() {
+    cancel();
+    queue_.close();
+    thread_.join();
   }
   // Waits until the bytes have left, or can't.
   void send(std::string bytes) {
     std::unique_lock lock(mutex_);
+    if (!changed_.wait_for(lock, 10s, [&] { return !writing_; })) return;
     out_ = peer_detail::to_grpc_buffer(std::move(bytes));
     writing_ = true;
-    lock.unlock();
-    StartWrite(&out_);
-    lock.lock();
+    call_->Write(out_, on_written_.completion_queue_tag());
     changed_.wait_for(lock, 10s, [&] { return !writing_; });
   }
   void send(const Frame& frame) { send(peer_detail::encode_message(frame)); }
@@ -441,55 +443,55 @@ class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::B
     std::unique_lock lock(mutex_);
     return changed_.wait_for(lock, 10s, [&] { return ended_; });
   }
-  // After wait_ended(): the status it ended with, once nothing holds the call any more.
+  // Closes the stream, and returns the text of the status it ended with. Call wait_ended() first.
   static std::string status_of(std::unique_ptr<RawStream> stream) {
-    auto status = std::make_shared<std::string>();
-    {
-      const std::lock_guard lock(stream->mutex_);
-      stream->status_ = status;
-    }
-    stream.reset();
-    return *status;
-  }
-
-  void OnReadDone(bool ok) override {
-    {
-      const std::lock_guard lock(mutex_);
-      if (ok) received_.push_back(bytes_of(in_));
-      if (!ok) ended_ = true;
-      changed_.notify_all();
-    }
-    if (ok) StartRead(&in_);
-  }
-  void OnWriteDone(bool) override {
-    const std::lock_guard lock(mutex_);
-    writing_ = false;
-    changed_.notify_all();
-  }
-  void OnDone(const grpc::Status& status) override {
-    const std::lock_guard lock(mutex_);
-    if (status_) *status_ = status.error_message();
-    done_ = true;
-    changed_.notify_all();
+    stream->cancel();
+    return stream->status_.error_message();
   }
 
  private:
+  // Cancels the call, and waits until all its operations have ended.
+  void cancel() {
+    context_.TryCancel();
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [&] { return ended_ && finished_ && !writing_; });
+  }
+  void on_read(bool ok) {
+    const std::lock_guard lock(mutex_);
+    if (ok) {
+      received_.push_back(bytes_of(in_));
+      call_->Read(&in_, on_read_.completion_queue_tag());
+    }
+    ended_ = !ok;
+    changed_.notify_all();
+  }
+  void set(bool& flag, bool value) {
+    const std::lock_guard lock(mutex_);
+    flag = value;
+    changed_.notify_all();
+  }
   static std::string bytes_of(const grpc::ByteBuffer& buffer) {
     grpc::Slice slice;
     if (!buffer.TrySingleSlice(&slice).ok() && !buffer.DumpToSingleSlice(&slice).ok()) return {};
     return {reinterpret_cast<const char*>(slice.begin()), slice.size()};
   }
 
+  peer_detail::CallbackQueue queue_{grpc::ServerBuilder().AddCompletionQueue()};
+  peer_detail::CompletionCallback on_read_{[this](bool ok) { on_read(ok); }};
+  peer_detail::CompletionCallback on_written_{[this](bool) { set(writing_, false); }};
+  peer_detail::CompletionCallback on_finished_{[this](bool) { set(finished_, true); }};
   grpc::ClientContext context_;
+  std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::ByteBuffer in_;
   grpc::ByteBuffer out_;
+  grpc::Status status_;
+  std::thread thread_;
   std::mutex mutex_;
   std::condition_variable changed_;
-  std::shared_ptr<std::string> status_;
   std::vector<std::string> received_;
-  bool writing_ = false;
+  bool writing_ = true;  // StartCall() counts as a write
   bool ended_ = false;
-  bool done_ = false;
+  bool finished_ = false;
 };
 
 }  // namespace seshat::peer_tests

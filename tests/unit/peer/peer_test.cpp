@@ -35,9 +35,7 @@ namespace seshat::peer_test {
 extern "C" const char* __tsan_default_suppressions();   // NOLINT(bugprone-reserved-identifier)
 extern "C" const char* __tsan_default_suppressions() {  // NOLINT(bugprone-reserved-identifier)
   return "race_top:grpc::internal::\n"
-         "race_top:grpc::CallbackGenericService::\n"
-         "race_top:seshat::peer_detail::RejectedCall::\n"
-         "race_top:seshat::peer_detail::to_buffer\n";
+         "race_top:seshat::peer_detail::RejectedCall::\n";
 }
 
 namespace {
@@ -902,8 +900,9 @@ TEST_CASE("bytes that are not even HTTP/2 do no harm") {
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 TEST_CASE("gRPC's locks are not entered into a graph of all locks") {
   const auto node = lonely_node();
-  absl::Mutex one;
-  absl::Mutex two;
+  // Never destroyed: the destructor links only if our NDEBUG matches that of Abseil's build.
+  static absl::Mutex& one = *new absl::Mutex;
+  static absl::Mutex& two = *new absl::Mutex;
   one.Lock();
   two.Lock();
   two.Unlock();
