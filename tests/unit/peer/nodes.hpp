@@ -419,7 +419,8 @@ class RawStream {
   // Waits until the bytes have left, or can't.
   void send(std::string bytes) {
     std::unique_lock lock(mutex_);
-    if (!changed_.wait_for(lock, 10s, [&] { return !writing_; })) return;
+    if (!changed_.wait_for(lock, 10s, [&] { return !writing_; }))
+      FAIL("the previous write to the stream has not ended");
     out_ = peer_detail::to_grpc_buffer(std::move(bytes));
     writing_ = true;
     call_->Write(out_, on_written_.completion_queue_tag());
