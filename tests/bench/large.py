@@ -231,8 +231,10 @@ def restarted(settings, node, size_mb):
 
 def measure_sizes(settings, large, small):
     def speeds(node):
-        node.load("get")  # fills the caches
-        runs = {name: node.load(name.lower()) for name in ("GET", "SET")}
+        node.load("get", "--duration-ms", settings.seconds * 3000)  # warm-up: fills the caches, and lets the node merge level 0
+        node.rest()
+        # A compaction slows the writes for some seconds. A short measurement would include one only by chance.
+        runs = {"GET": node.load("get"), "SET": node.load("set", "--duration-ms", settings.seconds * 10_000)}
         return "; ".join(f"{name} {run['per_second']:,.0f} a second, p99 {run['p99_us'] / 1000:.1f} ms" for name, run in runs.items())
 
     peers.Peer.stop(large)
