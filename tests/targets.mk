@@ -53,9 +53,10 @@ soak: $(DAEMON) $(CLUSTER_BIN)
 	@SOAK_CSV=$${SOAK_CSV:-build/soak.csv} $(TEST_ENV) $(CLUSTER_BIN) '[.soak]'
 	@$(MAKE) aging-test LONG=1
 
-# The last release with an older cluster version. It is built from this repository's history, once; or
+# The last release: the commit before the minor version rose. It is built from this repository's history, once; or
 # SESHAT_LAST_RELEASE=FILE is its program.
-LAST_RELEASE        := 23427153
+LAST_RELEASE        := $(if $(filter upgrade-test,$(MAKECMDGOALS)),$(shell \
+                         git log -1 --format=%p -G'define SESHAT_VERSION_MINOR' -- include/seshat/version.hpp))
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 
 $(CURDIR)/build/releases/%/seshat:

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/version.hpp - the version of Seshat.
 //
-//   seshat::kVersion                       "1.1.0"
+//   seshat::kVersion                       such as "1.2.0"
 //   #if SESHAT_VERSION_MAJOR >= 1          for the preprocessor
 //
-// Versions follow semantic versioning (semver.org). Whenever a format on disk or between nodes
-// changes, so does the version, even between releases (format/releases.hpp).
+// Versions follow semantic versioning (semver.org). The versions of all formats follow from the
+// minor number, so raising it here opens the next release (format/releases.hpp).
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_VERSION_HPP
@@ -14,7 +14,7 @@
 #include <string_view>
 
 #define SESHAT_VERSION_MAJOR 1
-#define SESHAT_VERSION_MINOR 1
+#define SESHAT_VERSION_MINOR 2
 #define SESHAT_VERSION_PATCH 0
 
 // Two macros are needed, so that the version numbers are expanded before they are stringified.

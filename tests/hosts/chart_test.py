@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 
@@ -75,7 +76,8 @@ def test_the_chart_renders_valid_settings_and_alerts(folder):
     subprocess.run([SESHAT, "--config=seshat.toml", "--id=5", "--cluster.secret=only-for-this-test", "--check-config"], cwd=folder, check=True)
     subprocess.run(["promtool", "check", "rules", "alerts.yaml"], cwd=folder, check=True)
     assert 'up{job="db/seshat"}' in (folder / "alerts.yaml").read_text()
-    assert f"seshat {yaml.safe_load((CHART / 'Chart.yaml').read_text())['appVersion']}\n" in subprocess.check_output([SESHAT, "--version"], text=True)
+    last_release = re.search(r"^## (\S+) \(\d", (CHART.parents[2] / "docs/changelog.md").read_text(), re.MULTILINE)[1]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == last_release
 
 
 @pytest.mark.long

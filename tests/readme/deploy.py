@@ -2,6 +2,8 @@
 
 import shutil
 
+from nodes import newest_cluster_version
+
 from .machines import PATH, Network, need
 from .pages import edit_settings
 from .reader import reading
@@ -90,7 +92,7 @@ def upgrade(reader, machine):
     reader.type("sudo apt install ./seshat_", on=machine)
     reader.type("curl", on=machine, repeat=True)
     reader.type("REDISCLI_AUTH=PASSWORD redis-cli INFO", {"PASSWORD": PASSWORD}, on=machine,
-                prints=r"^raft_cluster_version:1\.1")
+                prints=r"^raft_cluster_version:" + newest_cluster_version())
     reader.run(f"systemctl is-active seshat && ! grep -x {process} /run/seshat.pid", on=machine)
     reader.run(f"diff - {SETTINGS}", on=machine, keys=settings)
 

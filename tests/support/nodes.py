@@ -27,6 +27,11 @@ def ask(port, *command):
     return None
 
 
+def newest_cluster_version():
+    """That of the program, such as "1.2"."""
+    return subprocess.check_output([SESHAT, "--version"], text=True).split()[1].rpartition(".")[0]
+
+
 _servers = weakref.WeakSet()
 
 
@@ -146,7 +151,8 @@ class Cluster:
         return await_writer(self.running(), key)
 
     def await_newest_version(self):
-        assert eventually(lambda: all(b"cluster_version:1.1" in (ask(node.port, "INFO", "raft") or ("", b""))[1] for node in self.running()))
+        newest = newest_cluster_version().encode()
+        assert eventually(lambda: all(b"cluster_version:" + newest in (ask(node.port, "INFO", "raft") or ("", b""))[1] for node in self.running()))
 
     def join(self, number, *flags):
         self.nodes[number] = Node(number, self._folder.name, "--join", self.running()[0].peer_addr, *self._flags, *flags).start()

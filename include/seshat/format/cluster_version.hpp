@@ -21,14 +21,18 @@
 #include <cstdint>
 #include <string>
 
+#include "seshat/version.hpp"
+
 namespace seshat {
 
-// The minor version number of a release. A record that has no cluster version is from 1.0.
+// The minor version number of a release. A record that has no cluster version is from 1.0. A
+// version gets its name here when the first rule depends on it.
 enum class ClusterVersion : std::uint8_t {
   k1_0 = 0,  // NOLINT(readability-identifier-naming)
-  // The changes that depend on version 1.1 are marked with a star in docs/changelog.md.
+  // The changes that depend on a version are marked with a star in docs/changelog.md.
   k1_1 = 1,  // NOLINT(readability-identifier-naming)
-  kNewest = k1_1,
+  k1_2 = 2,  // NOLINT(readability-identifier-naming)
+  kNewest = SESHAT_VERSION_MINOR,
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members

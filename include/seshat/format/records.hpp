@@ -31,9 +31,6 @@ using raft::Index;
 using raft::NodeId;
 using raft::Term;
 
-// The newest format version of stored records that this program reads. A 1.0 cluster writes
-// versions 1 to 6, depending on the kind of record. Only a 1.1 cluster writes version 7.
-inline constexpr std::uint32_t kNewestRecordVersion = 7;
 inline constexpr std::uint32_t kRaftConfigRecordVersion = 2;
 // The highest record version of release 1.0.
 inline constexpr std::uint32_t kFirstReleaseRecordVersion = 6;
@@ -54,10 +51,14 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
   return static_cast<ClusterVersion>(
       version > kFirstReleaseRecordVersion ? version - kFirstReleaseRecordVersion : 0);
 }
-static_assert(record_format_version(ClusterVersion::kNewest) == kNewestRecordVersion);
-// The versions of the peer protocol that this program speaks.
+// The newest format version of stored records that this program reads. A 1.0 cluster writes
+// versions 1 to 6, depending on the kind of record.
+inline constexpr std::uint32_t kNewestRecordVersion =
+    record_format_version(ClusterVersion::kNewest);
+// The versions of the peer protocol that this program speaks. Each minor release adds one.
 inline constexpr std::uint32_t kMinPeerProtocolVersion = 6;
-inline constexpr std::uint32_t kMaxPeerProtocolVersion = 7;
+inline constexpr std::uint32_t kMaxPeerProtocolVersion =
+    kMinPeerProtocolVersion + static_cast<std::uint32_t>(ClusterVersion::kNewest);
 // The first version of the peer protocol with a higher message size limit (PeerQueueLimits).
 inline constexpr std::uint32_t kLargeMessageProtocolVersion = 7;
 

@@ -672,7 +672,7 @@ inline Result<void> StoreDatabase::load_or_create_identity() {
              : ": give each node its own data directory, or start this one as node " +
                    stored_node_id)};
   }
-  if (is_older_version(stored_identity->last_writer_version, kReleases.front().version))
+  if (is_older_version(stored_identity->last_writer_version, kFirstRelease))
     return unusable_data_dir_error(std::string(kDataTooOldError));
   identity_ = std::move(*stored_identity);
   if (options_.is_read_only || !is_older_version(identity_.last_writer_version, kVersion))

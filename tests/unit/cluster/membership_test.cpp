@@ -277,10 +277,11 @@ TEST_CASE("a handshake says who a node is", "[membership]") {
 
 TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
   Hello other_protocol = hello_of(2);
-  other_protocol.min_protocol_version = 9;
-  other_protocol.max_protocol_version = 9;
+  other_protocol.min_protocol_version = 99;
+  other_protocol.max_protocol_version = 99;
   CHECK_THAT(*node(1).why_peer_is_refused(other_protocol),
-             StartsWith("node 2 speaks peer protocol 9 to 9, this node 6 to 7"));
+             StartsWith("node 2 speaks peer protocol 99 to 99, this node 6 to " +
+                        std::to_string(kMaxPeerProtocolVersion)));
   other_protocol.min_protocol_version = other_protocol.max_protocol_version = 2;
   CHECK_THAT(*node(1).why_peer_is_refused(other_protocol), EndsWith("at most one release apart"));
   CHECK_THAT(*node(1).why_peer_is_refused(hello_of(1, 7)),

@@ -406,8 +406,8 @@ TEST_CASE("a number where bytes should be is refused, and no view looks at it", 
 
 TEST_CASE("a newer record is refused with its name, its version and what to do", "[codec]") {
   CHECK(codec::decode_entry(kNewer).error().text ==
-        "VersionedLogEntry has version 99, but this version of seshat supports only up to 7: use "
-        "the newer version that wrote it");
+        "VersionedLogEntry has version 99, but this version of seshat supports only up to " +
+            std::to_string(kNewestRecordVersion) + ": use the newer version that wrote it");
   CHECK_THAT(codec::decode_hard_state(kNewer).error().text, StartsWith("RaftHardState has ver"));
   CHECK_THAT(codec::decode_stored_value(kNewer).error().text, StartsWith("StoredValue has ver"));
   CHECK_THAT(codec::decode_applied_state(kNewer).error().text, StartsWith("AppliedState has ver"));

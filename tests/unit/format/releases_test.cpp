@@ -9,6 +9,7 @@
 #include <string>
 
 #include "seshat/base/hash.hpp"
+#include "seshat/format/records.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::releases_test {
@@ -36,8 +37,7 @@ std::string definitions(const std::string& schema) {
   return definitions;
 }
 
-// The hash of proto/seshat.proto in each version since 1.0.0. Add a row for each new version, and
-// never change the row of a release.
+// The hash of proto/seshat.proto in each minor release. Never change a row.
 const std::map<std::string, std::uint64_t> kSchemas = {
     {"1.0.0", 0x7b71ce606ee3f3a2},
     {"1.1.0", 0x92586b0af7021971},
@@ -46,25 +46,18 @@ const std::map<std::string, std::uint64_t> kSchemas = {
 }  // namespace
 
 TEST_CASE("a change of the schema needs a new version", "[format]") {
-  const auto schema = kSchemas.find(std::string(kVersion));
-  REQUIRE(schema != kSchemas.end());
+  const std::string release = cluster_version_to_string(ClusterVersion::kNewest) + ".0";
+  const bool is_released =
+      read("docs/changelog.md").find("## " + release + " (2") != std::string::npos;
   const std::uint64_t now = fnv1a(definitions(read("proto/seshat.proto")));
-  INFO("proto/seshat.proto has changed since version "
-       << kVersion << ". Raise the version in include/seshat/version.hpp, and add it to kReleases "
-       << "and, with the hash " << now << ", to kSchemas");
-  CHECK(now == schema->second);
+  INFO("A release needs a row in kSchemas; the hash is now "
+       << now << ". To change "
+       << "proto/seshat.proto after a release, raise the version in include/seshat/version.hpp");
+  REQUIRE(kSchemas.contains(release) == is_released);
+  if (is_released) CHECK(now == kSchemas.at(release));
 }
 
-TEST_CASE("each version is newer than the one before, and its formats, too", "[format]") {
-  for (std::size_t i = 1; i < kReleases.size(); ++i) {
-    const Release& before = kReleases[i - 1];
-    const Release& release = kReleases[i];
-    INFO(release.version);
-    CHECK(is_older_version(before.version, release.version));
-    CHECK(before.record_version <= release.record_version);
-    CHECK(before.operation_version <= release.operation_version);
-    CHECK(before.protocol_version <= release.protocol_version);
-  }
+TEST_CASE("versions are compared by their numbers", "[format]") {
   CHECK(is_older_version("0.9.9", "0.10.0"));
   CHECK(is_older_version("", "0.1.0"));
   CHECK_FALSE(is_older_version("1.0.0", "1.0.0"));
@@ -77,15 +70,12 @@ TEST_CASE("an older release reads newer data only if no format has changed", "[f
   CHECK_FALSE(can_read_data_written_by("1.0.0", "99.0.0"));
 }
 
-TEST_CASE("docs/compatibility.md lists the formats of every version", "[format]") {
-  const std::string page = read("docs/compatibility.md");
-  for (const Release& release : kReleases) {
-    const std::string row = "| " + std::string(release.version) + " | " +
-                            std::to_string(release.record_version) + " | " +
-                            std::to_string(release.operation_version) + " | " +
-                            std::to_string(release.protocol_version) + " |";
-    CHECK_THAT(page, ContainsSubstring(row));
-  }
+TEST_CASE("the formats of past releases keep their numbers", "[format]") {
+  CHECK(record_format_version(ClusterVersion::k1_0) == 6);
+  CHECK(record_format_version(ClusterVersion::k1_1) == 7);
+  CHECK(operation_format_version(ClusterVersion::k1_0) == 5);
+  CHECK(operation_format_version(ClusterVersion::k1_1) == 6);
+  CHECK(kMinPeerProtocolVersion == 6);
 }
 
 }  // namespace seshat::releases_test
