@@ -21,6 +21,7 @@
 #ifndef SESHAT_NODE_HPP
 #define SESHAT_NODE_HPP
 
+#include "seshat/cluster/leader_progress.hpp"
 #include "seshat/node/client_store.hpp"
 #include "seshat/node/inbox.hpp"
 #include "seshat/node/info.hpp"
@@ -153,8 +154,8 @@ class Node final : public LocalNode, private LeadershipObserver {
  private:
   // The limit on frames from peers that are queued for the event loop. Further frames are dropped.
   static constexpr std::size_t kMaxQueuedPeerFrames = 4096;
-  // How long this node declines to take back leadership after its disk has stalled.
-  static constexpr std::uint64_t kDiskStallLeaderCooldownMs = 300'000;
+  // How long this node declines to take back leadership after it has failed as a leader.
+  static constexpr std::uint64_t kLeaderCooldownMs = 300'000;
   // A transport that drops all messages, for a node without a peer port.
   class NullTransport final : public Transport {
    public:
@@ -185,6 +186,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored_raft_state);
+  // Advances the group's timers. Gives up its leadership if this node holds the group back.
+  void tick_replica(Replica& replica);
   // Applies leader preferences, and deletes local replicas that were reassigned to other nodes.
   void tick_placement();
   // Finds the shards whose local replica or remote leader has changed, and notifies this node's
@@ -256,6 +259,11 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   // Events and reports
   RoundTripTracker round_trip_tracker_;
+  LeaderProgress leader_progress_{
+      {[this](NodeId peer) {
+         return cluster_member_.peer_statuses().recent_status_of(peer, clock_.now_ms());
+       },
+       [this](NodeId peer) { return network_ ? network_->delivered_bytes(peer) : 0; }}};
   // Detects whether this node's data differs from that of other replicas.
   DivergenceDetector divergence_detector_{logger_};
   // Passes events from other threads to the event loop.
@@ -273,7 +281,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::vector<std::function<void()>> events_to_run_;  // reused by process_events()
   std::map<GroupId, NodeId> last_known_leaders_;      // 0: no leader
   std::uint64_t next_status_report_at_ms_ = 0;
-  // After a disk stall, this node asks not to be made leader until this time.
+  // After it has failed as a leader, this node asks not to be made leader until this time.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
   bool was_disk_low_at_last_report_ = false;
   bool has_logged_disk_low_ = false;
@@ -447,16 +455,7 @@ inline void Node::tick() {
   if (lifecycle_.fatal_error) return;
   groups_.extend_timeouts_after_large_apply();
   groups_.probe_disk_if_stalled(cluster_member_.is_reading_metadata());
-  for (const auto& [id, replica] : groups_.replicas()) {
-    const raft::Raft& raft = replica->raft();
-    const bool was_leading = raft.is_leader() && !raft.transferring();
-    replica->tick();
-    if (was_leading && raft.transferring() && raft.disk_stalled()) {
-      logger_.warn("hands over its leadership, because its disk does not complete a write",
-                   {{"group", id}, {"waited_ms", storage_->stats().oldest_unsynced_write_age_ms}});
-      leadership_cooldown_end_ms_ = clock_.now_ms() + kDiskStallLeaderCooldownMs;
-    }
-  }
+  for (const auto& [id, replica] : groups_.replicas()) tick_replica(*replica);
   for (const auto& [id, replica] : groups_.replicas()) groups_.find(id)->tick();
   snapshot_exchange_->tick();
   request_forwarder_.tick();
@@ -473,6 +472,33 @@ inline void Node::tick() {
   log_status_changes();
   if (storage_->disk_low() != was_disk_low_at_last_report_) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
+}
+
+inline void Node::tick_replica(Replica& replica) {
+  const raft::Raft& raft = replica.raft();
+  const GroupId id = replica.group();
+  const bool was_leading = raft.is_leader() && !raft.transferring();
+  replica.tick();
+  if (was_leading && raft.transferring() && raft.disk_stalled()) {
+    logger_.warn("hands over its leadership, because its disk does not complete a write",
+                 {{"group", id}, {"waited_ms", storage_->stats().oldest_unsynced_write_age_ms}});
+  } else if (leader_progress_.is_stuck(id, raft, clock_.now_ms())) {
+    logger_.warn(
+        "steps down, because its heartbeats reach the others, but its entries do not: check the "
+        "network and its MTU",
+        {{"group", id}});
+    replica.step_down();
+  } else if (raft.disk_is_slow() && !replica.is_transferring_leadership()) {
+    const NodeId successor = leader_progress_.healthy_successor(replica);
+    if (successor == NodeId{}) return;
+    logger_.warn("hands over its leadership, because its disk is much slower than the others",
+                 {{"group", id}, {"to", successor}});
+    replica.request_leadership_transfer(successor);
+  } else {
+    return;
+  }
+  leadership_cooldown_end_ms_ = clock_.now_ms() + kLeaderCooldownMs;
+  is_status_dirty_ = true;
 }
 
 inline void Node::refresh_placement() {

@@ -151,6 +151,12 @@ class GrpcNetwork final : public Network {
                                                   SnapshotTransferOptions options,
                                                   std::function<void(Result<Index>)> done) override;
   [[nodiscard]] bool is_connected(NodeId peer) const override;
+  [[nodiscard]] std::uint64_t delivered_bytes(NodeId peer) const override {
+    const auto found = peers_->find(peer);
+    if (found == peers_->end()) return 0;
+    const std::lock_guard lock(found->second->mutex);
+    return found->second->link.delivered_bytes();
+  }
 
   // ---- For reports
   [[nodiscard]] std::map<NodeId, PeerStats> stats() const;

@@ -644,16 +644,31 @@ class Raft {
   // Returns whether this node stepped down because no majority answered (thesis 6.2). Returns false
   // again once a leader is known.
   [[nodiscard]] bool lost_quorum() const { return has_lost_quorum_; }
+  // Gives up the leadership without a successor. Use it if this leader's entries do not reach its
+  // followers, so that a transfer can't succeed. This node does not campaign for three election
+  // timeouts, because its longer log would win again.
+  void step_down(std::uint64_t now_ms) {
+    if (role_ != Role::kLeader) return;
+    become_follower(now_ms, current_term_, {});
+    no_campaign_until_ms_ = now_ms + 3 * config_.election_timeout_max_ms;
+  }
   // Returns whether a write has waited for the disk for more than election_timeout_max_ms. Large
-  // writes get more time. With a stalled disk, a leader transfers its leadership, and a follower
-  // does not campaign.
+  // writes get more time. With a stalled disk, a follower does not campaign. A leader transfers its
+  // leadership, unless its followers are about as slow.
   [[nodiscard]] bool disk_stalled() const;
+  // Returns whether this leader's syncs have been much slower than a majority's for some seconds.
+  // Entries are applied only after the leader's own sync, so another leader would be faster.
+  [[nodiscard]] bool disk_is_slow() const {
+    return is_leader() && slow_sync_count_ >= kMinSlowSyncCount &&
+           last_sync_at_ms_ - first_slow_sync_at_ms_ >= kMinSlowDiskDurationMs;
+  }
   // Reports a write of `size_bytes` by another group on the same disk. disk_stalled() then allows
   // this group's writes more time.
   void expect_busy_disk(std::size_t size_bytes);
-  // Makes an idle leader write its term and vote again, to detect a stalled disk.
+  // Makes an idle leader append a no-op, to compare its disk with those of its followers.
   void probe_disk() {
-    if (role_ == Role::kLeader && pending_writes_.empty()) schedule_hard_state_write();
+    if (is_leader() && !is_only_voter() && durable_index_ == log_.last_index())
+      append_as_leader(EntryType::kNoOp, nullptr);
   }
 
   // ---- Advanced: lost and deleted data (not in the paper) ---------------------------------------
@@ -736,6 +751,8 @@ class Raft {
   [[nodiscard]] Index handed_out_index() const { return next_write_index_ - 1; }
   // Returns the index up to which this node's log is on disk.
   [[nodiscard]] Index durable_index() const { return durable_index_; }
+  // Returns the index up to which this follower has its leader's entries, on disk or in memory.
+  [[nodiscard]] Index received_index() const { return leader_match_index_; }
   // Returns the highest index known to be committed (Figure 2: commitIndex).
   [[nodiscard]] Index commit_index() const { return commit_index_; }
   // Returns the highest index that the state machine has applied (Figure 2: lastApplied).
@@ -780,11 +797,19 @@ class Raft {
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
   // A backlog of small writes delays disk_stalled() by at most this much; see expect_busy_disk().
   static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
+  // A leader's sync is slow if it takes this many times as long as its followers' answers. Equal
+  // disks can differ by a factor of two, because a write may have to wait for the sync before it.
+  static constexpr std::uint64_t kSlowSyncFactor = 3;
+  // The thresholds of disk_is_slow(): the time of one sync, the number of syncs, and their period.
+  static constexpr std::uint64_t kMinSlowSyncMs = 70;
+  static constexpr std::uint64_t kMinSlowSyncCount = 5;
+  static constexpr std::uint64_t kMinSlowDiskDurationMs = 3000;
 
   // An AppendEntries that was sent to a peer and is not acknowledged yet.
   struct InflightAppend {
     Index last_index;
     std::size_t size_bytes;
+    std::uint64_t sent_at_ms;  // by timeout_clock_ms()
   };
   // What this node tracks about another member: its vote and its replication progress.
   struct Peer {
@@ -801,9 +826,10 @@ class Raft {
     Index fetch_last_index;               // last index that this disk read may return
     std::deque<InflightAppend> inflight_appends;
     std::size_t inflight_size_bytes = 0;
-    std::uint64_t acked_round = 0;       // the latest heartbeat round that the peer has answered
-    std::uint64_t vote_withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
-    Index commit_index_sent;             // the latest commit index sent to the peer
+    std::uint64_t last_ack_delay_ms = 0;  // how long its last acknowledgement of entries took
+    std::uint64_t acked_round = 0;        // the latest heartbeat round that the peer has answered
+    std::uint64_t vote_withhold_ms = 0;   // how long the peer refuses to vote, from its last reply
+    Index commit_index_sent;              // the latest commit index sent to the peer
     bool has_granted_vote = false;
     // Arrival of the peer's last message, by timeout_clock_ms().
     std::uint64_t last_contact_at_ms = 0;
@@ -990,6 +1016,11 @@ class Raft {
   // Leadership transfer (thesis 3.10)
   void advance_leadership_transfer(std::uint64_t elapsed_ms);
 
+  // Slow disks
+  [[nodiscard]] std::uint64_t ack_delay_ms(const Peer& peer) const;
+  [[nodiscard]] bool has_faster_voter() const;
+  void note_sync_duration(std::uint64_t duration_ms);
+
   // Schedules the hard state to be saved with the next disk write.
   void schedule_hard_state_write() { hard_state_write_id_ = next_write_id_; }
   // Returns whether the next take_ready() must include a write of the HardState.
@@ -1076,6 +1107,7 @@ class Raft {
   // When the last heartbeat was sent, by timeout_clock_ms().
   std::uint64_t heartbeat_sent_at_ms_ = 0;
   std::uint64_t withhold_votes_until_ms_;
+  std::uint64_t no_campaign_until_ms_ = 0;  // set by step_down()
   bool has_lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
   std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
@@ -1095,6 +1127,9 @@ class Raft {
   std::uint64_t last_sync_at_ms_ = 0;
   // Until timeout_clock_ms() reaches this value, a slow disk does not count as stalled.
   std::uint64_t disk_busy_until_ms_ = 0;
+  // The leader's recent slow syncs; see note_sync_duration(). The time is by timeout_clock_ms().
+  std::uint64_t slow_sync_count_ = 0;
+  std::uint64_t first_slow_sync_at_ms_ = 0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
   // Whether new entries are held back to form a batch; see hold_proposals().
@@ -1380,7 +1415,7 @@ inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
   advance_leadership_transfer(elapsed_ms);
   // Transfer leadership if our disk is stuck. Followers commit entries without the leader's disk,
   // so they would never replace this leader by themselves.
-  if (disk_stalled() && most_advanced_voter() != nullptr) {
+  if (disk_stalled() && has_faster_voter()) {
     if (has_transfer_failed_) return become_follower(now_ms, current_term_, {});
     transfer_leadership(now_ms);
   }
@@ -1515,6 +1550,7 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
   lease_until_ms_ = 0;
   confirmed_round_sent_at_ms_ = 0;
   is_lease_forfeited_ = false;
+  slow_sync_count_ = 0;
   has_transfer_failed_ = false;
   leadership_transfer_.reset();
   const Index next_index = log_.last_index() + 1;
@@ -1562,7 +1598,7 @@ inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
 }
 
 inline bool Raft::may_campaign(std::uint64_t now_ms) const {
-  return is_eligible_to_lead() && !withholds_votes(now_ms);
+  return is_eligible_to_lead() && !withholds_votes(now_ms) && now_ms >= no_campaign_until_ms_;
 }
 
 // Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
@@ -1935,7 +1971,8 @@ inline void Raft::send_entries(Peer& peer, Index prev_log_index, Term prev_log_t
   if (peer.is_pipelining) {
     std::size_t size_bytes = 0;
     for (const Entry& entry : request.entries) size_bytes += entry.size_bytes();
-    peer.inflight_appends.push_back({request.entries.back().index, size_bytes});
+    peer.inflight_appends.push_back(
+        {request.entries.back().index, size_bytes, timeout_clock_at_tick_ms_});
     peer.inflight_size_bytes += size_bytes;
     peer.next_index = request.entries.back().index + 1;
     peer.prev_log_term = request.entries.back().term;
@@ -1999,6 +2036,8 @@ inline void Raft::advance_match_index(Peer& peer, const AppendEntriesReply& repl
     peer.next_index = std::max(peer.match_index, match_index) + 1;
     peer.prev_log_term = {};
   }
+  if (!peer.inflight_appends.empty() && peer.inflight_appends.front().last_index <= match_index)
+    peer.last_ack_delay_ms = timeout_clock_at_tick_ms_ - peer.inflight_appends.front().sent_at_ms;
   while (!peer.inflight_appends.empty() &&
          peer.inflight_appends.front().last_index <= match_index) {
     peer.inflight_size_bytes -= peer.inflight_appends.front().size_bytes;
@@ -2335,6 +2374,8 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   require(write_id < next_write_id_, "a write was synced that was never handed out");
   synced_write_id_ = std::max(synced_write_id_, write_id);
   last_sync_at_ms_ = timeout_clock_at_tick_ms_;
+  if (role_ == Role::kLeader && !pending_writes_.empty())
+    note_sync_duration(timeout_clock_at_tick_ms_ - pending_writes_.front().issued_at_ms);
   bool has_durable_index_advanced = false;
   while (!pending_writes_.empty() && pending_writes_.front().id <= write_id) {
     has_durable_index_advanced =
@@ -2357,6 +2398,35 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
     advance_commit();
   } else if (leader_ != NodeId{} && leader_ != config_.id) {
     acknowledge_append();
+  }
+}
+
+// Returns how long `peer` currently takes to receive, sync and acknowledge entries.
+inline std::uint64_t Raft::ack_delay_ms(const Peer& peer) const {
+  if (peer.inflight_appends.empty()) return peer.last_ack_delay_ms;
+  return std::max(peer.last_ack_delay_ms,
+                  timeout_clock_at_tick_ms_ - peer.inflight_appends.front().sent_at_ms);
+}
+
+// Returns whether some voter is much faster than this leader's oldest pending write.
+inline bool Raft::has_faster_voter() const {
+  const std::uint64_t waited_ms = timeout_clock_at_tick_ms_ - pending_writes_.front().issued_at_ms;
+  return std::any_of(peers_.begin(), peers_.end(), [&](const Peer& peer) {
+    return configuration().is_voter(peer.id) && is_reachable(peer) &&
+           kSlowSyncFactor * ack_delay_ms(peer) < waited_ms;
+  });
+}
+
+// Counts a leader's sync as slow if a majority without the leader is much faster. Any other sync
+// halves the count, so that a few slow syncs among fast ones never add up.
+inline void Raft::note_sync_duration(std::uint64_t duration_ms) {
+  const auto is_faster = [&](const Peer& peer) -> std::uint64_t {
+    return peer.match_index > durable_index_ && kSlowSyncFactor * ack_delay_ms(peer) < duration_ms;
+  };
+  if (duration_ms < kMinSlowSyncMs || value_reached_by_majority(0, is_faster) == 0) {
+    slow_sync_count_ /= 2;
+  } else if (slow_sync_count_++ == 0) {
+    first_slow_sync_at_ms_ = timeout_clock_at_tick_ms_;
   }
 }
 
@@ -2472,6 +2542,7 @@ inline void Raft::advance_leadership_transfer(std::uint64_t elapsed_ms) {
   leadership_transfer_->elapsed_ms += elapsed_ms;
   if (leadership_transfer_->elapsed_ms >= config_.election_timeout_max_ms) {
     has_transfer_failed_ = true;
+    slow_sync_count_ = 0;  // serve clients for a while before the next attempt
     return leadership_transfer_.reset();
   }
   const Peer* peer = find_peer(leadership_transfer_->target_id);

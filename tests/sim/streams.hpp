@@ -80,6 +80,10 @@ class SimulatedNetwork final : public Network {
   void stop_repeating_heartbeats(GroupId /*group*/) override {}
   void disconnect(NodeId peer, std::string reason) override;
   [[nodiscard]] bool is_connected(NodeId peer) const override;
+  [[nodiscard]] std::uint64_t delivered_bytes(NodeId id) const override {
+    const auto peer = peers_.find(id);
+    return peer != peers_.end() && peer->second.link ? peer->second.link->delivered_bytes() : 0;
+  }
   void send_rpc(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
                 std::function<void(Result<CallReply>)> done) override;
   std::shared_ptr<SnapshotTransfer> send_snapshot(const std::string& addr,

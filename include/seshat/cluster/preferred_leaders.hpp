@@ -104,10 +104,9 @@ class LeaderPriorities {
  public:
   // Records the priority and health that `node` has reported.
   void on_peer_status(NodeId node, const NodeStatus& status) {
-    const bool can_lead = !status.is_stopping && !status.disk_low &&
-                          !status.is_partially_partitioned && !status.disk_has_stalled;
     priorities_by_node_[node] = {
-        status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority, can_lead};
+        status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
+        status.is_fit_to_lead()};
     has_unequal_priorities_ =
         std::ranges::any_of(priorities_by_node_, [&](const auto& node_and_priority) {
           return node_and_priority.second.priority != priority_of(node);

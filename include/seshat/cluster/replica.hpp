@@ -106,6 +106,11 @@ class Replica {
   void transfer_leadership_now(NodeId target = {}) {
     raft_.transfer_leadership(dependencies_.clock.now_ms(), target);
   }
+  // Gives up the leadership without a successor; see raft::Raft::step_down.
+  void step_down() {
+    raft_.step_down(dependencies_.clock.now_ms());
+    report_raft_state();
+  }
   // Starts a graceful leadership transfer to `target`, which clients should not notice. If
   // LeaderTransferHooks are set, passes the request to them instead.
   void request_leadership_transfer(NodeId target) {

@@ -601,6 +601,8 @@ struct GroupStatus {
   bool wants_recovery = false;      // the majority is lost, and this node asks to be the only voter
   // Id of the last Move for which the node has received all rows.
   std::uint64_t received_move_number = 0;
+  // The remaining fields were added in release 1.2.
+  Index received_index = {};  // a follower has its leader's entries up to here, perhaps not synced
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -627,7 +629,8 @@ struct NodeStatus {
   // The node's memory limit for one write; 0: unknown.
   std::uint64_t max_memory_per_write_bytes = 0;
   bool is_stopping = false;
-  bool disk_has_stalled = false;  // the node's disk stalled recently
+  // The node recently gave up a leadership, because of its disk or because it could not commit.
+  bool disk_has_stalled = false;
   std::optional<MoveReport> move = {};
   // The remaining fields were added in release 1.1.
   std::vector<NodeId> reachable_voters = {};  // the voters that the node can reach
@@ -637,6 +640,9 @@ struct NodeStatus {
   std::uint64_t disk_bytes_for_moves = 0;
   std::uint32_t leader_priority = 0;  // the setting node.leader_priority; 0: the default
 
+  [[nodiscard]] bool is_fit_to_lead() const {
+    return !is_stopping && !disk_low && !is_partially_partitioned && !disk_has_stalled;
+  }
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };
 

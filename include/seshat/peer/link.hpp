@@ -335,6 +335,10 @@ class PeerLink {
   [[nodiscard]] std::uint64_t time_without_ack_ms(std::uint64_t now_ms) const {
     return send_window_ ? send_window_->time_without_ack_ms(now_ms) : 0;
   }
+  // Returns how many bytes of this stream the peer has acknowledged, or 0 while no bulk data flows.
+  [[nodiscard]] std::uint64_t delivered_bytes() const {
+    return is_carrying_bulk_data_ ? send_window_->total_acked_bytes() : 0;
+  }
   // Updates the send window and is_carrying_bulk_data(). Call it at least once a second.
   void tick(std::uint64_t now_ms);
   // Returns whether the stream has recently carried bulk data, which may delay heartbeats and

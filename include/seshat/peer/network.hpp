@@ -79,6 +79,9 @@ class Network : public Transport, public SnapshotTransport {
   virtual void disconnect(NodeId peer, std::string reason) = 0;
   // Returns whether the streams to and from `peer` are both up.
   [[nodiscard]] virtual bool is_connected(NodeId peer) const = 0;
+  // Returns a count that rises while entries or other bulk data reach `peer`, even in the middle of
+  // a large entry. It falls to 0 when the stream ends or is idle.
+  [[nodiscard]] virtual std::uint64_t delivered_bytes(NodeId peer) const = 0;
 
   // Sends a request to the node at `addr` over a separate connection. That node need not be a peer.
   // `done` is called exactly once, with the reply or an error. A request that is still unanswered

@@ -31,6 +31,7 @@ class SendWindow {
   [[nodiscard]] std::size_t size_bytes() const {
     return std::max(min_size_bytes_, recently_acked_bytes_);
   }
+  [[nodiscard]] std::uint64_t total_acked_bytes() const { return total_acked_bytes_; }
   // Returns whether unacknowledged bytes fill the send window.
   [[nodiscard]] bool is_full() const {
     return ack_requested_total_bytes_ - total_acked_bytes_ >= size_bytes();
