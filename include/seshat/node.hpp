@@ -266,11 +266,12 @@ class Node final : public LocalNode, private LeadershipObserver {
        [this](NodeId peer) { return network_ ? network_->delivered_bytes(peer) : 0; }}};
   // Detects whether this node's data differs from that of other replicas.
   DivergenceDetector divergence_detector_{logger_};
+  HistoryGuard history_guard_{groups_.replicas(), cluster_member_.membership(), *storage_, logger_};
   // Passes events from other threads to the event loop.
   NodeEventInbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_member_,
                          *snapshot_exchange_, request_forwarder_, pubsub_relay_,
-                         shard_change_notifier_, round_trip_tracker_, sql_group_.get(), logger_,
-                         [this] { refresh_placement(); },
+                         shard_change_notifier_, round_trip_tracker_, history_guard_,
+                         sql_group_.get(), logger_, [this] { refresh_placement(); },
                          std::bind_front(&Node::fail_fatally, this)}};
   node_info::LiveNodeStatusView status_view_{
       {config_, clock_, *storage_, cluster_member_, groups_, *snapshot_exchange_,
@@ -427,6 +428,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group,
                {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &raft_recorder_,
                 info.kind, info.is_partially_replicated},
                joins_existing_group});
+  group.replica().history().restore(identity.term_starts);
   groups_.add(group);
   cluster_member_.add_replica(group.replica());
   snapshot_exchange_->set_replicas(groups_.replicas());
@@ -470,6 +472,7 @@ inline void Node::tick() {
   if (lifecycle_.is_stopping) transfer_idle_group_leadership();
   tick_placement();
   log_status_changes();
+  if (history_guard_.tick()) is_status_dirty_ = true;
   if (storage_->disk_low() != was_disk_low_at_last_report_) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
 }
@@ -574,11 +577,14 @@ inline void Node::send_status() {
   status.disk_bytes_for_moves = move_runner_.local_usable_disk_bytes();
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
   shard_change_notifier_.add_wanted_reports_to(status);
+  history_guard_.fill_status(status);
   cluster_member_.placement().on_peer_status(cluster_member_.id(), status);
   // Stop this node if its data differs from the other replicas. A diverged node must not serve
-  // reads or lead.
-  const auto divergence_reason =
-      divergence_detector_.find_divergence(status, cluster_member_, groups_.replicas(), now_ms);
+  // reads or lead. With two histories, the data of the minority is not wrong, and must stay usable.
+  const auto divergence_reason = history_guard_.has_conflict()
+                                     ? std::nullopt
+                                     : divergence_detector_.find_divergence(
+                                           status, cluster_member_, groups_.replicas(), now_ms);
   if (divergence_reason)
     fail_fatally(storage_->mark_data_dir_unusable(*divergence_reason),
                  ClusterMember::kUnsafeDataStopMessage);

@@ -48,6 +48,7 @@
 // Lost entries (not in the paper): a member that starts from an old copy of its disk lacks entries
 // that it acknowledged. If its leader notices this, the member neither votes nor counts towards
 // commits until it has caught up. See "Members that have forgotten entries" below.
+// If nobody notices it in time, two members can commit different entries; see halt().
 //
 // Empty replicas (not in the paper): a node that was removed from a group may delete its data, and
 // return later. See "Empty replicas" below.
@@ -269,6 +270,9 @@ struct Config {
   // If two nodes start a pre-vote at the same time, whether one lets the other go first. If false,
   // only random timeouts avoid split votes, as in the paper (§5.2).
   bool break_pre_vote_ties = true;
+  // What happens if a message proves that the group has two histories, as after a disk has lost
+  // synced data. If true, this member calls Raft::halt(). If false, the process aborts.
+  bool halts_on_conflict = false;
   std::uint64_t election_timeout_min_ms = 500;
   std::uint64_t election_timeout_max_ms = 1000;  // raised to the minimum + two ticks if lower
   // How long a node refuses to vote after it has heard from a leader (thesis 4.2.3).
@@ -678,7 +682,23 @@ class Raft {
   void set_may_vote(bool may_vote) { may_vote_ = may_vote; }
   // Returns whether this node may vote: set_may_vote() allows it, and no data is known to be
   // missing.
-  [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten() && !is_empty_; }
+  [[nodiscard]] bool may_vote() const {
+    return may_vote_ && !has_forgotten() && !is_empty_ && !has_halted();
+  }
+  // Reports that another member has committed the entry at `position`. This node does not campaign
+  // until its log is as up to date. It could win only with the votes of members that lost entries.
+  void committed_elsewhere(Position position) { known_commit_ = std::max(known_commit_, position); }
+  // Takes this member out of the group, because `peer` has committed other entries. Until it is
+  // constructed again, it ignores all messages and snapshots, so that both histories are kept.
+  void halt(std::uint64_t now_ms, NodeId peer) {
+    become_follower(now_ms, current_term_, {});
+    conflicting_peer_ = peer;
+  }
+  [[nodiscard]] bool has_halted() const { return conflicting_peer_ != NodeId{}; }
+  // Returns the peer that was passed to halt(), or 0.
+  [[nodiscard]] NodeId conflicting_peer() const { return conflicting_peer_; }
+  // recover_alone() raises the term by this much, to get ahead of all lost members.
+  static constexpr std::uint64_t kRecoveryTermIncrement = 1'000'000;
   // Returns whether this node has lost entries that it had acknowledged, and has not caught up yet.
   // The leader detects the loss. This state survives a restart.
   [[nodiscard]] bool has_forgotten() const { return catch_up_position_ != Position{}; }
@@ -697,7 +717,6 @@ class Raft {
   // node lacks are lost, even committed ones. The caller must ensure that the old replicas never
   // contact the group again.
   void recover_alone(std::uint64_t now_ms) {
-    constexpr std::uint64_t kRecoveryTermIncrement = 1'000'000;
     become_follower(now_ms, Term{current_term_.value + kRecoveryTermIncrement}, {});
     append_configuration({{config_.id}, {}, {}});
   }
@@ -993,6 +1012,11 @@ class Raft {
   // Records that this node lost entries, and must not vote until its log reaches `target_position`.
   void begin_catch_up(Position target_position);
   void end_catch_up_if_done();
+  [[nodiscard]] bool contradicts_commit(const AppendEntries& request) const;
+  void on_conflict(std::uint64_t now_ms, NodeId peer, const char* what) {
+    require(config_.halts_on_conflict, what);
+    halt(now_ms, peer);
+  }
   [[nodiscard]] Position durable_position() const {
     return {log_.term_at(durable_index_), durable_index_};
   }
@@ -1087,6 +1111,8 @@ class Raft {
   Index durable_index_;       // the index up to which our log is on disk
   Index leader_match_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
+  Position known_commit_;    // see committed_elsewhere()
+  NodeId conflicting_peer_;  // see halt()
   bool has_lost_quorum_ = false;
   std::optional<Snapshot> snapshot_being_installed_;
   bool is_empty_ = false;                  // this replica's data was deleted with begin_drop()
@@ -1458,6 +1484,7 @@ inline void Raft::reset_election_timer(std::uint64_t now_ms) {
 // know all members yet (§6; thesis 4.1). Replies are accepted only from members.
 inline void Raft::step(std::uint64_t now_ms, const Message& message) {
   if (message.to != config_.id || message.from == config_.id || message.from == NodeId{}) return;
+  if (has_halted()) return;
   const bool is_reply = std::holds_alternative<RequestVoteReply>(message.body) ||
                         std::holds_alternative<AppendEntriesReply>(message.body);
   Peer* peer = find_peer(message.from);
@@ -1605,7 +1632,8 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
 // it could not save its vote for itself.
 inline bool Raft::is_eligible_to_lead() const {
   return may_vote() && is_voter_in_recent_configuration() && !disk_stalled() &&
-         !snapshot_being_installed_;
+         !snapshot_being_installed_ &&
+         Position{log_.last_term(), log_.last_index()} >= known_commit_;
 }
 
 // Returns whether this node is a voter in the last committed configuration or in a later one. A
@@ -1704,7 +1732,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Tim
 
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntries& request) {
-  require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
+  if (is_leader()) return on_conflict(now_ms, message.from, "two leaders in one term (§5.2)");
   if (!is_well_formed(request)) return;
   follow_leader(now_ms, message.from, request.round);
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
@@ -1712,6 +1740,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
   if (is_empty_) return reject_append_as_empty(request.prev_log_index);
   if (snapshot_being_installed_) return acknowledge_append();  // the log is about to be replaced
+  if (contradicts_commit(request))
+    return on_conflict(now_ms, message.from, "a leader lacks a committed entry (§5.4)");
 
   // Check that our entry at prev_log_index matches the leader's. A committed entry needs no check,
   // because it is in every later leader's log.
@@ -2003,6 +2033,9 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (role_ != Role::kLeader) return;
   Peer& peer = *find_peer(message.from);
   if (reply.round < peer.min_valid_reply_round) return;
+  if (reply.success && reply.match_index > log_.last_index())
+    return on_conflict(now_ms, peer.id,
+                       "a follower acknowledged entries that its leader does not have");
   // Record the acknowledged heartbeat round, unless it is outdated or was never sent.
   if (reply.round >= peer.acked_round && reply.round <= last_sent_round_) {
     peer.acked_round = reply.round;
@@ -2024,8 +2057,6 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
 inline void Raft::advance_match_index(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
-  require(match_index <= log_.last_index(),
-          "a follower acknowledged entries that its leader does not have");
   // Resume pipelining only if this reply answers the current probe. An older reply does not show
   // where the logs match, so the peer could reject all the pipelined entries again.
   const bool is_reply_to_probe =
@@ -2218,7 +2249,7 @@ inline Raft::Peer* Raft::most_advanced_voter() {
 
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const InstallSnapshot& request) {
-  require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
+  if (is_leader()) return on_conflict(now_ms, message.from, "two leaders in one term (§5.2)");
   follow_leader(now_ms, message.from, last_received_round_);
   // If our log contains the snapshot's last entry, only advance the commit index to that entry
   // (§5.3).
@@ -2232,6 +2263,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
 inline bool Raft::needs(const Snapshot& snapshot) const {
   const Index index = snapshot.last_included_index;
+  if (has_halted()) return false;
   if (is_empty_) return !snapshot_being_installed_ && index >= commit_index_;
   if (role_ == Role::kLeader || snapshot_being_installed_ || index <= commit_index_) return false;
   return !log_.knows(index) || log_.term_at(index) != snapshot.last_included_term;
@@ -2278,7 +2310,7 @@ inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool has_unfinished_work =
       last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || snapshot_being_installed_ || is_empty_ || has_unfinished_work ||
-      last_applied_ == Index{})
+      has_halted() || last_applied_ == Index{})
     return {};
   become_follower(now_ms, current_term_, {});
   is_empty_ = is_deleting_replica_data_ = true;
@@ -2356,6 +2388,17 @@ inline void Raft::begin_catch_up(Position target_position) {
 // log on disk reaches catch_up_position_, or contains an entry of a later term.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_position_) catch_up_position_ = {};
+}
+
+// Returns whether the leader has another entry than we have committed. It is enough to compare the
+// last committed index that the request covers (Log Matching, §5.3).
+inline bool Raft::contradicts_commit(const AppendEntries& request) const {
+  if (request.prev_log_index > commit_index_) return false;
+  const Index index = std::min(request.prev_log_index + request.entries.size(), commit_index_);
+  const Term term = index == request.prev_log_index
+                        ? request.prev_log_term
+                        : request.entries[index - request.prev_log_index - 1].term;
+  return log_.knows(index) ? term != log_.term_at(index) : term > log_.term_at(log_.base_index());
 }
 
 inline std::vector<NodeId> Raft::members_that_forgot() const {

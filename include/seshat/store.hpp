@@ -158,6 +158,10 @@ class Store final : public Storage {
     identity_.shards_to_recover = std::move(shards);
     work_queue_.add(identity_);
   }
+  void set_term_starts(std::vector<TermStart> starts) override {
+    identity_.term_starts = std::move(starts);
+    work_queue_.add(identity_);
+  }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
   void set_stops_on_corruption(bool is_fatal) override { is_corruption_fatal_ = is_fatal; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.

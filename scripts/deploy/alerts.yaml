@@ -45,6 +45,15 @@ groups:
             `seshat members` shows which ones. Start them again, or remove them with `seshat leave ID`: until then,
             the cluster tolerates fewer failures.
 
+      - alert: SeshatTwoHistories
+        expr: max by (job) (seshat_history_conflicts) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Nodes have committed different writes
+          description: >-
+            A node has probably started from an old copy of its disk. The nodes keep both histories, and serve neither
+            until you choose one (docs/recovery.md, "Two histories").
+
       - alert: SeshatDataDiffers
         expr: max by (job) (increase(seshat_state_differences_total[1h])) > 0
         labels: {severity: critical}

@@ -69,6 +69,11 @@ class SimulatedStorage final : public Storage {
   }
   void set_cluster_id(std::string cluster_id) override;
   void mark_node_removed() override;
+  void set_term_starts(std::vector<TermStart> starts) override {
+    identity_.term_starts = std::move(starts);
+    identity_waits_ = true;
+    wake_storage();
+  }
   void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.shards_to_recover = std::move(shards);
   }

@@ -177,6 +177,7 @@ inline void NodeWatch::look() {
   for (auto& [id, group] : groups_) {
     check_group(id, [&](GroupId one) { checks_.look(machine_.id, one, raft(one)); });
     check_quorum(id, group);
+    must(!raft(id).has_halted(), "two histories", [this] { return name() + " has halted"; });
   }
   check_clock();
 }

@@ -349,6 +349,9 @@ class MetricsPageWriter {
     write_counter("seshat_state_differences_total",
                   "How often other nodes had written other data than this node",
                   node_metrics_.digest_mismatch_count);
+    write_gauge("seshat_history_conflicts",
+                "Groups in which another node has committed other writes",
+                node_metrics_.halted_group_count);
     std::vector<LabeledMetrics<Histogram>> round_trips_by_peer;
     round_trips_by_peer.reserve(node_metrics_.round_trip_histograms.size());
     for (const auto& [peer, durations] : node_metrics_.round_trip_histograms) {

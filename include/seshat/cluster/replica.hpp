@@ -36,6 +36,7 @@
 #include <vector>
 
 #include "seshat/base/clock.hpp"
+#include "seshat/cluster/history.hpp"
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/records.hpp"
@@ -182,6 +183,17 @@ class Replica {
     return dependencies_.is_partially_replicated;
   }
 
+  // ---- two histories; see cluster/history.hpp
+  [[nodiscard]] TermHistory& history() { return history_; }
+  [[nodiscard]] raft::Position commit_position() const {
+    return {raft_.log().term_at(raft_.commit_index()), raft_.commit_index()};
+  }
+  void on_committed_elsewhere(raft::Position position) { raft_.committed_elsewhere(position); }
+  void halt(NodeId conflicting_peer) {
+    raft_.halt(dependencies_.clock.now_ms(), conflicting_peer);
+    report_raft_state();
+  }
+
   // ---- compaction and snapshots; see raft::Raft
   void on_log_compacted(Index first_index) { raft_.compacted(first_index); }
   void on_snapshot_transfer_started(NodeId peer, Index index) {
@@ -315,6 +327,7 @@ class Replica {
   }
   // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
+    history_.on_committed(raft_.log().term_at(entries.front().index - 1), entries);
     AwaitedEntries awaited_entries = awaited_entries_in(entries);
     if (const auto outcomes =
             dependencies_.applier.try_apply_now(group_, entries, awaited_entries)) {
@@ -382,6 +395,7 @@ class Replica {
   std::uint64_t request_timeout_ms_;
   Dependencies dependencies_;
   raft::Raft raft_;
+  TermHistory history_{group_};
   LeaderTransferHooks leader_transfer_hooks_;
 
   std::deque<PendingProposal> pending_proposals_;       // proposals not yet applied, in index order

@@ -687,6 +687,7 @@ inline std::optional<std::string> SnapshotExchange::why_offer_is_refused(
   if (install_message == nullptr || install_message->snapshot != offer.metadata.snapshot) {
     return "the offer contradicts itself";
   }
+  if (raft.has_halted()) return "the group has two histories";
   if (raft.is_installing()) return "another snapshot is being installed";
   return std::nullopt;
 }

@@ -487,6 +487,16 @@ struct NodeOrigin {
   friend bool operator==(const NodeOrigin&, const NodeOrigin&) = default;
 };
 
+// The first committed entry of a term (cluster/history.hpp).
+struct TermStart {
+  GroupId group;
+  Term term;
+  Index index;
+  std::uint64_t next_entry_hash = 0;  // a hash of the term's second entry; 0: unknown
+
+  friend bool operator==(const TermStart&, const TermStart&) = default;
+};
+
 // Identifies a data directory. This record is written before the node opens a port.
 struct NodeIdentity {
   NodeId id;
@@ -500,6 +510,8 @@ struct NodeIdentity {
   std::uint32_t shard_count = 0;  // number of shards if this node creates the cluster; 0 means 1
   // Shards this node may take over (`seshat recover --shards`).
   std::vector<GroupId> shards_to_recover = {};
+  // The remaining fields were added in release 1.2.
+  std::vector<TermStart> term_starts = {};  // the latest terms of each group, oldest first
 
   std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
@@ -603,6 +615,10 @@ struct GroupStatus {
   std::uint64_t received_move_number = 0;
   // The remaining fields were added in release 1.2.
   Index received_index = {};  // a follower has its leader's entries up to here, perhaps not synced
+  Term commit_term = {};      // the term of the entry at `commit_index`; 0: unknown
+  std::optional<TermStart> term_start = {};  // the latest one that the node knows
+  // The data directory id of a peer that has committed other entries; 0: none.
+  std::uint64_t conflicting_incarnation = 0;
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };

@@ -95,8 +95,9 @@ class PendingElectionTracker {
     const bool has_majority =
         remote_leadership ? !remote_leadership->lacks_quorum
                           : !replica.lacks_quorum() || local_member_.can_reach_majority(replica);
-    return has_majority && now_ms - leader_lost_at_ms <
-                               kElectionTimeoutsToWait * config_.raft.election_timeout_max_ms;
+    return has_majority && !replica.raft().has_halted() &&
+           now_ms - leader_lost_at_ms <
+               kElectionTimeoutsToWait * config_.raft.election_timeout_max_ms;
   }
 
   const Config& config_;

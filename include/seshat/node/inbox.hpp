@@ -13,6 +13,7 @@
 #include "seshat/base/mailbox.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/node/history_guard.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/shard_reports.hpp"
 #include "seshat/node/sql_group.hpp"
@@ -35,6 +36,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     PubSubRelay& pubsub_relay;
     ShardChangeNotifier& shard_change_notifier;
     RoundTripTracker& round_trip_tracker;
+    HistoryGuard& history_guard;
     SqlGroup* sql_group;  // null if SQL is disabled
     Logger logger;
     std::function<void()> refresh_placement;
@@ -190,6 +192,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // disk.
   void dispatch(NodeId from, std::uint64_t incarnation, Frame& frame) {
     if (!environment_.local_member.membership().peer_incarnation_matches(from, incarnation)) return;
+    if (frame.status) environment_.history_guard.on_peer_status(from, *frame.status);
     for (const PeerMessage& message : frame.messages) {
       environment_.round_trip_tracker.on_message_received(
           from, message, [this] { return environment_.clock.steady_now(); });

@@ -24,6 +24,7 @@
 #include "seshat/node/cluster_member.hpp"
 #include "seshat/node/divergence_detector.hpp"
 #include "seshat/node/groups.hpp"
+#include "seshat/node/history_guard.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/version.hpp"
@@ -389,6 +390,7 @@ inline std::string why_no_majority(const ClusterMember& local_member, const Repl
 
 inline std::string why_not_serving(const NodeComponents& node, const Replica& replica) {
   const std::string group_name = "group " + std::to_string(replica.group().value);
+  if (replica.raft().has_halted()) return why_halted(replica);
   if (node.local_member.is_joining() || !node.local_member.routing().has_shard_map())
     return "this node is joining the cluster";
   if (node.snapshot_exchange.has_incoming_snapshot(replica.group())) {
@@ -555,6 +557,10 @@ class LiveNodeStatusView final : public NodeStatusView {
     metrics.shard_with_leader_count =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::has_leader));
     for (const auto& [id, replica] : components_.groups.replicas()) {
+      if (replica->raft().has_halted()) {
+        ++metrics.halted_group_count;
+        if (!replica->is_partially_replicated()) metrics.not_serving_reason = why_halted(*replica);
+      }
       if (!components_.hosts_group_needed_by_clients(id)) continue;
       metrics.groups.push_back(group_metrics(components_, *replica));
       // Ignore a leaderless shard while other shards have leaders. Otherwise a single shard could

@@ -50,6 +50,7 @@ inline raft::Config make_raft_config(const Config& config) {
   raft_config.tick_interval_ms = kMinTickIntervalMs;
   raft_config.heartbeat_interval_ms = config.raft.heartbeat_interval_ms;
   raft_config.slow_idle_heartbeats = true;
+  raft_config.halts_on_conflict = true;
   raft_config.election_timeout_min_ms = config.raft.election_timeout_min_ms;
   raft_config.election_timeout_max_ms = config.raft.election_timeout_max_ms;
   raft_config.vote_withhold_ms = config.raft.vote_withhold_ms;

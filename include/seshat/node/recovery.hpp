@@ -203,6 +203,7 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
   plan.identity.cluster_id = cluster_id;
   plan.identity.origin = {{{self, membership_record.members.at(self).addr}}, {}};
   plan.identity.was_removed = false;
+  plan.identity.term_starts.clear();
 
   shard_map->epoch = system_group.last_index().value + 1;
   const auto sql_group =

@@ -10,6 +10,7 @@
 
 #include "seshat/kv.hpp"
 #include "seshat/node/cluster_member.hpp"
+#include "seshat/node/history_guard.hpp"
 
 namespace seshat::refusals {
 
@@ -76,6 +77,7 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
     case Refusal::kRetry:
       return std::string(kv::kKeyLockedOrMovingError);
     case Refusal::kNoQuorum:
+      if (context.replica.raft().has_halted()) break;
       if (placement.has_local_replica(group)
               ? !context.local_member.can_reach_majority(context.replica)
               : placement.find_remote_leadership(group)->lacks_quorum) {
@@ -93,6 +95,7 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
     case Refusal::kNotLeader:
       break;
   }
+  if (context.replica.raft().has_halted()) return "CLUSTERDOWN " + why_halted(context.replica);
   const NodeId leader = placement.leader(group);
   std::string moved_error =
       slot ? moved_error_text(context.local_member.membership(), context.moved_reply_format, *slot,

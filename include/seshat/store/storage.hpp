@@ -66,7 +66,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Records durably whether this node creates or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
   // Records the cluster's initial members and initial number of shards in identity(). Call this
-  // function and the next three setters only after start(). All four write in the background: a
+  // function and the next four setters only after start(). They all write in the background: a
   // change reaches the disk with the next Raft log write, or earlier.
   virtual void set_bootstrap_config(NodeOrigin origin, std::uint32_t shard_count) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
@@ -74,6 +74,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void mark_node_removed() = 0;
   // Records the shards that this node may take over after `seshat recover --shards`.
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
+  // Records where the latest terms of all groups began (cluster/history.hpp).
+  virtual void set_term_starts(std::vector<TermStart> starts) = 0;
   // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
   // Stopping is useful if other nodes have a replica of the data.
   virtual void set_stops_on_corruption(bool should_stop) = 0;

@@ -184,4 +184,35 @@ TEST_CASE("a snapshot ends catching up only if it contains the forgotten entries
   CHECK(node.raft.has_forgotten() == (index == 3));
 }
 
+TEST_CASE("a follower halts if its leader has another entry than it has committed") {
+  Solo node(3, left_with({1, 1, 1}, 1), [](Config& config) { config.halts_on_conflict = true; });
+  AppendEntries commit = append(3, 1);
+  commit.commit_index = Index{3};
+  node.from(2, 1, commit);
+  node.from(3, 2, append(1, 1, {entry(2, 1)}));
+  CHECK_FALSE(node.raft.has_halted());
+  node.from(3, 2, GENERATE(append(3, 2, {entry(4, 2)}), append(2, 1, {entry(3, 2), entry(4, 2)})));
+  CHECK(node.raft.conflicting_peer() == NodeId{3});
+  node.from(3, 2, append(3, 1, {entry(4, 2)}));
+  node.tick_for(5'000);
+  CHECK(node.raft.log().last_index() == Index{3});
+  CHECK(node.sent<RequestVote>().empty());
+  CHECK_FALSE(node.raft.needs({Index{9}, Term{2}, {}, {}}));
+}
+
+TEST_CASE("a leader halts if a follower has committed more entries than it has") {
+  Solo node = leader([](Config& config) { config.halts_on_conflict = true; });
+  node.ack(3, 11, 1);
+  CHECK(node.raft.conflicting_peer() == NodeId{3});
+  CHECK_FALSE(node.raft.is_leader());
+}
+
+TEST_CASE("a node does not campaign if it knows that it lacks a committed entry") {
+  const std::uint64_t committed = GENERATE(2, 3);
+  Solo node(3, left_with({1, 1}, 1));
+  node.raft.committed_elsewhere({Term{1}, Index{committed}});
+  node.tick_for(5'000);
+  CHECK(node.sent<RequestVote>().empty() == (committed == 3));
+}
+
 }  // namespace seshat::raft::test::forgetting_test
